@@ -1,0 +1,5 @@
+//! Rules of Kubernetes that the control plane and the node agent share, as pure functions.
+
+pub mod ingress;
+pub mod names;
+pub mod quantity;
