@@ -1,0 +1,107 @@
+//! Applies a configuration: merges it into the live object and updates the owners of its fields.
+
+use serde_json::Value;
+
+use super::conflict::{self, Conflict};
+use super::element::is_same;
+use super::managed::{self, Entry};
+use super::merge::{merge, remove};
+use super::set::FieldSet;
+use super::walk::{Comparison, compare, field_set, with_parents};
+use super::{Writer, last_applied, managed_fields, record_update, set_managed_fields, unowned, validate, visible};
+use crate::status::ApiError;
+use crate::types::TypeRef;
+
+/// Owns what existed before the first apply to an object without managers.
+const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+/// The manager of `kubectl apply`. It takes over what it has applied on the client's side.
+const KUBECTL: &str = "kubectl";
+
+/// Merges an applied configuration into the live object (`None` creates it), and returns the new object. 409 with a cause
+/// for each field that another manager has set to another value, unless `force` takes them over.
+///
+/// The result may contain `null` and misses defaults, like a patched object.
+pub fn apply(
+    type_: TypeRef<'_>,
+    live: Option<&Value>,
+    applied: &Value,
+    writer: &Writer<'_>,
+    force: bool,
+) -> Result<Value, ApiError> {
+    if managed_fields(applied).is_some() {
+        return Err(ApiError::bad_request("metadata.managedFields must be nil"));
+    }
+    validate::check(type_, applied)?;
+    let failed = |what: &str, why: String| ApiError::new(500, "", format!("failed to {what}: {why}"));
+    let created = type_.empty();
+    let mut base = live.unwrap_or(&created).clone();
+    set_managed_fields(&mut base, None);
+    let mut entries = managed::decode(live.and_then(managed_fields)).map_err(|e| failed("decode managed fields", e))?;
+    if entries.is_empty() {
+        let existing = Writer { manager: BEFORE_FIRST_APPLY, ..*writer };
+        let difference = compare(type_, Some(&created), Some(&base));
+        let difference = difference.map_err(|e| failed("create manager for existing fields", e))?;
+        record_update(type_, &mut entries, visible(difference, writer), &existing);
+    }
+
+    let own = field_set(type_, applied).map_err(|e| failed("get field set", e))?;
+    let own = own.without_subtrees(&FieldSet::of_paths(writer.resets));
+    let mut entry = writer.entry(true, own);
+    let last = entries.iter().position(|other| other.identity() == entry.identity()).map(|at| entries.remove(at));
+    let merged = merge(type_, Some(&base), Some(applied)).map_err(|e| failed("merge config", e))?.unwrap_or_default();
+    let mut object = match &last {
+        Some(last) => prune(type_, merged, &last.fields, &entries, &entry).map_err(|e| failed("prune fields", e))?,
+        None => merged,
+    };
+
+    let difference = compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", e))?;
+    let Comparison { removed, modified, added } = visible(difference, writer);
+    let changed = modified.union(added);
+    if !force {
+        let mut conflicts = conflict::find(&entries, &changed);
+        if writer.manager == KUBECTL && !conflicts.is_empty() {
+            last_applied::allow(type_, &base, writer, &mut conflicts);
+        }
+        if !conflicts.is_empty() {
+            return Err(Conflict::error(&conflicts));
+        }
+    }
+    for other in &mut entries {
+        other.fields = std::mem::take(&mut other.fields).without(&changed).without(&removed);
+    }
+    entry.fields = entry.fields.without(unowned());
+    if is_same(&base, &object) {
+        entry.time = last.and_then(|last| last.time);
+    }
+    entries.push(entry);
+    entries.retain(|entry| !entry.fields.is_empty());
+    let managers = managed::encode(entries);
+    if writer.manager == KUBECTL {
+        last_applied::update(&mut object, applied);
+    }
+    set_managed_fields(&mut object, managers);
+    Ok(object)
+}
+
+/// Removes what the manager applied last time (`last`), but not this time, and what nobody else owns.
+fn prune(
+    type_: TypeRef<'_>,
+    merged: Value,
+    last: &FieldSet<'_>,
+    others: &[Entry<'_>],
+    entry: &Entry<'_>,
+) -> Result<Value, String> {
+    if last.is_empty() {
+        return Ok(merged);
+    }
+    let last = with_parents(last.clone(), type_);
+    let all = with_parents(field_set(type_, &merged)?, type_);
+    let owned = others.iter().fold(entry.fields.clone(), |owned, other| owned.union(other.fields.clone()));
+
+    let without_last = remove(type_, &merged, &last);
+    let kept = with_parents(field_set(type_, &without_last)?, type_).union(with_parents(owned, type_));
+    let without_unowned = remove(type_, &merged, &all.clone().without(&kept));
+    let kept = with_parents(field_set(type_, &without_unowned)?, type_);
+    // Items that nobody owns stay unless this manager applied them.
+    Ok(remove(type_, &merged, &all.without(&kept).intersection(&last)))
+}

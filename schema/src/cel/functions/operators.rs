@@ -1,0 +1,173 @@
+//! Arithmetic, comparison and membership.
+
+use std::cmp::Ordering;
+use std::rc::Rc;
+
+use jiff::SignedDuration;
+
+use super::super::budget::{Budget, Error};
+use super::super::containers::List;
+use super::super::map_keys;
+use super::super::value::Value;
+use super::Called;
+
+pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
+    match (function, args) {
+        ("_==_" | "_!=_", [a, b]) => {
+            Some(charge_comparison(a, b, budget).map(|()| Value::Bool((a == b) == (function == "_==_"))))
+        }
+        ("_<_" | "_<=_" | "_>_" | "_>=_", [a, b]) => {
+            let order = a.compare(b)?;
+            let holds = match function {
+                "_<_" => order == Ordering::Less,
+                "_<=_" => order != Ordering::Greater,
+                "_>_" => order == Ordering::Greater,
+                _ => order != Ordering::Less,
+            };
+            Some(charge_comparison(a, b, budget).map(|()| Value::Bool(holds)))
+        }
+        ("@in", [item, Value::List(list)]) => Some(contains(list, item, budget).map(Value::Bool)),
+        ("@in", [key, Value::Map(map)]) => Some(Ok(Value::Bool(map.get(key).is_some()))),
+        ("_+_", [a, b]) => add(a, b, budget),
+        ("_-_" | "_*_" | "_/_" | "_%_", [a, b]) => arithmetic(function, a, b),
+        ("!_", [Value::Bool(flag)]) => Some(Ok(Value::Bool(!flag))),
+        ("-_", [Value::Int(number)]) => Some(checked(number.checked_neg().map(Value::Int), "integer overflow")),
+        ("-_", [Value::Double(number)]) => Some(Ok(Value::Double(-number))),
+        _ => None,
+    }
+}
+
+pub(super) fn contains<'v>(list: &List<'v>, item: &Value<'v>, budget: &mut Budget) -> Result<bool, Error> {
+    for other in list.iter() {
+        let other = other?;
+        charge_comparison(&other, item, budget)?;
+        if other == *item {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Comparing takes time proportional to the smaller value.
+pub(super) fn charge_comparison(a: &Value<'_>, b: &Value<'_>, budget: &mut Budget) -> Result<(), Error> {
+    budget.charge(a.size().min(b.size()) / 10 + 1)
+}
+
+fn checked<'v>(value: Option<Value<'v>>, why: &str) -> Result<Value<'v>, Error> {
+    value.ok_or_else(|| Error::failed(why))
+}
+
+fn add<'v>(a: &Value<'v>, b: &Value<'v>, budget: &mut Budget) -> Called<'v> {
+    Some(match (a, b) {
+        (Value::String(a), Value::String(b)) => {
+            budget.charge_text(a.len() + b.len()).map(|()| [&**a, &**b].concat().into())
+        }
+        (Value::Bytes(a), Value::Bytes(b)) => {
+            budget.charge_text(a.len() + b.len()).map(|()| Value::Bytes([&**a, &**b].concat().into()))
+        }
+        (Value::List(a), Value::List(b)) => budget.charge(a.len() + b.len()).and_then(|()| concatenate(a, b, budget)),
+        (Value::Int(a), Value::Int(b)) => checked(a.checked_add(*b).map(Value::Int), "integer overflow"),
+        (Value::Uint(a), Value::Uint(b)) => checked(a.checked_add(*b).map(Value::Uint), "unsigned integer overflow"),
+        (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
+        (Value::Duration(a), Value::Duration(b)) => {
+            checked(a.checked_add(*b).map(Value::Duration), "duration overflow")
+        }
+        (Value::Timestamp(time), Value::Duration(by)) | (Value::Duration(by), Value::Timestamp(time)) => {
+            let time = time.checked_add(SignedDuration::from_nanos(*by)).ok();
+            checked(time.map(Value::Timestamp), "timestamp overflow")
+        }
+        _ => return None,
+    })
+}
+
+/// Sets keep one of equal items, and maps the second of items with the same keys.
+fn concatenate<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<Value<'v>, Error> {
+    let mut items = a.items()?;
+    let Some(schema) = a.unordered() else {
+        items.extend(b.items()?);
+        return Ok(items.into_iter().collect());
+    };
+    let keys: Vec<&str> = schema.list_map_keys().collect();
+    for item in b.items()? {
+        budget.charge(items.len())?;
+        let key = map_keys(&item, &keys);
+        match items.iter_mut().find(|known| map_keys(known, &keys) == key) {
+            Some(known) => *known = item,
+            None => items.push(item),
+        }
+    }
+    Ok(items.into_iter().collect())
+}
+
+fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
+    Some(match (a, b) {
+        (Value::Int(a), Value::Int(b)) => {
+            if *b == 0 && matches!(operator, "_/_" | "_%_") {
+                return Some(Err(Error::failed(if operator == "_/_" {
+                    "division by zero"
+                } else {
+                    "modulus by zero"
+                })));
+            }
+            let result = match operator {
+                "_-_" => a.checked_sub(*b),
+                "_*_" => a.checked_mul(*b),
+                "_/_" => a.checked_div(*b),
+                _ => a.checked_rem(*b),
+            };
+            checked(result.map(Value::Int), "integer overflow")
+        }
+        (Value::Uint(a), Value::Uint(b)) => {
+            if *b == 0 && matches!(operator, "_/_" | "_%_") {
+                return Some(Err(Error::failed(if operator == "_/_" {
+                    "division by zero"
+                } else {
+                    "modulus by zero"
+                })));
+            }
+            let result = match operator {
+                "_-_" => a.checked_sub(*b),
+                "_*_" => a.checked_mul(*b),
+                "_/_" => a.checked_div(*b),
+                _ => a.checked_rem(*b),
+            };
+            checked(result.map(Value::Uint), "unsigned integer overflow")
+        }
+        (Value::Double(a), Value::Double(b)) => Ok(Value::Double(match operator {
+            "_-_" => a - b,
+            "_*_" => a * b,
+            "_/_" => a / b,
+            _ => return None,
+        })),
+        (Value::Duration(a), Value::Duration(b)) if operator == "_-_" => {
+            checked(a.checked_sub(*b).map(Value::Duration), "duration overflow")
+        }
+        (Value::Timestamp(time), Value::Duration(by)) if operator == "_-_" => {
+            let time = time.checked_sub(SignedDuration::from_nanos(*by)).ok();
+            checked(time.map(Value::Timestamp), "timestamp overflow")
+        }
+        (Value::Timestamp(a), Value::Timestamp(b)) if operator == "_-_" => {
+            let nanos = i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok();
+            checked(nanos.map(Value::Duration), "timestamp overflow")
+        }
+        _ => return None,
+    })
+}
+
+/// `optional.of` and its relatives.
+pub(super) fn optional<'v>(function: &str, args: &[Value<'v>]) -> Called<'v> {
+    Some(Ok(match (function, args) {
+        ("optional.none", []) => Value::Optional(None),
+        ("optional.of", [value]) => Value::Optional(Some(Rc::new(value.clone()))),
+        ("optional.ofNonZeroValue", [value]) => Value::Optional((!value.is_zero()).then(|| Rc::new(value.clone()))),
+        ("hasValue", [Value::Optional(value)]) => Value::Bool(value.is_some()),
+        ("value", [Value::Optional(value)]) => match value {
+            Some(value) => value.as_ref().clone(),
+            None => return Some(Err(Error::failed("optional.none() dereference"))),
+        },
+        ("or", [Value::Optional(None), other]) => other.clone(),
+        ("or", [value @ Value::Optional(_), _]) => value.clone(),
+        ("orValue", [Value::Optional(value), other]) => value.as_deref().unwrap_or(other).clone(),
+        _ => return None,
+    }))
+}

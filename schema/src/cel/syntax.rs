@@ -1,0 +1,127 @@
+//! The syntax tree of an expression.
+
+/// A node and its place in the text, in characters. For operators, selections and calls, that is the place of the
+/// operator, the dot or the parenthesis, because that is what error messages point to.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Node {
+    pub(super) at: usize,
+    pub(super) expr: Expr,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Expr {
+    Literal(Literal),
+    Name(String),
+    /// `a.b`, or `a.?b`.
+    Select {
+        operand: Box<Node>,
+        field: String,
+        is_optional: bool,
+    },
+    /// `has(a.b)`.
+    Has {
+        operand: Box<Node>,
+        field: String,
+    },
+    /// `a[b]`, or `a[?b]`.
+    Index {
+        operand: Box<Node>,
+        index: Box<Node>,
+        is_optional: bool,
+    },
+    /// A function or an operator such as `_+_`. A method's target is its first argument.
+    Call {
+        function: String,
+        is_method: bool,
+        args: Vec<Node>,
+    },
+    And(Vec<Node>),
+    Or(Vec<Node>),
+    /// Condition, then and else.
+    Conditional(Box<[Node; 3]>),
+    /// Items, and whether each is optional: `[?a]`.
+    List(Vec<(Node, bool)>),
+    /// Keys, values, and whether each entry is optional: `{?a: b}`.
+    Map(Vec<(Node, Node, bool)>),
+    /// `Object.spec{replicas: 3}`, which only mutations have.
+    Object {
+        type_: String,
+        fields: Vec<(String, Node)>,
+    },
+    Macro {
+        macro_: Macro,
+        target: Box<Node>,
+        variables: Vec<String>,
+        args: Vec<Node>,
+    },
+}
+
+impl Node {
+    fn parts(&self) -> Vec<&Self> {
+        match &self.expr {
+            Expr::Literal(_) | Expr::Name(_) => vec![],
+            Expr::Select { operand, .. } | Expr::Has { operand, .. } => vec![operand],
+            Expr::Index { operand, index, .. } => vec![operand, index],
+            Expr::Call { args, .. } | Expr::And(args) | Expr::Or(args) => args.iter().collect(),
+            Expr::Conditional(parts) => parts.iter().collect(),
+            Expr::List(items) => items.iter().map(|(item, _)| item).collect(),
+            Expr::Map(entries) => entries.iter().flat_map(|(key, value, _)| [key, value]).collect(),
+            Expr::Object { fields, .. } => fields.iter().map(|(_, field)| field).collect(),
+            Expr::Macro { target, args, .. } => args.iter().chain([target.as_ref()]).collect(),
+        }
+    }
+
+    /// Whether the expression reads a variable of this name.
+    pub(super) fn reads(&self, variable: &str) -> bool {
+        matches!(&self.expr, Expr::Name(name) if name == variable)
+            || self.parts().iter().any(|part| part.reads(variable))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Literal {
+    Null,
+    Bool(bool),
+    Int(i64),
+    Uint(u64),
+    Double(f64),
+    String(String),
+    Bytes(Vec<u8>),
+}
+
+/// Functions that evaluate an argument for each item of their target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Macro {
+    All,
+    Exists,
+    ExistsOne,
+    Filter,
+    /// With an optional condition as its first argument, as also the transformations.
+    Map,
+    TransformList,
+    TransformMap,
+    TransformMapEntry,
+    SortBy,
+    OptMap,
+    OptFlatMap,
+}
+
+impl Macro {
+    /// The macro that a call is, if the number of its arguments fits, and how many of them name variables.
+    pub(super) fn named(function: &str, args: usize) -> Option<(Self, usize)> {
+        Some(match (function, args) {
+            ("all", 2 | 3) => (Self::All, args - 1),
+            ("exists", 2 | 3) => (Self::Exists, args - 1),
+            ("exists_one", 2) | ("existsOne", 2 | 3) => (Self::ExistsOne, args - 1),
+            ("filter", 2) => (Self::Filter, 1),
+            ("map", 2 | 3) => (Self::Map, 1),
+            ("transformList", 3 | 4) => (Self::TransformList, 2),
+            ("transformMap", 3 | 4) => (Self::TransformMap, 2),
+            ("transformMapEntry", 3 | 4) => (Self::TransformMapEntry, 2),
+            ("sortBy", 2) => (Self::SortBy, 1),
+            ("optMap", 2) => (Self::OptMap, 1),
+            ("optFlatMap", 2) => (Self::OptFlatMap, 1),
+            _ => return None,
+        })
+    }
+}

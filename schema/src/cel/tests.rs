@@ -1,0 +1,96 @@
+//! Compares with the answers of Kubernetes' own code, which `schema/oracle/structural` recorded, and tests the limits.
+
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+const ANSWERS: &str = include_str!("../../oracle/structural/answers.json");
+
+fn run(text: &str) -> Result<Json, String> {
+    let compiled = Program::compile(text, &[], Place::Validation).map_err(|error| error.to_string())?;
+    let value = compiled.program.run(&[], &mut Budget::default()).map_err(|error| error.to_string())?;
+    value.to_json().map_err(|error| error.to_string())
+}
+
+/// Numbers are equal if their values are: the recorded ones are all floats.
+fn is_equal(ours: &Json, theirs: &Json) -> bool {
+    match (ours, theirs) {
+        (Json::Number(a), Json::Number(b)) => a.as_f64() == b.as_f64(),
+        (Json::Array(a), Json::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equal(a, b)),
+        (Json::Object(a), Json::Object(b)) => {
+            a.len() == b.len() && a.iter().all(|(name, a)| b.get(name).is_some_and(|b| is_equal(a, b)))
+        }
+        _ => ours == theirs,
+    }
+}
+
+#[test]
+fn expressions_have_the_results_of_kubernetes() {
+    let answers: Json = serde_json::from_str(ANSWERS).unwrap();
+    let mut differences = String::new();
+    for answer in answers["expressions"].as_array().unwrap() {
+        let text = answer["name"].as_str().unwrap();
+        let ours = run(text);
+        let is_same = match (&ours, answer["errors"][0].as_str()) {
+            (Ok(value), None) => is_equal(value, &answer["value"]),
+            // After the first syntax error, ours does not go on.
+            (Err(error), Some(expected)) => expected.starts_with(error),
+            _ => false,
+        };
+        if !is_same {
+            differences.push_str(&format!("\n{text}\n  ours   {ours:?}\n  theirs {answer}\n"));
+        }
+    }
+    assert!(differences.is_empty(), "{differences}");
+}
+
+#[test]
+fn an_expression_cannot_run_forever() {
+    for text in [
+        "lists.range(1000).all(a, lists.range(1000).all(b, lists.range(1000).all(c, true)))",
+        "lists.range(100).map(a, 'x').join('').replace('x', lists.range(10000).map(a, 'yyyyyyyyyyyyyyyyyyyyyy').join(''))",
+        "[1].map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])\
+         .map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])\
+         .map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])\
+         .map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a]).map(a, [a, a])",
+    ] {
+        assert_eq!(run(text), Err("operation cancelled: actual cost limit exceeded".to_owned()), "{text}");
+    }
+}
+
+#[test]
+fn a_deep_expression_does_not_compile() {
+    for text in ["(".repeat(10_000), "-a".repeat(5_000), "a.b".repeat(5_000), "[".repeat(10_000), "!".repeat(10_000)] {
+        assert!(run(&text).is_err());
+    }
+    let chain = vec!["true"; 10_000].join(" && ");
+    assert_eq!(run(&chain), Ok(json!(true)));
+}
+
+#[test]
+fn variables_without_a_type_are_read_from_json() {
+    let object = json!({"spec": {"replicas": 3, "x-y": "a"}, "items": [{"n": 1}, {"n": 2}]});
+    let text = "object.spec.replicas == 3 && object.spec.x__dash__y == 'a' && object.items.exists(i, i.n > 1)";
+    let program = Program::compile(text, &[("object", Type::Dyn)], Place::Validation).unwrap().program;
+    let result = program.run(&[("object", Value::from(&object))], &mut Budget::default());
+    assert_eq!(result, Ok(Value::Bool(true)));
+}
+
+#[test]
+fn policies_ask_the_authorizer() {
+    let ask = |question: &Question| Decision {
+        is_allowed: question.verb == "get" && question.resource == "pods" && question.namespace == "a",
+        ..Decision::default()
+    };
+    let request = Question { resource: "pods".into(), namespace: "a".into(), ..Question::default() };
+    let authorizer = Value::authorizer(ask, request);
+    for (text, expected) in [
+        ("authorizer.group('').resource('pods').namespace('a').check('get').allowed()", Ok(Value::Bool(true))),
+        ("authorizer.requestResource.check('get').allowed()", Ok(Value::Bool(true))),
+        ("authorizer.path('/healthz').check('get').allowed()", Ok(Value::Bool(false))),
+        ("[1, 2, 3].all(x, authorizer.requestResource.check('get').allowed())", Err(Error::OutOfBudget)),
+    ] {
+        let program = Program::compile(text, &[("authorizer", Type::AUTHORIZER)], Place::Validation).unwrap().program;
+        assert_eq!(program.run(&[("authorizer", authorizer.clone())], &mut Budget::default()), expected, "{text}");
+    }
+}

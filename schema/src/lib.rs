@@ -1,0 +1,40 @@
+//! The types of the Kubernetes API: decoding, validation and patches, as pure functions.
+//!
+//! The generated `table.txt` lists the fields of each message with type, protobuf tag, whether Go has a pointer, and how
+//! it merges. It drives protobuf decoding, strict validation, strategic merge patch and server-side apply.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
+
+pub mod apply;
+pub mod cel;
+pub mod limits;
+pub mod patch;
+pub mod protobuf;
+pub mod status;
+pub mod strict;
+pub mod structural;
+pub mod table;
+pub mod types;
+pub mod yaml;
+
+/// Group, version and kind of an object. `group` is empty for the core group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Gvk {
+    pub group: String,
+    pub version: String,
+    pub kind: String,
+}
+
+impl Gvk {
+    #[must_use]
+    pub fn new(group: &str, version: &str, kind: &str) -> Self {
+        Self { group: group.to_owned(), version: version.to_owned(), kind: kind.to_owned() }
+    }
+
+    /// `api_version` and `kind` as in an object: `batch/v1`, `Job`.
+    #[must_use]
+    pub fn from_api_version(api_version: &str, kind: &str) -> Self {
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        Self::new(group, version, kind)
+    }
+}

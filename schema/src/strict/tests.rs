@@ -1,0 +1,205 @@
+//! Invalid bodies and their error messages.
+
+use serde_json::json;
+
+use super::*;
+
+fn pod() -> Gvk {
+    Gvk::new("", "v1", "Pod")
+}
+
+fn strict_errors(raw: &str) -> Vec<String> {
+    check(&pod(), raw.as_bytes()).unwrap().strict_errors
+}
+
+fn refused(raw: &str) -> String {
+    let error = check(&pod(), raw.as_bytes()).unwrap_err();
+    assert_eq!(error.code, 400);
+    let prefix = "Pod in version \"v1\" cannot be handled as a Pod: ";
+    error.message.strip_prefix(prefix).unwrap_or(&error.message).to_owned()
+}
+
+#[test]
+fn unknown_fields_are_pruned_and_reported_with_their_path() {
+    let raw = r#"{"apiVersion": "v1", "kind": "Pod", "foo": 1, "metadata": {"name": "p", "labels": {"any": "thing"}},
+        "spec": {"containers": [{"name": "a"}, {"name": "b", "imag": "x", "env": [{"name": "E", "val": [{"x": 1}]}]}]}}"#;
+    let decoded = check(&pod(), raw.as_bytes()).unwrap();
+    let expected = [
+        "unknown field \"foo\"",
+        "unknown field \"spec.containers[1].imag\"",
+        "unknown field \"spec.containers[1].env[0].val\"",
+    ];
+    assert_eq!(decoded.strict_errors, expected);
+    let pruned = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "labels": {"any": "thing"}},
+        "spec": {"containers": [{"name": "a"}, {"name": "b", "env": [{"name": "E"}]}]}});
+    assert_eq!(decoded.value, pruned);
+    let mut whole: Value = serde_json::from_str(raw).unwrap();
+    assert_eq!(prune(&pod(), &mut whole).unwrap(), expected);
+    assert_eq!(whole, pruned);
+}
+
+#[test]
+fn duplicate_fields_are_reported_and_the_last_wins() {
+    let raw = r#"{"spec": {"nodeName": "a", "nodeName": "b", "nodeName": "c"}, "metadata": {"labels": {"x": "1", "x": "2"}}}"#;
+    let decoded = check(&pod(), raw.as_bytes()).unwrap();
+    assert_eq!(decoded.strict_errors, ["duplicate field \"spec.nodeName\"", "duplicate field \"metadata.labels.x\""]);
+    assert_eq!(decoded.value, json!({"spec": {"nodeName": "c"}, "metadata": {"labels": {"x": "2"}}}));
+    assert_eq!(
+        duplicates(br#"{"a": {"b": 1, "b": 2}, "c": [{"d": 1, "d": 1}]}"#),
+        ["duplicate field \"a.b\"", "duplicate field \"c[0].d\""]
+    );
+}
+
+#[test]
+fn strict_validation_reports_all_errors() {
+    let list = strict_errors(r#"{"spec": {"foo": 1, "hostname": "a", "hostname": "b"}}"#);
+    assert_eq!(
+        strict_decoding_error(&pod(), &list).message,
+        "Pod in version \"v1\" cannot be handled as a Pod: strict decoding error: \
+         unknown field \"spec.foo\", duplicate field \"spec.hostname\""
+    );
+}
+
+#[test]
+fn type_errors_match_gos_messages() {
+    for (raw, expected) in [
+        (
+            r#"{"spec": {"containers": [{"env": [{"name": "A", "value": 1}]}]}}"#,
+            "json: cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type string",
+        ),
+        (
+            r#"{"spec": {"containers": "nginx"}}"#,
+            "json: cannot unmarshal string into Go struct field PodSpec.spec.containers of type []v1.Container",
+        ),
+        (
+            r#"{"spec": {"terminationGracePeriodSeconds": "30"}}"#,
+            "json: cannot unmarshal string into Go struct field PodSpec.spec.terminationGracePeriodSeconds of type int64",
+        ),
+        (
+            r#"{"spec": {"priority": 1.5}}"#,
+            "json: cannot unmarshal number 1.5 into Go struct field PodSpec.spec.priority of type int32",
+        ),
+        (
+            r#"{"metadata": {"labels": {"a": true}}}"#,
+            "json: cannot unmarshal bool into Go struct field ObjectMeta.metadata.labels of type string",
+        ),
+        (r#"{"spec": []}"#, "json: cannot unmarshal array into Go struct field Pod.spec of type v1.PodSpec"),
+        ("[]", "json: cannot unmarshal array into Go value of type v1.Pod"),
+        (
+            r#"{"spec": {"containers": [{"resources": {"limits": {"cpu": "lots"}}}]}}"#,
+            "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
+        ),
+    ] {
+        assert_eq!(refused(raw), expected);
+    }
+}
+
+#[test]
+fn null_counts_as_absent() {
+    let raw = r#"{"metadata": {"creationTimestamp": null, "labels": null, "annotations": {"a": null}},
+        "spec": {"containers": [null], "hostname": null}}"#;
+    let decoded = check(&pod(), raw.as_bytes()).unwrap();
+    assert_eq!(decoded.value, json!({"metadata": {"annotations": {"a": ""}}, "spec": {"containers": [{}]}}));
+    assert!(decoded.strict_errors.is_empty());
+}
+
+#[test]
+fn invalid_json_is_rejected_and_unknown_kinds_are_only_parsed() {
+    assert!(refused("{\"spec\": ").contains("EOF"));
+    assert!(refused("{} {}").contains("trailing"));
+    let widget = Gvk::new("example.com", "v1", "Widget");
+    let decoded = check(&widget, br#"{"kind": "Widget", "spec": {"any": [1, null, "x"]}}"#).unwrap();
+    assert_eq!(decoded.value, json!({"kind": "Widget", "spec": {"any": [1, null, "x"]}}));
+}
+
+/// StatefulSet's volumeClaimTemplates are complete objects, unlike pod templates.
+#[test]
+fn embedded_objects_may_have_a_type() {
+    let set = Gvk::new("apps", "v1", "StatefulSet");
+    let raw = br#"{"spec": {"template": {"kind": "Pod"},
+        "volumeClaimTemplates": [{"apiVersion": "v1", "kind": "PersistentVolumeClaim"}]}}"#;
+    assert_eq!(check(&set, raw).unwrap().strict_errors, ["unknown field \"spec.template.kind\""]);
+}
+
+#[test]
+fn strict_errors_are_limited_in_number_and_length() {
+    let many: Vec<String> = (0..1000).map(|n| format!("\"u{n}\": 1")).collect();
+    assert_eq!(strict_errors(&format!("{{{}}}", many.join(","))).len(), limits::STRICT_ERRORS_MAX);
+    let long = "k".repeat(1 << 20);
+    let below = vec!["\"a\": 1"; 1000].join(",");
+    let errors = duplicates(format!("{{\"{long}\": {{{below}}}}}").as_bytes());
+    assert!(errors.len() == 1 && errors[0].len() < 2 * limits::FIELD_PATH_SIZE_MAX, "{}", errors[0].len());
+}
+
+/// Expected values are the output of `sigs.k8s.io/yaml` v1.6.0.
+#[test]
+fn yaml_is_parsed_as_in_go() {
+    let read = |text: &str| plain_yaml(text.as_bytes()).map(|value| value.to_string()).map_err(|error| error.code);
+    for (text, expected) in [
+        ("a: yes\nb: on\nc: n\nd: True\ne: ~", r#"{"a":true,"b":true,"c":false,"d":true,"e":null}"#),
+        ("a: 0x1F\nb: 1e3\nc: 1.50\nd: 010\ne: '010'", r#"{"a":31,"b":1000,"c":1.5,"d":8,"e":"010"}"#),
+        ("a: 18446744073709551615\nb: 1.0", r#"{"a":18446744073709551615,"b":1}"#),
+        ("a: 2020-01-01T00:00:00Z\nb: 12:30:45", r#"{"a":"2020-01-01T00:00:00Z","b":"12:30:45"}"#),
+        ("1: a\ntrue: b", r#"{"1":"a","true":"b"}"#),
+        ("a: 1\na: 2", r#"{"a":2}"#),
+        ("x: &x {a: 1, b: 2}\nz:\n  <<: *x\n  b: 3", r#"{"x":{"a":1,"b":2},"z":{"b":3,"a":1}}"#),
+        ("a: |\n  text\n  more\nb: >-\n  folded\n  text", r#"{"a":"text\nmore\n","b":"folded text"}"#),
+        ("a: !!binary aGVsbG8=\nb: !!str 12\nc: !foo bar", r#"{"a":"hello","b":"12","c":"bar"}"#),
+        ("{\"a\": [true, null]}", r#"{"a":[true,null]}"#),
+        ("", "null"),
+    ] {
+        assert_eq!(read(text).as_deref(), Ok(expected), "{text}");
+    }
+    for wrong in ["a: [1, 2", "a: *nope", "a: foo: bar", "a: @x", "[a, b]: c", "a: -.inf", "a: 1\n---\nb: 2"] {
+        assert_eq!(read(wrong), Err(400), "{wrong}");
+    }
+}
+
+#[test]
+fn yaml_bodies_are_validated_like_json() {
+    let decoded = check_yaml(&pod(), b"spec:\n  priority: 1.0\n  foo: 1\n  nodeName: a\n  nodeName: b\n").unwrap();
+    assert_eq!(decoded.value, json!({"spec": {"priority": 1, "nodeName": "b"}}));
+    assert_eq!(decoded.strict_errors, ["unknown field \"spec.foo\"", "duplicate field \"spec.nodeName\""]);
+}
+
+#[test]
+fn expansion_and_depth_of_yaml_are_limited() {
+    let list = |item: &str, count: usize| vec![item; count].join(",");
+    let aliases = list("*a", 10_000);
+    for (name, text) in [
+        ("values", format!("a: &a [{}]\nb: [{aliases}]", list("x", 10_000))),
+        ("text", format!("a: &a \"{}\"\nb: [{aliases}]", "x".repeat(10_000))),
+        ("depth", format!("{}x", "- ".repeat(1000))),
+        ("depth of a flow", format!("{}{}", "[".repeat(1000), "]".repeat(1000))),
+    ] {
+        let refused = plain_yaml(text.as_bytes()).unwrap_err();
+        assert!(refused.code == 400 && refused.message.len() < 1000, "{name}: {refused}");
+    }
+    let deep = format!("{}x", "- ".repeat(limits::OBJECT_DEPTH_MAX));
+    assert!(plain_yaml(deep.as_bytes()).is_ok(), "the maximum depth fits onto the stack");
+}
+
+/// In a CustomResourceDefinition, a boolean, a list or strings may replace a schema. Go decodes these leniently.
+#[test]
+fn schemas_of_custom_resources_have_simpler_forms() {
+    let gvk = Gvk::new("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+    let decoded = |schema: &str| {
+        let body = format!(r#"{{"spec": {{"versions": [{{"schema": {{"openAPIV3Schema": {schema}}}}}]}}}}"#);
+        check(&gvk, body.as_bytes())
+    };
+    let valid = decoded(
+        r#"{"x-kubernetes-list-type": "map", "default": {"any": 1}, "additionalProperties": false, "items": {"nonsense": 1},
+            "additionalItems": {"type": "string", "nonsense": 1}, "dependencies": {"a": ["b"], "c": {}}, "nonsense": 1}"#,
+    )
+    .unwrap();
+    assert_eq!(valid.strict_errors, [r#"unknown field "spec.versions[0].schema.openAPIV3Schema.nonsense""#]);
+    let schema = &valid.value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    assert_eq!(
+        *schema,
+        json!({"x-kubernetes-list-type": "map", "default": {"any": 1}, "additionalProperties": false, "items": {},
+            "additionalItems": {"type": "string"}, "dependencies": {"a": ["b"], "c": {}}})
+    );
+    assert!(decoded(r#"{"items": [{"type": "string"}, {}]}"#).unwrap().strict_errors.is_empty());
+    let error = decoded(r#"{"additionalProperties": "yes"}"#).unwrap_err();
+    assert!(error.message.ends_with("boolean or JSON schema expected"), "{}", error.message);
+}

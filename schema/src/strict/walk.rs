@@ -1,0 +1,388 @@
+//! The decoder: a serde visitor that tracks its position and the expected type.
+
+use std::fmt;
+
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Number, Value};
+
+use super::leaf;
+use crate::limits;
+use crate::status::truncated;
+use crate::table::{Element, Field, Message, Shape, Simpler, Table};
+
+/// State of a decoding pass.
+#[derive(Debug, Default)]
+pub(super) struct Walk {
+    /// Without duplicates, at most [`limits::STRICT_ERRORS_MAX`].
+    pub(super) strict_errors: Vec<String>,
+    /// Integral floats are integers, because YAML does not distinguish them.
+    is_yaml: bool,
+    /// Number of values and typed objects so far, aliases included.
+    values: usize,
+    objects: usize,
+    /// The first type error. After it, only the syntax is checked.
+    pub(super) type_error: Option<String>,
+    path: Vec<Step>,
+    /// The enclosing messages, innermost last.
+    messages: Vec<&'static Message>,
+    /// Enclosing [`Element::SchemaOr`]. In them, as in Go, unknown fields are dropped without an error.
+    lenient_levels: usize,
+}
+
+#[derive(Debug)]
+enum Step {
+    /// A message field.
+    Field(&'static str),
+    /// A map key, or a field without a schema.
+    Key(String),
+    Index(usize),
+}
+
+/// The expected type of a value.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Expect {
+    Message(&'static Message),
+    Field(&'static Field),
+    /// An item of a list field, or a value of a map field.
+    Element(&'static Field),
+    /// A list in a map of lists.
+    ListInMap(&'static Field),
+    /// An item of a list that replaces a JSON schema.
+    SimplerItem(Element),
+    /// Any JSON.
+    Anything,
+}
+
+/// The value at the current position. Decodes `null` as `None`.
+pub(super) struct Node<'w> {
+    pub(super) walk: &'w mut Walk,
+    pub(super) expect: Expect,
+}
+
+impl Walk {
+    pub(super) fn of_yaml() -> Self {
+        Self { is_yaml: true, ..Self::default() }
+    }
+
+    /// Reports paths below `path`.
+    pub(super) fn below(path: &str) -> Self {
+        Self { path: vec![Step::Key(path.to_owned())], ..Self::default() }
+    }
+
+    /// `spec.containers[0].image`, ending with `last`, and truncated if long.
+    fn path_to(&self, last: &str) -> String {
+        let mut path = String::new();
+        for step in &self.path {
+            match step {
+                Step::Index(at) => path.push_str(&format!("[{at}]")),
+                Step::Field(name) => push_name(&mut path, name),
+                Step::Key(name) => push_name(&mut path, name),
+            }
+            if path.len() > limits::FIELD_PATH_SIZE_MAX {
+                break;
+            }
+        }
+        push_name(&mut path, last);
+        truncated(&path, limits::FIELD_PATH_SIZE_MAX).into_owned()
+    }
+
+    /// Records `unknown field "…"` or `duplicate field "…"`, up to the limit.
+    fn strict_error(&mut self, what: &str, field: &str) {
+        if self.lenient_levels > 0 || self.strict_errors.len() >= limits::STRICT_ERRORS_MAX {
+            return;
+        }
+        let error = format!("{what} field \"{}\"", self.path_to(field));
+        if !self.strict_errors.contains(&error) {
+            self.strict_errors.push(error);
+        }
+    }
+
+    /// Counts a value before memory is allocated for it.
+    fn count<E: Error>(&mut self) -> Result<(), E> {
+        self.values += 1;
+        match self.values > limits::BODY_VALUES_MAX {
+            true => Err(E::custom(format_args!("more than {} values", limits::BODY_VALUES_MAX))),
+            false => Ok(()),
+        }
+    }
+
+    /// Counts a typed object, which will grow by its defaults.
+    fn count_object<E: Error>(&mut self) -> Result<(), E> {
+        self.objects += 1;
+        match self.objects > limits::BODY_OBJECTS_MAX {
+            true => Err(E::custom(format_args!("more than {} objects", limits::BODY_OBJECTS_MAX))),
+            false => Ok(()),
+        }
+    }
+
+    /// Like Go, names the innermost struct and the path without indices.
+    fn wrong_type(&mut self, got: &str, expected: &str) {
+        if self.type_error.is_some() {
+            return;
+        }
+        let names: Vec<&str> =
+            self.path.iter().filter_map(|s| if let Step::Field(n) = s { Some(*n) } else { None }).collect();
+        let place = match self.messages.last() {
+            Some(message) if !names.is_empty() => format!("struct field {}.{}", message.short_name(), names.join(".")),
+            _ => "value".to_owned(),
+        };
+        self.fail(format!("json: cannot unmarshal {got} into Go {place} of type {expected}"));
+    }
+
+    fn fail(&mut self, error: String) {
+        self.type_error.get_or_insert(error);
+    }
+}
+
+fn push_name(path: &mut String, name: &str) {
+    if !path.is_empty() {
+        path.push('.');
+    }
+    path.push_str(&truncated(name, limits::FIELD_PATH_SIZE_MAX));
+}
+
+impl Expect {
+    /// The name of the Go type.
+    fn go_type(self) -> String {
+        match self {
+            Self::Message(message) => go_message(message),
+            Self::Field(field) => match field.shape {
+                Shape::One => go_element(field.element),
+                Shape::List => format!("[]{}", go_element(field.element)),
+                Shape::Map => format!("map[string]{}", go_element(field.element)),
+                Shape::MapOfLists => format!("map[string][]{}", go_element(field.element)),
+            },
+            Self::Element(field) => go_element(field.element),
+            Self::ListInMap(field) => format!("[]{}", go_element(field.element)),
+            Self::SimplerItem(element) => go_element(element),
+            Self::Anything => "interface {}".to_owned(),
+        }
+    }
+
+    /// The expected scalar or message; `None` for a list or a map.
+    fn element(self) -> Option<Element> {
+        match self {
+            Self::Field(field) if field.shape == Shape::One => Some(field.element),
+            Self::Element(field) => Some(field.element),
+            Self::SimplerItem(element) => Some(element),
+            _ => None,
+        }
+    }
+
+    fn message(self) -> Option<&'static Message> {
+        match (self, self.element()) {
+            (Self::Message(message), _) => Some(message),
+            (_, Some(Element::Message(id) | Element::SchemaOr(_, id))) => Some(Table::get().message(id)),
+            _ => None,
+        }
+    }
+
+    /// The items of a list that replaces a JSON schema.
+    fn simpler_item(self) -> Option<Self> {
+        match self.element() {
+            Some(Element::SchemaOr(Simpler::List, id)) => Some(Self::SimplerItem(Element::Message(id))),
+            Some(Element::SchemaOr(Simpler::Strings, _)) => Some(Self::SimplerItem(Element::String)),
+            _ => None,
+        }
+    }
+
+    fn is_lenient(self) -> bool {
+        matches!(self.element(), Some(Element::SchemaOr(..)))
+    }
+
+    fn is_untyped(self) -> bool {
+        matches!(self, Self::Anything) || matches!(self.element(), Some(Element::Raw | Element::Fields))
+    }
+}
+
+/// `v1.Container`.
+fn go_message(message: &Message) -> String {
+    let package = message.name.rsplit('.').nth(1).unwrap_or_default();
+    format!("{package}.{}", message.short_name())
+}
+
+fn go_element(element: Element) -> String {
+    let name = match element {
+        Element::String => "string",
+        Element::Int32 => "int32",
+        Element::Int64 => "int64",
+        Element::Double => "float64",
+        Element::Bool => "bool",
+        Element::Bytes => "[]uint8",
+        Element::Quantity => "resource.Quantity",
+        Element::IntOrString => "intstr.IntOrString",
+        Element::Time => "v1.Time",
+        Element::MicroTime => "v1.MicroTime",
+        Element::Raw => "runtime.RawExtension",
+        Element::Fields => "v1.FieldsV1",
+        Element::SchemaOr(Simpler::Bool, _) => "v1.JSONSchemaPropsOrBool",
+        Element::SchemaOr(Simpler::List, _) => "v1.JSONSchemaPropsOrArray",
+        Element::SchemaOr(Simpler::Strings, _) => "v1.JSONSchemaPropsOrStringArray",
+        Element::Message(id) => return go_message(Table::get().message(id)),
+    };
+    name.to_owned()
+}
+
+/// 2^53: smaller integral floats are exact.
+const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
+
+impl<'de> DeserializeSeed<'de> for Node<'_> {
+    type Value = Option<Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        self.walk.count()?;
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Node<'_> {
+    type Value = Option<Value>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Self::Value, E> {
+        Ok(self.scalar(value.into(), "bool"))
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Self::Value, E> {
+        Ok(self.scalar(value.into(), "number"))
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Self::Value, E> {
+        Ok(self.scalar(value.into(), "number"))
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Self::Value, E> {
+        if self.walk.is_yaml && value.fract() == 0.0 && value.abs() < EXACT_INTEGERS {
+            return self.visit_i64(value as i64);
+        }
+        let number = Number::from_f64(value).ok_or_else(|| E::custom("a number is not finite"))?;
+        Ok(self.scalar(number.into(), "number"))
+    }
+
+    fn visit_str<E: Error>(self, value: &str) -> Result<Self::Value, E> {
+        Ok(self.scalar(value.into(), "string"))
+    }
+
+    fn visit_string<E: Error>(self, value: String) -> Result<Self::Value, E> {
+        Ok(self.scalar(value.into(), "string"))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
+        let Self { walk, expect } = self;
+        let item = match expect {
+            Expect::Field(field) if field.shape == Shape::List => Expect::Element(field),
+            Expect::ListInMap(field) => Expect::Element(field),
+            expect if expect.is_untyped() => Expect::Anything,
+            expect => match expect.simpler_item() {
+                Some(item) => item,
+                None => {
+                    walk.wrong_type("array", &expect.go_type());
+                    while seq.next_element::<IgnoredAny>()?.is_some() {}
+                    return Ok(None);
+                }
+            },
+        };
+        walk.lenient_levels += usize::from(expect.is_lenient());
+        let mut items = Vec::new();
+        loop {
+            walk.path.push(Step::Index(items.len()));
+            let next = seq.next_element_seed(Node { walk: &mut *walk, expect: item })?;
+            walk.path.pop();
+            let Some(value) = next else { break };
+            items.push(value.unwrap_or_else(|| leaf::zero(item.element())));
+        }
+        walk.lenient_levels -= usize::from(expect.is_lenient());
+        Ok(Some(Value::Array(items)))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let Self { walk, expect } = self;
+        if let Some(message) = expect.message() {
+            walk.count_object()?;
+            walk.messages.push(message);
+            walk.lenient_levels += usize::from(expect.is_lenient());
+            let object = message_fields(walk, message, map)?;
+            walk.lenient_levels -= usize::from(expect.is_lenient());
+            walk.messages.pop();
+            return Ok(Some(Value::Object(object)));
+        }
+        let value = match expect {
+            Expect::Field(field) if field.shape == Shape::Map => Expect::Element(field),
+            Expect::Field(field) if field.shape == Shape::MapOfLists => Expect::ListInMap(field),
+            expect if expect.is_untyped() => Expect::Anything,
+            expect => {
+                walk.wrong_type("object", &expect.go_type());
+                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
+                return Ok(None);
+            }
+        };
+        let mut object = Map::new();
+        while let Some(key) = map.next_key::<String>()? {
+            if object.contains_key(&key) {
+                walk.strict_error("duplicate", &key);
+            }
+            walk.path.push(Step::Key(key.clone()));
+            let entry = map.next_value_seed(Node { walk: &mut *walk, expect: value })?;
+            walk.path.pop();
+            object.insert(key, entry.unwrap_or_else(|| leaf::zero(value.element())));
+        }
+        Ok(Some(Value::Object(object)))
+    }
+}
+
+fn message_fields<'de, A: MapAccess<'de>>(
+    walk: &mut Walk,
+    message: &'static Message,
+    mut map: A,
+) -> Result<Map<String, Value>, A::Error> {
+    let mut object = Map::new();
+    let mut seen: Vec<&'static str> = Vec::new();
+    while let Some(key) = map.next_key::<String>()? {
+        let (name, expect) = match message.field(&key) {
+            Some(field) => (field.name, Expect::Field(field)),
+            None if message.is_kind && key == "apiVersion" => ("apiVersion", Expect::Anything),
+            None if message.is_kind && key == "kind" => ("kind", Expect::Anything),
+            None => {
+                map.next_value::<IgnoredAny>()?;
+                walk.strict_error("unknown", &key);
+                continue;
+            }
+        };
+        if seen.contains(&name) {
+            walk.strict_error("duplicate", name);
+        } else {
+            seen.push(name);
+        }
+        walk.path.push(Step::Field(name));
+        let value = map.next_value_seed(Node { walk: &mut *walk, expect })?;
+        walk.path.pop();
+        if let Some(value) = value {
+            object.insert(key, value);
+        }
+    }
+    Ok(object)
+}
+
+impl Node<'_> {
+    fn scalar(self, value: Value, got: &str) -> Option<Value> {
+        if self.expect.is_untyped() {
+            return Some(value);
+        }
+        match self.expect.element().map(|element| leaf::read(element, value)) {
+            Some(Ok(value)) => return Some(value),
+            Some(Err(leaf::Invalid::Format(why))) => self.walk.fail(why),
+            Some(Err(leaf::Invalid::Number(number))) => {
+                self.walk.wrong_type(&format!("number {number}"), &self.expect.go_type());
+            }
+            Some(Err(leaf::Invalid::Type)) | None => self.walk.wrong_type(got, &self.expect.go_type()),
+        }
+        None
+    }
+}

@@ -1,0 +1,117 @@
+//! How a definition converts objects between versions.
+
+use kontiki_rules::names::{dns1035_label, dns1123_subdomain};
+use serde_json::Value;
+
+use super::names::check_choice;
+use super::{errors, list, text};
+use crate::status::FieldError;
+
+const CLIENT: &str = "spec.conversion.webhookClientConfig";
+
+pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
+    if conversion.is_null() {
+        return;
+    }
+    check_choice("spec.conversion.strategy", &conversion["strategy"], &["None", "Webhook"], errors);
+    let client = &conversion["webhook"]["clientConfig"];
+    let reviews = &conversion["webhook"]["conversionReviewVersions"];
+    if conversion["strategy"] == "Webhook" {
+        check_client(client, errors);
+        check_review_versions(reviews, errors);
+        return;
+    }
+    let why = "should not be set when strategy is not set to Webhook";
+    if !client.is_null() {
+        errors.push(FieldError::forbidden(CLIENT, why));
+    }
+    if !list(reviews).is_empty() {
+        errors.push(FieldError::forbidden("spec.conversion.conversionReviewVersions", why));
+    }
+}
+
+fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
+    if client.is_null() {
+        errors.push(FieldError::required(CLIENT, "required when strategy is set to Webhook"));
+        return;
+    }
+    match (client["url"].as_str(), client["service"].is_object()) {
+        (Some(url), false) => check_url(url, &format!("{CLIENT}.url"), errors),
+        (None, true) => check_service(&client["service"], &format!("{CLIENT}.service"), errors),
+        _ => errors.push(FieldError::required(CLIENT, "exactly one of url or service is required")),
+    }
+}
+
+/// A webhook's URL: `https://host[/path]`.
+fn check_url(url: &str, field: &str, errors: &mut Vec<FieldError>) {
+    let form = "; desired format: https://host[/path]";
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    let mut refuse = |value: &str, why: String| errors.push(errors::invalid(field, &value.into(), &why));
+    if scheme != "https" {
+        refuse(scheme, format!("'https' is the only allowed URL scheme{form}"));
+    }
+    let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
+    if host.is_empty() {
+        refuse(host, format!("host must be specified{form}"));
+    }
+    for (part, called) in [(user, "user information is"), (fragment, "fragments are"), (query, "query parameters are")]
+    {
+        if !part.is_empty() {
+            refuse(part, format!("{called} not permitted in the URL"));
+        }
+    }
+}
+
+fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
+    for name in ["name", "namespace"] {
+        if text(&service[name]).is_empty() {
+            errors.push(FieldError::required(format!("{field}.{name}"), ""));
+        }
+    }
+    let port = &service["port"];
+    if !port.is_null() && !port.as_i64().is_some_and(|port| (1..=65535).contains(&port)) {
+        let why = "port is not valid: must be between 1 and 65535, inclusive";
+        errors.push(errors::invalid(format!("{field}.port"), port, why));
+    }
+    let path = text(&service["path"]);
+    let mut refuse = |why: String| errors.push(errors::invalid(format!("{field}.path"), &path.into(), &why));
+    if path.is_empty() || path == "/" {
+        return;
+    }
+    if !path.starts_with('/') {
+        refuse("must start with a '/'".to_owned());
+    }
+    // Like upstream, takes the first character for a slash.
+    let mut segments = path.chars();
+    segments.next();
+    let segments = segments.as_str();
+    for (at, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
+        if segment.is_empty() {
+            refuse(format!("segment[{at}] may not be empty"));
+        } else if let Some(why) = dns1123_subdomain(segment) {
+            refuse(format!("segment[{at}]: {why}"));
+        }
+    }
+}
+
+fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
+    let field = "spec.conversion.conversionReviewVersions";
+    let names = list(versions);
+    if names.is_empty() {
+        errors.push(FieldError::required(field, ""));
+        return;
+    }
+    for (at, name) in names.iter().enumerate() {
+        if names[..at].contains(name) {
+            errors.push(errors::invalid(format!("{field}[{at}]"), name, "duplicate version"));
+        } else if let Some(why) = dns1035_label(text(name)) {
+            errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));
+        }
+    }
+    if !names.iter().any(|name| matches!(text(name), "v1" | "v1beta1")) {
+        errors.push(errors::invalid(field, versions, "must include at least one of v1, v1beta1"));
+    }
+}

@@ -1,0 +1,80 @@
+//! What is accepted in a schema although it has no effect, or not everywhere.
+
+use serde_json::Value;
+
+use super::list;
+use crate::structural::formats;
+use crate::structural::schema::Props;
+
+/// `Warning` headers for a definition. Those that `old` already caused are not repeated.
+#[must_use]
+pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<String> {
+    let before = old.map(warnings).unwrap_or_default();
+    let mut warnings = warnings(definition);
+    warnings.retain(|warning| !before.contains(warning));
+    warnings
+}
+
+fn warnings(definition: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for version in list(&definition["spec"]["versions"]) {
+        if let Some(schema) = version["schema"]["openAPIV3Schema"].as_object() {
+            walk(Props(schema), &mut warnings);
+        }
+    }
+    warnings.sort_unstable();
+    warnings.dedup();
+    warnings
+}
+
+fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
+    let format = schema.text("format");
+    let is_known = match schema.text("type") {
+        "" | "string" => formats::is_known(format),
+        "integer" => matches!(format, "int32" | "int64"),
+        "number" => matches!(format, "float" | "double"),
+        _ => false,
+    };
+    if !format.is_empty() && !is_known {
+        warnings.push(format!("unrecognized format {format:?}"));
+    }
+    if let Some(item) = schema.nested("items") {
+        let type_ = item.text("type");
+        if schema.text("x-kubernetes-list-type") == "set" && matches!(type_, "object" | "array") {
+            warnings.push(format!(
+                "x-kubernetes-list-type: set for items of type {type_:?} is not supported by server-side apply or CEL \
+                 validation rules"
+            ));
+        }
+        walk(item, warnings);
+    }
+    schema.nested_by_name("properties").for_each(|(_, property)| walk(property, warnings));
+    for name in ["not", "additionalProperties"] {
+        schema.nested(name).into_iter().for_each(|schema| walk(schema, warnings));
+    }
+    for name in ["allOf", "anyOf", "oneOf"] {
+        schema.list(name).iter().filter_map(Value::as_object).for_each(|schema| walk(Props(schema), warnings));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn formats_without_effect_are_named_once() {
+        let definition = |format: &str| {
+            json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"properties": {
+                "a": {"type": "string", "format": format},
+                "b": {"type": "string", "format": "date-time"},
+                "c": {"type": "integer", "format": "int32"},
+            }}}}]}})
+        };
+        let odd = definition("color");
+        assert_eq!(definition_warnings(&odd, None), ["unrecognized format \"color\""]);
+        assert!(definition_warnings(&odd, Some(&odd)).is_empty());
+        assert!(definition_warnings(&definition("uuid"), None).is_empty());
+    }
+}

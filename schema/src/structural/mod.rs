@@ -1,0 +1,88 @@
+//! What custom resources need from their schema: pruning, defaults, validation, printer columns, and the checks of the
+//! definition itself.
+//!
+//! All functions are pure. [`Schema`] is the parsed `openAPIV3Schema` of one version. Messages and field paths are those
+//! of `k8s.io/apiextensions-apiserver`. A write passes through [`decode`], [`apply_defaults`] and [`validate_object`].
+
+mod schema;
+
+mod path;
+
+mod prune;
+
+mod defaults;
+
+mod metadata;
+
+mod validate;
+
+mod rules;
+
+mod definition;
+
+mod columns;
+mod scale;
+
+pub(crate) mod errors;
+mod field_path;
+pub(crate) mod formats;
+mod json_path;
+mod lists;
+mod map_list;
+mod numbers;
+pub(crate) mod pattern;
+
+use serde_json::Value;
+
+pub use columns::Columns;
+pub use defaults::apply_defaults;
+pub use definition::{default_definition, definition_warnings, validate_definition};
+pub use lists::validate_lists;
+pub use metadata::{Origin, validate_embedded};
+pub use prune::{prune, prune_nulls};
+pub use rules::Rules;
+pub use scale::ScalePaths;
+pub use schema::{Additional, Limits, ListType, MapType, Rule, Schema, Type};
+pub use validate::validate;
+
+use crate::limits;
+use crate::status::FieldError;
+
+/// Brings a decoded custom resource into the form of its schema: without unknown fields and forbidden nulls, and with
+/// well-formed metadata. Returns the strict decoding errors: `unknown field "spec.x"`.
+///
+/// The error is one of type, for a 400.
+pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec<String>, String> {
+    let mut unknown = match object.as_object_mut() {
+        Some(map) => metadata::coerce_metadata(map, &path::Path::Root, origin)?,
+        None => Vec::new(),
+    };
+    unknown.extend(prune(object, schema));
+    prune_nulls(object, schema);
+    unknown.extend(metadata::coerce_embedded(object, schema, origin)?);
+    unknown.truncate(limits::STRICT_ERRORS_MAX);
+    Ok(unknown.into_iter().map(|path| format!("unknown field \"{path}\"")).collect())
+}
+
+/// Validates a custom resource, except for its own metadata. `old` is the object before an update.
+#[must_use]
+pub fn validate_object(object: &Value, schema: &Schema, rules: &Rules, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = validate(object, schema, "", old);
+    errors.extend(validate_embedded(object, schema));
+    if old.is_none_or(|old| validate_lists(old, schema).is_empty()) {
+        errors.extend(validate_lists(object, schema));
+    }
+    // Rules rely on types and required fields.
+    let blocks = |error: &FieldError| !matches!(error.reason, "FieldValueInvalid" | "FieldValueDuplicate");
+    if !errors.iter().any(blocks) {
+        errors.extend(rules.validate(object, schema, old));
+    } else if rules.is_some() {
+        let why = "some validation rules were not checked because the object was invalid; correct the existing errors to \
+                   complete validation";
+        errors.push(errors::invalid("<nil>", &Value::Null, why));
+    }
+    errors
+}
+
+#[cfg(test)]
+mod oracle;

@@ -1,0 +1,124 @@
+//! Compares with the answers of Kubernetes' own code, which `schema/oracle/structural` recorded.
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::*;
+
+const CASES: &str = include_str!("../../oracle/structural/cases.yaml");
+const ANSWERS: &str = include_str!("../../oracle/structural/answers.json");
+
+/// What Kubernetes answered to a case.
+#[derive(Debug, Deserialize)]
+struct Answer {
+    name: String,
+    #[serde(default)]
+    unknown: Vec<String>,
+    #[serde(default)]
+    object: Value,
+    #[serde(default)]
+    errors: Vec<String>,
+}
+
+fn cases() -> Value {
+    crate::strict::plain_yaml(CASES.as_bytes()).unwrap()
+}
+
+fn answers(kind: &str) -> Vec<Answer> {
+    let mut answers: HashMap<String, Vec<Answer>> = serde_json::from_str(ANSWERS).unwrap();
+    answers.remove(kind).unwrap()
+}
+
+fn sorted(errors: &[FieldError]) -> Vec<String> {
+    let mut texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+    texts.sort_unstable();
+    texts
+}
+
+/// Collects differences, so that one run shows them all.
+#[derive(Default)]
+struct Differences(String);
+
+impl Differences {
+    fn compare<T: PartialEq + std::fmt::Debug>(&mut self, name: &str, what: &str, ours: &T, theirs: &T) {
+        if ours != theirs {
+            self.0.push_str(&format!("\n{name}, {what}:\n  ours   {ours:#?}\n  theirs {theirs:#?}\n"));
+        }
+    }
+
+    fn finish(self) {
+        assert!(self.0.is_empty(), "{}", self.0);
+    }
+}
+
+#[test]
+fn objects_are_treated_as_in_kubernetes() {
+    let cases = cases();
+    let mut differences = Differences::default();
+    for (case, answer) in cases["objects"].as_array().unwrap().iter().zip(answers("objects")) {
+        let name = &answer.name;
+        assert_eq!(case["name"], **name);
+        let schema = Schema::parse(&cases["schemas"][case["schema"].as_str().unwrap()]).unwrap();
+        let mut object = case["object"].clone();
+        let unknown = match decode(&mut object, &schema, Origin::Request) {
+            Ok(unknown) => unknown,
+            Err(error) => {
+                differences.compare(name, "error", &vec![error], &answer.errors);
+                continue;
+            }
+        };
+        apply_defaults(&mut object, &schema);
+        let expected: Vec<String> = answer.unknown.iter().map(|path| format!("unknown field \"{path}\"")).collect();
+        differences.compare(name, "unknown fields", &unknown, &expected);
+        // The record leaves out empty objects.
+        if answer.object != Value::Null {
+            differences.compare(name, "object", &object, &answer.object);
+        }
+        let old = case.get("old");
+        let errors = validate_object(&object, &schema, &Rules::compile(&schema), old);
+        differences.compare(name, "errors", &sorted(&errors), &answer.errors);
+    }
+    differences.finish();
+}
+
+fn merge(into: &mut Map<String, Value>, change: &Value) {
+    for (name, value) in change.as_object().into_iter().flatten() {
+        match (into.get_mut(name), value) {
+            (Some(Value::Object(into)), Value::Object(_)) => merge(into, value),
+            _ => _ = into.insert(name.clone(), value.clone()),
+        }
+    }
+}
+
+fn definition(change: &Value) -> Value {
+    let mut definition = json!({
+        "metadata": {"name": "crontabs.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Namespaced",
+            "names": {"plural": "crontabs", "kind": "CronTab"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {
+                "type": "object",
+                "properties": {"spec": {"type": "object", "properties": {"replicas": {"type": "integer"}}}},
+            }}}],
+        },
+    });
+    merge(definition.as_object_mut().unwrap(), change);
+    default_definition(&mut definition);
+    definition
+}
+
+#[test]
+fn definitions_are_treated_as_in_kubernetes() {
+    let cases = cases();
+    let mut differences = Differences::default();
+    for (case, answer) in cases["definitions"].as_array().unwrap().iter().zip(answers("definitions")) {
+        assert_eq!(case["name"], *answer.name);
+        let old = case.get("old").map(definition);
+        let errors = validate_definition(&definition(&case["change"]), old.as_ref());
+        differences.compare(&answer.name, "errors", &sorted(&errors), &answer.errors);
+    }
+    differences.finish();
+}

@@ -1,0 +1,294 @@
+//! `x-kubernetes-validations`: rules in CEL that a schema has at any value.
+
+use serde_json::Value as Json;
+
+use super::errors;
+use super::field_path;
+use super::map_list::{MapList, is_unchanged};
+use super::path::Path;
+use super::schema::{Rule, Schema, Type as SchemaType};
+use crate::cel::{Budget, Error, Place, Program, Type, Value, can_be};
+use crate::limits;
+use crate::status::FieldError;
+
+/// The compiled rules of a schema.
+#[derive(Debug, Default)]
+pub struct Rules(Option<Node>);
+
+/// The rules of a value and of its parts. There is none for values without rules.
+#[derive(Debug)]
+struct Node {
+    rules: Vec<CompiledRule>,
+    /// Sorted by name.
+    properties: Vec<(Box<str>, Node)>,
+    additional: Option<Box<Node>>,
+    item: Option<Box<Node>>,
+}
+
+#[derive(Debug)]
+pub(super) struct CompiledRule {
+    rule: Rule,
+    program: Result<Program, String>,
+    message: Option<Result<Program, String>>,
+    pub(super) reads_old_self: bool,
+    /// Where failures are reported, below the value.
+    field_path: Option<String>,
+}
+
+impl Rules {
+    /// Compiles all rules. One that does not compile fails for each object.
+    #[must_use]
+    pub fn compile(schema: &Schema) -> Self {
+        Self(Node::compile(schema, true))
+    }
+
+    /// Whether there is any rule.
+    #[must_use]
+    pub fn is_some(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Checks an object, or the update of `old`. Rules that only fail for values which the update does not change are
+    /// ignored.
+    #[must_use]
+    pub fn validate(&self, object: &Json, schema: &Schema, old: Option<&Json>) -> Vec<FieldError> {
+        self.validate_at(object, schema, old, &Path::Root)
+    }
+
+    pub(super) fn validate_at(
+        &self,
+        value: &Json,
+        schema: &Schema,
+        old: Option<&Json>,
+        path: &Path<'_>,
+    ) -> Vec<FieldError> {
+        let Some(node) = &self.0 else { return Vec::new() };
+        let mut evaluation = Evaluation { budget: Budget::default(), errors: Vec::new(), is_over: false };
+        evaluation.node(node, Spot { value, old, schema, unchanged_in: None }, path);
+        evaluation.errors
+    }
+}
+
+impl Node {
+    fn compile(schema: &Schema, is_resource: bool) -> Option<Self> {
+        let part = |schema: &Schema| Self::compile(schema, schema.is_embedded_resource);
+        let node = Self {
+            rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, schema, is_resource)).collect(),
+            properties: schema.properties().filter_map(|(name, schema)| Some((name.into(), part(schema)?))).collect(),
+            additional: schema.additional_schema().and_then(part).map(Box::new),
+            item: schema.item().and_then(part).map(Box::new),
+        };
+        let is_empty =
+            node.rules.is_empty() && node.properties.is_empty() && node.additional.is_none() && node.item.is_none();
+        (!is_empty).then_some(node)
+    }
+
+    fn property(&self, name: &str) -> Option<&Self> {
+        let at = self.properties.binary_search_by(|(known, _)| known.as_ref().cmp(name)).ok()?;
+        Some(&self.properties[at].1)
+    }
+}
+
+impl CompiledRule {
+    pub(super) fn new(rule: &Rule, schema: &Schema, is_resource: bool) -> Self {
+        let self_type = Type::of(schema, is_resource).unwrap_or(Type::Dyn);
+        let old_type = match rule.optional_old_self {
+            Some(true) => Type::Optional(self_type.clone().into()),
+            _ => self_type.clone(),
+        };
+        let variables = [("self", self_type), ("oldSelf", old_type)];
+        let compile = |text: &str, expected: Type<'_>, what: &str| {
+            let compiled = Program::compile(text, &variables, Place::Validation).map_err(|error| error.to_string())?;
+            let is_expected = !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
+            is_expected.then_some(compiled.program).ok_or_else(|| format!("{what} must evaluate to a {expected}"))
+        };
+        let program = compile(&rule.rule, Type::Bool, "cel expression").map_err(|why| match why.starts_with("ERROR") {
+            true => format!("compilation failed: {why}"),
+            false => why,
+        });
+        let message = (!rule.message_expression.is_empty()).then(|| {
+            compile(&rule.message_expression, Type::String, "messageExpression").map_err(|why| {
+                if why.starts_with("ERROR") { format!("messageExpression compilation failed: {why}") } else { why }
+            })
+        });
+        let field_path =
+            (!rule.field_path.is_empty()).then(|| field_path::resolve(&rule.field_path, schema, true).ok());
+        Self {
+            reads_old_self: program.as_ref().is_ok_and(|program| program.reads("oldSelf")),
+            rule: rule.clone(),
+            program,
+            message,
+            field_path: field_path.flatten().map(|(path, _)| path),
+        }
+    }
+
+    /// Why the rule, or else its message, does not compile.
+    pub(super) fn error(&self) -> (Option<&str>, Option<&str>) {
+        let message = self.message.as_ref().and_then(|message| message.as_ref().err());
+        match &self.program {
+            Err(why) => (Some(why), None),
+            Ok(_) => (None, message.map(String::as_str)),
+        }
+    }
+
+    /// For error messages.
+    fn shown(&self) -> &str {
+        let message = self.rule.message.trim();
+        if message.is_empty() { self.rule.rule.trim() } else { message }
+    }
+}
+
+/// A value, its previous one, and the nearest value around it that has a previous one.
+#[derive(Clone, Copy, Debug)]
+struct Spot<'v> {
+    value: &'v Json,
+    old: Option<&'v Json>,
+    schema: &'v Schema,
+    unchanged_in: Option<(&'v Json, &'v Json, &'v Schema)>,
+}
+
+impl<'v> Spot<'v> {
+    fn part(self, value: &'v Json, old: Option<&'v Json>, schema: &'v Schema) -> Self {
+        let around = self.old.map(|old| (self.value, old, self.schema)).or(self.unchanged_in);
+        Self { value, old, schema, unchanged_in: around }
+    }
+
+    fn is_unchanged(self) -> bool {
+        let compared = self.old.map(|old| (self.value, old, self.schema)).or(self.unchanged_in);
+        compared.is_some_and(|(value, old, schema)| is_unchanged(value, old, schema))
+    }
+}
+
+struct Evaluation {
+    budget: Budget,
+    errors: Vec<FieldError>,
+    /// No further rule runs.
+    is_over: bool,
+}
+
+impl Evaluation {
+    fn node(&mut self, node: &Node, place: Spot<'_>, path: &Path<'_>) {
+        if place.value.is_null() {
+            return;
+        }
+        for rule in &node.rules {
+            if self.is_over || self.errors.len() >= limits::FIELD_ERRORS_FOUND_MAX {
+                return;
+            }
+            self.rule(rule, place, path);
+        }
+        match place.value {
+            Json::Array(items) => {
+                let (Some(node), Some(schema)) = (&node.item, place.schema.item()) else { return };
+                let old = place.old.and_then(Json::as_array).map(|items| MapList::new(place.schema, items));
+                for (at, item) in items.iter().enumerate() {
+                    let old = old.as_ref().and_then(|old| old.get(place.schema, item));
+                    self.node(node, place.part(item, old, schema), &path.index(at));
+                }
+            }
+            Json::Object(map) => {
+                for (name, value) in map {
+                    let old = place.old.and_then(|old| old.get(name));
+                    if let (Some(node), Some(schema)) = (node.property(name), place.schema.property(name)) {
+                        self.node(node, place.part(value, old, schema), &path.field(name));
+                    } else if let (Some(node), Some(schema)) = (&node.additional, place.schema.additional_schema()) {
+                        self.node(node, place.part(value, old, schema), &path.key(name));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn rule(&mut self, rule: &CompiledRule, place: Spot<'_>, path: &Path<'_>) {
+        let is_optional = rule.rule.optional_old_self == Some(true);
+        if rule.reads_old_self && place.old.is_none() && !is_optional {
+            return;
+        }
+        let type_name = place.schema.type_.name();
+        let mut refuse = |why: String| self.errors.push(errors::invalid(shown_path(path), &type_name.into(), &why));
+        let program = match &rule.program {
+            Ok(program) => program,
+            Err(why) => return refuse(format!("rule compile error: {why}")),
+        };
+        let variables = match variables(place, is_optional) {
+            Ok(variables) => variables,
+            Err(error) => return refuse(format!("{error} evaluating rule: {}", rule.shown())),
+        };
+        match program.run(&variables, &mut self.budget) {
+            Ok(Value::Bool(true)) => {}
+            Ok(_) => self.failure(rule, place, &variables, path),
+            Err(Error::OutOfBudget) => {
+                self.is_over = true;
+                refuse(match self.budget.is_spent() {
+                    true => {
+                        "validation failed due to running out of cost budget, no further validation rules will be run"
+                            .to_owned()
+                    }
+                    false => format!(
+                        "'{}': no further validation rules will be run due to call cost exceeds limit for rule: {}",
+                        Error::OutOfBudget,
+                        rule.shown()
+                    ),
+                });
+            }
+            Err(Error::Failed(why)) if why == "no such overload" => refuse(format!(
+                "'{why}': call arguments did not match a supported operator, function or macro signature for rule: {}",
+                rule.shown()
+            )),
+            Err(Error::Failed(why)) => refuse(format!("{why} evaluating rule: {}", rule.shown())),
+        }
+    }
+
+    fn failure(&mut self, rule: &CompiledRule, place: Spot<'_>, variables: &[(&str, Value<'_>)], path: &Path<'_>) {
+        if !rule.reads_old_self && place.is_unchanged() {
+            return;
+        }
+        let message = rule.message.as_ref().and_then(|message| message.as_ref().ok());
+        let message = message.and_then(|message| match message.run(variables, &mut self.budget) {
+            Ok(Value::String(text)) => Some(text.trim().to_owned()),
+            _ => None,
+        });
+        let is_usable =
+            |text: &String| !text.is_empty() && !text.contains('\n') && text.len() <= limits::CEL_MESSAGE_SIZE_MAX;
+        let detail = message.filter(is_usable).unwrap_or_else(|| match rule.rule.message.is_empty() {
+            true => format!("failed rule: {}", rule.shown()),
+            false => rule.rule.message.trim().to_owned(),
+        });
+        let field = match &rule.field_path {
+            Some(field_path) => path.field(field_path).to_string(),
+            None => shown_path(path),
+        };
+        let is_compound = matches!(place.schema.type_, SchemaType::Object | SchemaType::Array);
+        self.errors.push(match rule.rule.reason.as_deref() {
+            Some("FieldValueForbidden") => FieldError::forbidden(field, &detail),
+            Some("FieldValueRequired") => FieldError::required(field, &detail),
+            Some("FieldValueDuplicate") if is_compound => {
+                FieldError { reason: "FieldValueDuplicate", field, message: "Duplicate value".to_owned() }
+            }
+            Some("FieldValueDuplicate") => errors::duplicate(field, place.value),
+            _ if is_compound => errors::invalid_without_value(field, &detail),
+            _ => errors::invalid(field, place.value, &detail),
+        });
+    }
+}
+
+/// `self` and `oldSelf`.
+fn variables(place: Spot<'_>, is_optional: bool) -> Result<Vec<(&'static str, Value<'_>)>, Error> {
+    let mut variables = vec![("self", Value::typed(place.value, place.schema)?)];
+    let old = place.old.map(|old| Value::typed(old, place.schema)).transpose()?;
+    match old {
+        old if is_optional => variables.push(("oldSelf", Value::Optional(old.map(Into::into)))),
+        Some(old) => variables.push(("oldSelf", old)),
+        None => {}
+    }
+    Ok(variables)
+}
+
+/// Upstream shows the root as `<nil>`.
+fn shown_path(path: &Path<'_>) -> String {
+    match path {
+        Path::Root => "<nil>".to_owned(),
+        path => path.to_string(),
+    }
+}

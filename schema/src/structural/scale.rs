@@ -1,0 +1,115 @@
+//! The `scale` subresource of custom resources: where their replicas are.
+
+use serde_json::{Map, Value, json};
+
+use super::errors;
+use crate::status::FieldError;
+
+/// `subresources.scale` of a version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScalePaths {
+    spec_replicas: String,
+    status_replicas: String,
+    label_selector: Option<String>,
+}
+
+impl ScalePaths {
+    /// `None` if the version has no `scale`.
+    #[must_use]
+    pub fn new(version: &Value) -> Option<Self> {
+        let scale = version["subresources"]["scale"].as_object()?;
+        let path = |name: &str| scale.get(name).and_then(Value::as_str).filter(|path| !path.is_empty());
+        Some(Self {
+            spec_replicas: path("specReplicasPath")?.to_owned(),
+            status_replicas: path("statusReplicasPath")?.to_owned(),
+            label_selector: path("labelSelectorPath").map(str::to_owned),
+        })
+    }
+
+    /// The `Scale` of an object. Without replicas in its spec, there is none.
+    pub fn read(&self, object: &Value) -> Result<Value, String> {
+        let replicas = at(object, &self.spec_replicas).and_then(Value::as_i64);
+        let Some(replicas) = replicas else {
+            return Err(format!("the spec replicas field {:?} does not exist", self.spec_replicas));
+        };
+        let metadata = &object["metadata"];
+        let mut kept = Map::new();
+        for name in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
+            kept.extend(metadata.get(name).map(|value| (name.to_owned(), value.clone())));
+        }
+        let current = at(object, &self.status_replicas).and_then(Value::as_i64).unwrap_or_default();
+        let mut status = json!({"replicas": current});
+        if let Some(selector) = self.label_selector.as_deref().and_then(|path| at(object, path)?.as_str()) {
+            status["selector"] = selector.into();
+        }
+        Ok(json!({
+            "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": kept, "spec": {"replicas": replicas},
+            "status": status,
+        }))
+    }
+
+    /// Sets the replicas in an object's spec.
+    pub fn write(&self, object: &mut Value, replicas: i64) {
+        let mut value = object;
+        for name in names(&self.spec_replicas) {
+            if !value.is_object() {
+                *value = json!({});
+            }
+            value = &mut value[name];
+        }
+        *value = replicas.into();
+    }
+
+    /// Checks the replicas of an object.
+    #[must_use]
+    pub fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        for path in [&self.spec_replicas, &self.status_replicas] {
+            let Some(value) = at(object, path) else { continue };
+            let why = match value.as_i64() {
+                None => {
+                    let shown = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+                    let type_ = errors::go_type(value);
+                    format!("{path} accessor error: {shown} is of the type {type_}, expected int64")
+                }
+                Some(replicas) if replicas < 0 => "should be a non-negative integer".to_owned(),
+                Some(replicas) if replicas > i64::from(i32::MAX) => {
+                    format!("should be less than or equal to {}", i32::MAX)
+                }
+                Some(_) => continue,
+            };
+            errors.push(errors::invalid(path, &value.as_i64().unwrap_or_default().into(), &why));
+        }
+        errors
+    }
+}
+
+fn names(path: &str) -> impl Iterator<Item = &str> {
+    path.trim_start_matches('.').split('.')
+}
+
+fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
+    names(path).try_fold(object, |value, name| value.get(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_are_read_and_written_where_the_definition_says() {
+        let paths = ScalePaths::new(&json!({"subresources": {"scale": {
+            "specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size", "labelSelectorPath": ".status.selector",
+        }}}))
+        .unwrap();
+        let mut object = json!({"metadata": {"name": "a"}, "status": {"size": 2, "selector": "app=a"}});
+        assert!(paths.read(&object).is_err());
+        paths.write(&mut object, 3);
+        let scale = paths.read(&object).unwrap();
+        assert_eq!(scale["spec"], json!({"replicas": 3}));
+        assert_eq!(scale["status"], json!({"replicas": 2, "selector": "app=a"}));
+        paths.write(&mut object, -1);
+        let errors = paths.validate(&object);
+        assert_eq!(errors[0].message, "Invalid value: -1: should be a non-negative integer");
+    }
+}
