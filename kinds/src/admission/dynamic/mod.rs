@@ -1,0 +1,38 @@
+//! Admission that objects configure: webhooks, ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
+//!
+//! Everything here is pure. [`constraints`] selects what applies to a write, [`expressions`] evaluates CEL, [`review`] is the
+//! protocol of webhooks. The API server sends the requests.
+
+pub mod constraints;
+pub mod expressions;
+pub mod policy;
+pub mod review;
+#[cfg(test)]
+mod testing;
+
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::Attributes;
+
+/// What to do when a webhook or a policy cannot decide: `Fail` is the default.
+#[must_use]
+pub fn fails_closed(configuration: &Value) -> bool {
+    configuration["failurePolicy"] != "Ignore"
+}
+
+/// The error for a write that a policy denies. `reason` may be empty.
+#[must_use]
+pub fn denied(write: &Attributes<'_>, message: &str, reason: &str) -> ApiError {
+    let mut error = ApiError::forbidden(&write.kind.group, &write.kind.resource, write.name, message);
+    (error.code, error.reason) = match reason {
+        "Unauthorized" => (401, "Unauthorized"),
+        "Forbidden" => (403, "Forbidden"),
+        "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
+        _ => (422, "Invalid"),
+    };
+    if let Some(Value::Object(details)) = &mut error.details {
+        details.insert("causes".into(), json!([{"message": message}]));
+    }
+    error
+}

@@ -1,0 +1,271 @@
+//! LimitRanger: applies the LimitRanges of a namespace to its pods and claims.
+
+use std::collections::BTreeMap;
+
+use kontiki_rules::quantity::Quantity;
+use kontiki_schema::status::ApiError;
+use serde_json::{Map, Value};
+
+use super::pod_resources::{Amounts, amounts, of_pod};
+use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, text};
+
+const ANNOTATION: &str = "kubernetes.io/limit-ranger";
+
+#[derive(Debug)]
+pub struct LimitRanger;
+
+impl Plugin for LimitRanger {
+    fn name(&self) -> &'static str {
+        "LimitRanger"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[("", "limitranges")]
+    }
+
+    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+        if write.creates("", "pods") || write.resizes_pod() {
+            for range in view.list("", "limitranges", write.namespace) {
+                set_defaults(object, &range);
+            }
+        }
+        Ok(())
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let is_claim = write.is("", "persistentvolumeclaims") && write.operation != Operation::Delete;
+        if !write.creates("", "pods") && !write.resizes_pod() && !is_claim {
+            return Ok(());
+        }
+        if write.old.is_some_and(|old| is_set(old, "/metadata/deletionTimestamp")) {
+            return Ok(());
+        }
+        for range in view.list("", "limitranges", write.namespace) {
+            let errors = if is_claim { claim_errors(object, &range) } else { pod_errors(object, &range) };
+            if !errors.is_empty() {
+                return Err(write.forbidden(&aggregate(&errors)));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn set_defaults(pod: &mut Value, range: &Value) {
+    let (mut requests, mut limits) = (Map::new(), Map::new());
+    for limit in items(range, "/spec/limits").iter().filter(|limit| text(limit, "/type") == "Container") {
+        for (defaults, field) in [(&mut requests, "defaultRequest"), (&mut limits, "default")] {
+            defaults.extend(limit.get(field).and_then(Value::as_object).cloned().unwrap_or_default());
+        }
+    }
+    let mut done = Vec::new();
+    let Some(spec) = object_mut(pod, "spec") else { return };
+    for (list, what) in [("containers", "container"), ("initContainers", "init container")] {
+        for container in items_mut(spec, list) {
+            let name = text(container, "/name").to_owned();
+            let Some(resources) = object_mut(container, "resources") else { continue };
+            for (field, defaults) in [("requests", &requests), ("limits", &limits)] {
+                let set = fill(resources, field, defaults);
+                if !set.is_empty() {
+                    done.push(format!("{} {} for {what} {name}", set.join(", "), field.trim_end_matches('s')));
+                }
+            }
+        }
+    }
+    if !done.is_empty()
+        && let Some(annotations) = object_mut(pod, "metadata").and_then(|metadata| object_mut(metadata, "annotations"))
+    {
+        annotations[ANNOTATION] = format!("LimitRanger plugin set: {}", done.join("; ")).into();
+    }
+}
+
+/// Adds the missing resources and returns their names, sorted.
+fn fill(resources: &mut Value, field: &str, defaults: &Map<String, Value>) -> Vec<String> {
+    if defaults.is_empty() {
+        return Vec::new();
+    }
+    let Some(Value::Object(list)) = object_mut(resources, field) else { return Vec::new() };
+    let mut missing: Vec<String> = defaults.keys().filter(|name| !list.contains_key(*name)).cloned().collect();
+    missing.sort();
+    for name in &missing {
+        list.insert(name.clone(), defaults[name].clone());
+    }
+    missing
+}
+
+/// What one limit allows for one container, pod or claim.
+struct Check<'a> {
+    kind: &'a str,
+    requests: Amounts,
+    limits: Amounts,
+}
+
+fn pod_errors(pod: &Value, range: &Value) -> Vec<String> {
+    let spec = &pod["spec"];
+    let mut errors = Vec::new();
+    for limit in items(range, "/spec/limits") {
+        let kind = text(limit, "/type");
+        let of = |resources: &Value| Check {
+            kind,
+            requests: amounts(&resources["requests"]),
+            limits: amounts(&resources["limits"]),
+        };
+        let checks: Vec<Check<'_>> = match kind {
+            "Container" => {
+                let containers = items(spec, "/containers").iter().chain(items(spec, "/initContainers"));
+                containers.map(|container| of(&container["resources"])).collect()
+            }
+            "Pod" => vec![Check { kind, requests: of_pod(spec, "requests"), limits: of_pod(spec, "limits") }],
+            _ => Vec::new(),
+        };
+        for check in checks {
+            errors.extend(amounts(&limit["min"]).iter().filter_map(|(name, min)| check.below(name, *min)));
+            errors.extend(amounts(&limit["max"]).iter().filter_map(|(name, max)| check.above(name, *max)));
+            let ratios = amounts(&limit["maxLimitRequestRatio"]);
+            errors.extend(ratios.iter().filter_map(|(name, ratio)| check.ratio_above(name, *ratio)));
+        }
+    }
+    errors
+}
+
+fn claim_errors(claim: &Value, range: &Value) -> Vec<String> {
+    let kind = "PersistentVolumeClaim";
+    let requests = amounts(&claim["spec"]["resources"]["requests"]);
+    let check = Check { kind, requests, limits: BTreeMap::new() };
+    let mut errors = Vec::new();
+    for limit in items(range, "/spec/limits").iter().filter(|limit| text(limit, "/type") == kind) {
+        errors.extend(amounts(&limit["min"]).iter().filter_map(|(name, min)| check.below(name, *min)));
+        errors.extend(amounts(&limit["max"]).iter().filter_map(|(name, max)| check.request_above(name, *max)));
+    }
+    errors
+}
+
+impl Check<'_> {
+    fn below(&self, name: &str, min: Quantity) -> Option<String> {
+        let rule = format!("minimum {name} usage per {} is {min}", self.kind);
+        let Some(request) = self.requests.get(name) else { return Some(format!("{rule}.  No request is specified")) };
+        if request.nanos < min.nanos {
+            return Some(format!("{rule}, but request is {request}"));
+        }
+        let limit = self.limits.get(name).filter(|limit| limit.nanos < min.nanos)?;
+        Some(format!("{rule}, but limit is {limit}"))
+    }
+
+    fn above(&self, name: &str, max: Quantity) -> Option<String> {
+        let rule = format!("maximum {name} usage per {} is {max}", self.kind);
+        let Some(limit) = self.limits.get(name) else { return Some(format!("{rule}.  No limit is specified")) };
+        if limit.nanos > max.nanos {
+            return Some(format!("{rule}, but limit is {limit}"));
+        }
+        let request = self.requests.get(name).filter(|request| request.nanos > max.nanos)?;
+        Some(format!("{rule}, but request is {request}"))
+    }
+
+    fn request_above(&self, name: &str, max: Quantity) -> Option<String> {
+        let rule = format!("maximum {name} usage per {} is {max}", self.kind);
+        match self.requests.get(name) {
+            None => Some(format!("{rule}.  No request is specified")),
+            Some(request) => (request.nanos > max.nanos).then(|| format!("{rule}, but request is {request}")),
+        }
+    }
+
+    fn ratio_above(&self, name: &str, max: Quantity) -> Option<String> {
+        let rule = format!("{name} max limit to request ratio per {} is {max}", self.kind);
+        let positive = |list: &Amounts| list.get(name).map(|amount| amount.nanos).filter(|nanos| *nanos > 0);
+        let Some(request) = positive(&self.requests) else {
+            return Some(format!("{rule}, but no request is specified or request is 0"));
+        };
+        let Some(limit) = positive(&self.limits) else {
+            return Some(format!("{rule}, but no limit is specified or limit is 0"));
+        };
+        #[expect(clippy::cast_precision_loss, reason = "only the displayed ratio is inexact")]
+        let ratio = limit as f64 / request as f64;
+        let is_above = limit.saturating_mul(1_000_000_000) > request.saturating_mul(max.nanos);
+        is_above.then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
+    }
+}
+
+/// Joins errors as upstream does.
+fn aggregate(errors: &[String]) -> String {
+    let mut distinct: Vec<&str> = Vec::new();
+    for error in errors {
+        if !distinct.contains(&error.as_str()) {
+            distinct.push(error);
+        }
+    }
+    if let [one] = distinct.as_slice() { (*one).to_owned() } else { format!("[{}]", distinct.join(", ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::LimitRanger;
+    use crate::admission::test_cluster::{Cluster, admitted};
+
+    fn cluster(limits: &str) -> Cluster {
+        Cluster::with(
+            "limitranges",
+            &format!("{{metadata: {{name: l, namespace: team}}, spec: {{limits: [{limits}]}}}}"),
+        )
+    }
+
+    #[test]
+    fn containers_get_default_requests_and_limits() {
+        let cluster = cluster("{type: Container, default: {cpu: 500m}, defaultRequest: {cpu: 100m, memory: 1Mi}}");
+        let pod = "{metadata: {name: p}, spec: {containers: [{name: a}, {name: b, resources: {requests: {cpu: 1}, limits: {cpu: 1}}}]}}";
+        expect![[r#"
+            metadata:
+              name: p
+              annotations:
+                kubernetes.io/limit-ranger: "LimitRanger plugin set: cpu, memory request for container a; cpu limit for container a; memory request for container b"
+            spec:
+              containers:
+              - name: a
+                resources:
+                  requests:
+                    cpu: 100m
+                    memory: 1Mi
+                  limits:
+                    cpu: 500m
+              - name: b
+                resources:
+                  requests:
+                    cpu: 1
+                    memory: 1Mi
+                  limits:
+                    cpu: 1
+        "#]].assert_eq(&admitted(&LimitRanger, &cluster, "pods", pod));
+    }
+
+    #[test]
+    fn pods_must_respect_the_limits() {
+        let pod = "{metadata: {name: p}, spec: {containers: [{name: a, resources: {requests: {cpu: 100m}, limits: {cpu: 2}}}]}}";
+        for (limit, expected) in [
+            ("{type: Container, max: {cpu: 2}, min: {cpu: 100m}}", ""),
+            ("{type: Container, max: {cpu: 1}}", "maximum cpu usage per Container is 1, but limit is 2"),
+            ("{type: Pod, min: {cpu: 1}}", "minimum cpu usage per Pod is 1, but request is 100m"),
+            ("{type: Pod, max: {memory: 1Gi}}", "maximum memory usage per Pod is 1Gi.  No limit is specified"),
+            (
+                "{type: Container, maxLimitRequestRatio: {cpu: 10}}",
+                "cpu max limit to request ratio per Container is 10, but provided ratio is 20.000000",
+            ),
+        ] {
+            let result = admitted(&LimitRanger, &cluster(limit), "pods", pod);
+            match expected {
+                "" => assert!(result.starts_with("metadata:"), "{result}"),
+                _ => assert_eq!(result, format!("403 pods \"p\" is forbidden: {expected}")),
+            }
+        }
+    }
+
+    #[test]
+    fn claims_must_respect_the_limits() {
+        let claim = "{metadata: {name: c}, spec: {resources: {requests: {storage: 5Gi}}}}";
+        let limit = "{type: PersistentVolumeClaim, max: {storage: 2Gi}}";
+        assert_eq!(
+            admitted(&LimitRanger, &cluster(limit), "persistentvolumeclaims", claim),
+            "403 persistentvolumeclaims \"c\" is forbidden: maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 5Gi"
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! Admission: checks and completes the objects of authorized writes.
+//!
+//! A plugin is a pure function of the write and of a view of the cluster. The API server runs them in one ordered chain for
+//! creates, updates, patches, applies and deletes. Only webhooks wait for the network.
+
+pub mod certificate_subject_restriction;
+pub mod default_ingress_class;
+pub mod default_storage_class;
+pub mod default_toleration_seconds;
+pub mod dynamic;
+pub mod limit_ranger;
+pub mod persistent_volume_claim_resize;
+pub mod pod_resize_validator;
+pub mod pod_resources;
+pub mod pod_security;
+pub mod priority;
+pub mod resource_quota;
+pub mod runtime_class;
+pub mod service_account;
+pub mod storage_object_in_use_protection;
+pub mod taint_nodes_by_condition;
+pub mod unserved;
+
+#[cfg(test)]
+mod test_cluster;
+
+use std::sync::Arc;
+
+use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::catalog::{self, Kind, User};
+use crate::limits;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Create,
+    Update,
+    Delete,
+}
+
+/// A write, as plugins see it.
+#[derive(Clone, Copy, Debug)]
+pub struct Attributes<'a> {
+    pub operation: Operation,
+    pub kind: &'a Kind,
+    /// Empty for the object itself.
+    pub subresource: &'a str,
+    /// `None` for cluster-scoped kinds.
+    pub namespace: Option<&'a str>,
+    /// Empty while `generateName` has not been resolved.
+    pub name: &'a str,
+    pub user: &'a User,
+    /// The stored object; `None` for a create.
+    pub old: Option<&'a Value>,
+    pub dry_run: bool,
+    /// Plugins add what the client should know.
+    pub warnings: &'a Warnings,
+}
+
+impl Attributes<'_> {
+    /// Whether the object itself is written, not a subresource.
+    #[must_use]
+    pub fn is(&self, group: &str, resource: &str) -> bool {
+        self.subresource.is_empty() && self.kind.group == group && self.kind.resource == resource
+    }
+
+    #[must_use]
+    pub fn creates(&self, group: &str, resource: &str) -> bool {
+        self.operation == Operation::Create && self.is(group, resource)
+    }
+
+    /// Whether containers of a running pod get other requests and limits.
+    #[must_use]
+    pub fn resizes_pod(&self) -> bool {
+        self.subresource == "resize" && self.operation == Operation::Update
+    }
+
+    /// Rejects the write.
+    #[must_use]
+    pub fn forbidden(&self, why: &str) -> ApiError {
+        ApiError::forbidden(&self.kind.group, &self.kind.resource, self.name, why)
+    }
+}
+
+/// Looks up objects, which may lag behind the store.
+pub trait View: Sync {
+    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value>;
+    /// All objects of a namespace, or of the cluster.
+    fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value>;
+    /// The name of a kind's resource, and whether it is namespaced.
+    fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
+        let found = catalog::kinds().iter().find(|known| known.group == group && known.kind == kind)?;
+        Some((found.resource.clone(), found.namespaced))
+    }
+}
+
+/// A built-in admission plugin.
+pub trait Plugin: Sync {
+    /// Upstream's name: `LimitRanger`.
+    fn name(&self) -> &'static str;
+
+    /// Group and name of the resources that it looks up. Writes wait until they can be read.
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[]
+    }
+
+    /// Completes the object of a create or update. Runs after defaults have been set, which then happens again.
+    ///
+    /// # Errors
+    /// To reject the write.
+    fn mutate(&self, _write: &Attributes<'_>, _object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// Checks the final object, for deletes the stored one.
+    ///
+    /// # Errors
+    /// To reject the write.
+    fn validate(&self, _write: &Attributes<'_>, _object: &Value, _view: &dyn View) -> Result<(), ApiError> {
+        Ok(())
+    }
+}
+
+/// Collects the `Warning` headers of a response.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Arc<Mutex<Vec<String>>>);
+
+impl Warnings {
+    pub fn add(&self, warning: impl Into<String>) {
+        self.extend([warning]);
+    }
+
+    /// Adds warnings that are not there already: writes are retried after conflicts. Beyond the limit, they are dropped.
+    pub fn extend(&self, warnings: impl IntoIterator<Item: Into<String>>) {
+        let mut all = self.0.lock();
+        for warning in warnings {
+            if all.len() == limits::WARNINGS_MAX {
+                return;
+            }
+            let warning = warning.into();
+            if !all.contains(&warning) {
+                all.push(warning);
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock())
+    }
+}

@@ -1,0 +1,84 @@
+//! PodResizeValidator: rejects a resize that the pod's node can never grant.
+
+use kontiki_rules::quantity::Quantity;
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::pod_resources::{add, amounts, of_pod};
+use super::{Attributes, Plugin, View};
+use crate::catalog::json_fields::{same, text};
+
+#[derive(Debug)]
+pub struct PodResizeValidator;
+
+impl Plugin for PodResizeValidator {
+    fn name(&self) -> &'static str {
+        "PodResizeValidator"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[("", "nodes")]
+    }
+
+    fn validate(&self, write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let node_name = text(pod, "/spec/nodeName");
+        let is_unchanged = write.old.is_some_and(|old| same(&old["spec"], &pod["spec"]));
+        if !write.resizes_pod() || node_name.is_empty() || is_unchanged {
+            return Ok(());
+        }
+        let Some(node) = view.get("", "nodes", None, node_name) else {
+            return Err(write.forbidden(&format!("node {node_name:?} not found")));
+        };
+        let os = text(&node, "/metadata/labels/kubernetes.io~1os");
+        if !matches!(os, "" | "linux") {
+            let why = format!("pod resize is only supported on linux nodes, node {node_name:?} is {os:?}");
+            return Err(with_cause(write.forbidden(&why), "UnsupportedPlatform"));
+        }
+        let mut requested = of_pod(&pod["spec"], "requests");
+        add(&mut requested, &amounts(&pod["spec"]["overhead"]));
+        let allocatable = amounts(&node["status"]["allocatable"]);
+        let exceeded = |name: &str, unit: fn(Quantity) -> i64| {
+            let requested = unit(*requested.get(name)?);
+            let allocatable = allocatable.get(name).copied().map_or(0, unit);
+            (requested > allocatable).then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
+        };
+        let exceeded = [exceeded("cpu", Quantity::millis), exceeded("memory", Quantity::units)];
+        let exceeded: Vec<String> = exceeded.into_iter().flatten().collect();
+        if exceeded.is_empty() {
+            return Ok(());
+        }
+        let why = format!("node didn't have enough allocatable resources: {}", exceeded.join("; "));
+        Err(with_cause(write.forbidden(&why), "NodeCapacity"))
+    }
+}
+
+fn with_cause(mut error: ApiError, reason: &str) -> ApiError {
+    if let Some(details) = &mut error.details {
+        details["causes"] = json!([{"reason": reason}]);
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::PodResizeValidator;
+    use crate::admission::test_cluster::{Cluster, resized};
+
+    #[test]
+    fn a_node_must_be_able_to_grant_the_resize() {
+        let cluster = Cluster::with("nodes", "{metadata: {name: one}, status: {allocatable: {cpu: 2, memory: 1Gi}}}");
+        let pod = |node: &str, cpu: &str| {
+            format!(
+                "{{metadata: {{name: p}}, spec: {{nodeName: {node}, containers: [{{name: a, resources: {{requests: {{cpu: {cpu}}}}}}}]}}}}"
+            )
+        };
+        let resize = |node: &str, cpu: &str| resized(&PodResizeValidator, &cluster, &pod(node, "1"), &pod(node, cpu));
+        assert!(resize("one", "2").starts_with("metadata:"));
+        assert!(resize("''", "3").starts_with("metadata:"));
+        assert!(resize("gone", "1").starts_with("metadata:"));
+        expect![[r#"403 pods "p" is forbidden: node didn't have enough allocatable resources: cpu, requested: 2001, allocatable: 2000"#]].assert_eq(&resize("one", "2001m"));
+        expect![[r#"403 pods "p" is forbidden: node "gone" not found"#]].assert_eq(&resize("gone", "2"));
+    }
+}

@@ -1,0 +1,131 @@
+//! Requests and limits of whole pods, by which LimitRanges and quotas judge.
+
+use std::collections::{BTreeMap, HashMap};
+
+use kontiki_rules::quantity::Quantity;
+use serde_json::Value;
+
+use crate::catalog::json_fields::{entries, items, text};
+
+/// Amounts by resource name.
+pub type Amounts = BTreeMap<String, Quantity>;
+
+/// A list such as `{cpu: 500m}`. Malformed amounts are left out; validation rejects them.
+#[must_use]
+pub fn amounts(list: &Value) -> Amounts {
+    entries(list, "").filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?))).collect()
+}
+
+/// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod itself declares.
+#[must_use]
+pub fn of_pod(spec: &Value, list: &str) -> Amounts {
+    total(spec, list, |container| amounts(&container["resources"][list]))
+}
+
+/// Like [`of_pod`], for a pod that may be running. During a resize, each container counts with what it has or with what it
+/// is to get, whichever is more.
+#[must_use]
+pub fn of_running_pod(pod: &Value, list: &str) -> Amounts {
+    let mut present: HashMap<&str, Amounts> = HashMap::new();
+    for statuses in ["/status/containerStatuses", "/status/initContainerStatuses"] {
+        for status in items(pod, statuses).iter().filter(|status| status["resources"].is_object()) {
+            let mut has = amounts(&status["resources"][list]);
+            if list == "requests" {
+                raise(&mut has, &amounts(&status["allocatedResources"]));
+            }
+            present.insert(text(status, "/name"), has);
+        }
+    }
+    // The node never grants such a resize.
+    let is_infeasible = items(pod, "/status/conditions")
+        .iter()
+        .any(|condition| condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible");
+    total(&pod["spec"], list, |container| {
+        let wanted = amounts(&container["resources"][list]);
+        match present.get(text(container, "/name")) {
+            Some(has) if is_infeasible => has.clone(),
+            Some(has) => {
+                let mut most = wanted;
+                raise(&mut most, has);
+                most
+            }
+            None => wanted,
+        }
+    })
+}
+
+fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
+    let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
+    for container in items(spec, "/containers") {
+        add(&mut sum, &of_container(container));
+    }
+    // Init containers run one after the other, next to the sidecars that were started before.
+    for container in items(spec, "/initContainers") {
+        let mut own = of_container(container);
+        if text(container, "/restartPolicy") == "Always" {
+            add(&mut sum, &own);
+            add(&mut sidecars, &own);
+            own.clone_from(&sidecars);
+        } else {
+            add(&mut own, &sidecars);
+        }
+        raise(&mut peak, &own);
+    }
+    raise(&mut sum, &peak);
+    let declared = amounts(&spec["resources"][list]);
+    sum.extend(declared.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")));
+    sum
+}
+
+pub(super) fn add(sum: &mut Amounts, more: &Amounts) {
+    for (name, amount) in more {
+        let total = sum.entry(name.clone()).or_insert(Quantity { nanos: 0, format: amount.format });
+        total.nanos = total.nanos.saturating_add(amount.nanos);
+    }
+}
+
+fn raise(highest: &mut Amounts, other: &Amounts) {
+    for (name, amount) in other {
+        if highest.get(name).is_none_or(|present| present.nanos < amount.nanos) {
+            highest.insert(name.clone(), *amount);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::testing::object;
+
+    #[test]
+    fn init_containers_count_if_they_need_more() {
+        let container = |cpu: &str, more: &str| format!("{{resources: {{requests: {{cpu: {cpu}}}}}{more}}}");
+        let spec = format!(
+            "{{containers: [{}, {}], initContainers: [{}, {}]}}",
+            container("100m", ""),
+            container("200m", ""),
+            container("50m", ", restartPolicy: Always"),
+            container("1", "")
+        );
+        assert_eq!(of_pod(&object(&spec), "requests")["cpu"].to_string(), "1050m");
+        let declared = spec.replacen('{', "{resources: {requests: {cpu: 2}}, ", 1);
+        assert_eq!(of_pod(&object(&declared), "requests")["cpu"].to_string(), "2");
+        assert!(of_pod(&object(&spec), "limits").is_empty());
+    }
+
+    #[test]
+    fn a_resize_counts_with_the_larger_amount() {
+        let cpu = |wanted: &str, actual: &str, allocated: &str, reason: &str| {
+            let pod = format!(
+                "{{spec: {{containers: [{{name: a, resources: {{requests: {{cpu: {wanted}}}}}}}]}}, status: {{
+                   conditions: [{{type: PodResizePending, reason: {reason}}}], containerStatuses: [{{name: a,
+                   resources: {{requests: {{cpu: {actual}}}}}, allocatedResources: {{cpu: {allocated}}}}}]}}}}"
+            );
+            of_running_pod(&object(&pod), "requests")["cpu"].to_string()
+        };
+        assert_eq!(cpu("3", "1", "2", "Deferred"), "3");
+        assert_eq!(cpu("1", "1", "2", "Deferred"), "2");
+        assert_eq!(cpu("1", "2", "1", "Deferred"), "2");
+        assert_eq!(cpu("3", "1", "2", "Infeasible"), "2");
+    }
+}

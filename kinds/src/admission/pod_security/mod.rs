@@ -1,0 +1,247 @@
+//! PodSecurity: the Pod Security Standards, chosen by labels of the namespace.
+//!
+//! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods. `audit` needs an audit log.
+//! [`checks`] has the standards themselves.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::json_fields::{items, text};
+
+mod baseline;
+mod checks;
+mod restricted;
+
+const PREFIX: &str = "pod-security.kubernetes.io/";
+/// Subresources that do not change what a pod may do.
+const HARMLESS: [&str; 8] = ["exec", "attach", "binding", "eviction", "log", "portforward", "proxy", "status"];
+/// Kinds with a pod template, and where it is.
+const WORKLOADS: [(&str, &str, &str); 8] = [
+    ("", "podtemplates", "/template"),
+    ("", "replicationcontrollers", "/spec/template"),
+    ("apps", "daemonsets", "/spec/template"),
+    ("apps", "deployments", "/spec/template"),
+    ("apps", "replicasets", "/spec/template"),
+    ("apps", "statefulsets", "/spec/template"),
+    ("batch", "cronjobs", "/spec/jobTemplate/spec/template"),
+    ("batch", "jobs", "/spec/template"),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Privileged,
+    Baseline,
+    Restricted,
+}
+
+/// A standard as of a minor version of Kubernetes; `None` is the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Standard {
+    level: Level,
+    minor: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Policy {
+    enforce: Standard,
+    warn: Standard,
+}
+
+#[derive(Debug)]
+pub struct PodSecurity;
+
+impl Plugin for PodSecurity {
+    fn name(&self) -> &'static str {
+        "PodSecurity"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[("", "namespaces")]
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        if write.operation == Operation::Delete {
+            return Ok(());
+        }
+        if write.is("", "namespaces") {
+            return validate_namespace(write, object, view);
+        }
+        let is_pod = write.kind.group.is_empty() && write.kind.resource == "pods";
+        let template = WORKLOADS.into_iter().find(|(group, resource, _)| write.is(group, resource));
+        let pod = match template {
+            Some((_, _, pointer)) => object.pointer(pointer),
+            None => Some(object).filter(|_| is_pod && !HARMLESS.contains(&write.subresource)),
+        };
+        let Some(pod) = pod else { return Ok(()) };
+        if is_pod && write.old.is_some_and(|old| !is_significant(pod, old)) {
+            return Ok(());
+        }
+        let namespace = view.get("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
+        let (policy, _) = Policy::of(&namespace);
+        let enforced = checks::evaluate(policy.enforce, pod);
+        if is_pod && !enforced.is_empty() {
+            let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, details(&enforced));
+            return Err(write.forbidden(&why));
+        }
+        let violations = checks::evaluate(policy.warn, pod);
+        if !violations.is_empty() {
+            write.warnings.add(format!("would violate PodSecurity \"{}\": {}", policy.warn, details(&violations)));
+        }
+        Ok(())
+    }
+}
+
+/// Labels must be valid; those of an existing namespace may have been invalid before. A stricter standard does not affect
+/// running pods, so that violations are only reported.
+fn validate_namespace(write: &Attributes<'_>, namespace: &Value, view: &dyn View) -> Result<(), ApiError> {
+    let (policy, errors) = Policy::of(namespace);
+    let (old_policy, old_errors) = write.old.map(Policy::of).unwrap_or_default();
+    if !errors.is_empty() && errors != old_errors {
+        return Err(ApiError::invalid("", "Namespace", write.name, &errors));
+    }
+    let (new, old) = (policy.enforce, old_policy.enforce);
+    let is_laxer = new.minor == old.minor && new.level <= old.level;
+    if write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer {
+        let pods = view.list("", "pods", Some(write.name));
+        write.warnings.extend(existing_pods(write.name, new, &pods));
+    }
+    Ok(())
+}
+
+fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<String> {
+    let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for pod in pods {
+        let violations = checks::evaluate(standard, pod);
+        if !violations.is_empty() {
+            let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
+            by_reason.entry(reasons.join(", ")).or_default().push(text(pod, "/metadata/name"));
+        }
+    }
+    let describe = |(reasons, pods): (String, Vec<&str>)| {
+        let first = pods.iter().min().copied().unwrap_or_default();
+        match pods.len() {
+            1 => format!("{first}: {reasons}"),
+            2 => format!("{first} (and 1 other pod): {reasons}"),
+            count => format!("{first} (and {} other pods): {reasons}", count - 1),
+        }
+    };
+    let mut warnings: Vec<String> = by_reason.into_iter().map(describe).collect();
+    warnings.sort();
+    if !warnings.is_empty() {
+        let summary = format!(
+            "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{standard}\""
+        );
+        warnings.insert(0, summary);
+    }
+    warnings
+}
+
+/// Whether an update runs anything new. Other fields cannot weaken a pod.
+fn is_significant(new: &Value, old: &Value) -> bool {
+    let images = |pod: &Value| -> Vec<(String, String)> {
+        let lists = ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"];
+        let containers = lists.into_iter().flat_map(|list| items(pod, list));
+        containers
+            .map(|container| (text(container, "/name").to_owned(), text(container, "/image").to_owned()))
+            .collect()
+    };
+    images(new) != images(old)
+}
+
+fn details(violations: &[checks::Violation]) -> String {
+    violations
+        .iter()
+        .map(|violation| format!("{} ({})", violation.reason, violation.detail))
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        let privileged = Standard { level: Level::Privileged, minor: None };
+        Self { enforce: privileged, warn: privileged }
+    }
+}
+
+impl Policy {
+    /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`, and as none for `warn`.
+    fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
+        let labels = &namespace["metadata"]["labels"];
+        let label = |name: &str| labels.get(format!("{PREFIX}{name}")).and_then(Value::as_str);
+        let (mut policy, mut errors) = (Self::default(), Vec::new());
+        let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
+            let mut invalid = |name: &str, value: &str, detail: &str| {
+                errors.push(FieldError::invalid(format!("metadata.labels[{PREFIX}{name}]"), &json!(value), detail));
+            };
+            let level = label(mode).map(|level| (level, Level::parse(level)));
+            match level {
+                Some((_, Some(level))) => standard.level = level,
+                Some((value, None)) => {
+                    standard.level = fallback;
+                    invalid(mode, value, "must be one of privileged, baseline, restricted");
+                }
+                None => {}
+            }
+            let name = format!("{mode}-version");
+            if let Some(value) = label(&name) {
+                match parse_version(value) {
+                    Some(minor) => standard.minor = minor,
+                    None => invalid(&name, value, "must be \"latest\" or \"v1.x\""),
+                }
+            }
+            matches!(level, Some((_, Some(_))))
+        };
+        let has_enforce = read("enforce", &mut policy.enforce, Level::Restricted);
+        read("warn", &mut policy.warn, Level::Privileged);
+        read("audit", &mut Standard { level: Level::Privileged, minor: None }, Level::Privileged);
+        if label("warn").is_none() && has_enforce && policy.enforce.level > policy.warn.level {
+            policy.warn.level = policy.enforce.level;
+            if label("warn-version").is_none() {
+                policy.warn.minor = policy.enforce.minor;
+            }
+        }
+        (policy, errors)
+    }
+}
+
+impl Level {
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "privileged" => Some(Self::Privileged),
+            "baseline" => Some(Self::Baseline),
+            "restricted" => Some(Self::Restricted),
+            _ => None,
+        }
+    }
+}
+
+/// The minor version in `v1.25`; `Some(None)` for `latest`.
+fn parse_version(text: &str) -> Option<Option<u32>> {
+    if text == "latest" {
+        return Some(None);
+    }
+    let minor = text.strip_prefix("v1.")?;
+    let is_number = minor.bytes().all(|byte| byte.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
+    minor.parse().ok().filter(|_| is_number).map(Some)
+}
+
+impl fmt::Display for Standard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let level = match self.level {
+            Level::Privileged => "privileged",
+            Level::Baseline => "baseline",
+            Level::Restricted => "restricted",
+        };
+        match self.minor {
+            None => write!(f, "{level}:latest"),
+            Some(minor) => write!(f, "{level}:v1.{minor}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

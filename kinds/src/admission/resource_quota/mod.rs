@@ -1,0 +1,254 @@
+//! ResourceQuota: limits what the objects of a namespace use together.
+//!
+//! The plugin measures the present use from its view, which may lag behind the store: two writes at the same moment can exceed
+//! a quota. A controller shows the use in the status.
+
+use kontiki_rules::quantity::{Format, Quantity};
+use kontiki_schema::status::ApiError;
+use serde_json::{Map, Value, json};
+
+use super::pod_resources::{Amounts, add, amounts};
+use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::json_fields::{is_set, text};
+
+mod scopes;
+mod usage;
+
+use usage::of_object;
+
+#[derive(Debug)]
+pub struct ResourceQuota;
+
+impl Plugin for ResourceQuota {
+    fn name(&self) -> &'static str {
+        "ResourceQuota"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[("", "resourcequotas"), ("", "pods"), ("", "services"), ("", "persistentvolumeclaims")]
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        if !is_charged(write) {
+            return Ok(());
+        }
+        for quota in view.list("", "resourcequotas", write.namespace) {
+            if limited(&hard(&quota), &write.kind.group, &write.kind.resource).is_empty() {
+                continue;
+            }
+            let present = view.list(&write.kind.group, &write.kind.resource, write.namespace);
+            charge(write, &measured(quota, write, &present), object)?;
+        }
+        Ok(())
+    }
+}
+
+/// Objects are charged when they are created. Services, claims and, by a resize, pods can also grow.
+fn is_charged(write: &Attributes<'_>) -> bool {
+    if write.resizes_pod() {
+        return true;
+    }
+    let grows = write.is("", "services") || write.is("", "persistentvolumeclaims");
+    write.namespace.is_some()
+        && write.subresource.is_empty()
+        && (write.operation == Operation::Create || (write.operation == Operation::Update && grows))
+}
+
+/// The status of a quota, given the namespace's kinds by group and resource, and their objects.
+#[must_use]
+pub fn status<'a>(
+    quota: &Value,
+    kinds: impl IntoIterator<Item = (&'a str, &'a str)>,
+    objects: impl Fn(&str, &str) -> Vec<Value>,
+) -> Value {
+    let hard = amounts(&quota["spec"]["hard"]);
+    let mut all = Amounts::new();
+    for (group, resource) in kinds {
+        if !limited(&hard, group, resource).is_empty() {
+            all.extend(used(quota, &hard, (group, resource), &objects(group, resource)));
+        }
+    }
+    json!({"hard": quota["spec"]["hard"], "used": list(&all)})
+}
+
+/// What the objects of one kind use, by the limits that concern it.
+fn used(quota: &Value, hard: &Amounts, (group, resource): (&str, &str), objects: &[Value]) -> Amounts {
+    let mut used = limited(hard, group, resource);
+    used.values_mut().for_each(|amount| *amount = Quantity { nanos: 0, format: Format::DecimalSi });
+    for object in objects.iter().filter(|object| scopes::match_all(quota, resource, object)) {
+        let usage = masked(&of_object(group, resource, object), &used);
+        add(&mut used, &usage);
+    }
+    used
+}
+
+/// The quota with its use by the objects of the written kind.
+fn measured(mut quota: Value, write: &Attributes<'_>, present: &[Value]) -> Value {
+    let hard = hard(&quota);
+    let used = used(&quota, &hard, (&write.kind.group, &write.kind.resource), present);
+    let status = json!({"hard": list(&hard), "used": list(&used)});
+    if let Value::Object(quota) = &mut quota {
+        quota.insert("status".to_owned(), status);
+    }
+    quota
+}
+
+/// Answers 403 if `object` exceeds the quota, or does not say how much it needs.
+fn charge(write: &Attributes<'_>, quota: &Value, object: &Value) -> Result<(), ApiError> {
+    let (hard, used) = (hard(quota), amounts(&quota["status"]["used"]));
+    let (group, resource) = (write.kind.group.as_str(), write.kind.resource.as_str());
+    let limited = limited(&hard, group, resource);
+    if limited.is_empty() || !scopes::match_all(quota, resource, object) {
+        return Ok(());
+    }
+    let name = text(quota, "/metadata/name");
+    if write.is("", "pods")
+        && let Some(why) = usage::unspecified(&object["spec"], &limited)
+    {
+        return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
+    }
+    if limited.keys().any(|resource| !used.contains_key(resource)) {
+        let resources = limited.into_keys().collect::<Vec<_>>().join(",");
+        return Err(write.forbidden(&format!("status unknown for quota: {name}, resources: {resources}")));
+    }
+    let mut requested = of_object(group, resource, object);
+    if let Some(old) = write.old.filter(|old| scopes::match_all(quota, resource, old)) {
+        for (resource, before) in of_object(group, resource, old) {
+            if let Some(amount) = requested.get_mut(&resource) {
+                amount.nanos = (amount.nanos - before.nanos).max(0);
+            }
+        }
+    }
+    requested.retain(|resource, amount| amount.nanos != 0 && hard.contains_key(resource));
+    if requested.is_empty() {
+        return Ok(());
+    }
+    let mut total = used.clone();
+    add(&mut total, &requested);
+    let is_exceeded = |resource: &String| total[resource].nanos > hard[resource].nanos;
+    let exceeded: Amounts =
+        requested.iter().filter(|(name, _)| is_exceeded(name)).map(|(k, v)| (k.clone(), *v)).collect();
+    if !exceeded.is_empty() {
+        return Err(write.forbidden(&format!(
+            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
+            shown(&exceeded),
+            shown(&masked(&used, &exceeded)),
+            shown(&masked(&hard, &exceeded))
+        )));
+    }
+    Ok(())
+}
+
+/// The quota's limits. Its status has them once a controller has seen the quota.
+fn hard(quota: &Value) -> Amounts {
+    let status = &quota["status"]["hard"];
+    amounts(if is_set(status, "") { status } else { &quota["spec"]["hard"] })
+}
+
+/// The limits that concern a kind.
+fn limited(hard: &Amounts, group: &str, resource: &str) -> Amounts {
+    let concerns = |name: &str| usage::concerns(name, group, resource);
+    hard.iter().filter(|(name, _)| concerns(name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+}
+
+fn masked(all: &Amounts, names: &Amounts) -> Amounts {
+    all.iter().filter(|(name, _)| names.contains_key(*name)).map(|(name, amount)| (name.clone(), *amount)).collect()
+}
+
+fn list(amounts: &Amounts) -> Value {
+    amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into())).collect::<Map<_, _>>().into()
+}
+
+fn shown(amounts: &Amounts) -> String {
+    amounts.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::ResourceQuota;
+    use crate::admission::test_cluster::{Cluster, admitted, resized, updated};
+
+    fn quota(spec: &str) -> Cluster {
+        Cluster::with("resourcequotas", &format!("{{metadata: {{name: q, namespace: team}}, spec: {{{spec}}}}}"))
+    }
+
+    fn pod(name: &str, cpu: &str) -> String {
+        let requests = format!("{{requests: {{cpu: {cpu}}}}}");
+        format!(
+            "{{metadata: {{name: {name}, namespace: team}}, spec: {{containers: [{{name: a, resources: {requests}}}]}}}}"
+        )
+    }
+
+    #[test]
+    fn pods_share_a_quota() {
+        let cluster = quota("hard: {cpu: 1, pods: 10}").and("pods", &pod("a", "400m")).and("pods", &pod("b", "400m"));
+        assert!(admitted(&ResourceQuota, &cluster, "pods", &pod("c", "200m")).starts_with("metadata:"));
+        expect![[
+            r#"403 pods "c" is forbidden: exceeded quota: q, requested: cpu=201m, used: cpu=800m, limited: cpu=1"#
+        ]]
+        .assert_eq(&admitted(&ResourceQuota, &cluster, "pods", &pod("c", "201m")));
+        expect![[r#"403 pods "c" is forbidden: failed quota: q: must specify cpu for: a"#]].assert_eq(&admitted(
+            &ResourceQuota,
+            &cluster,
+            "pods",
+            "{metadata: {name: c}, spec: {containers: [{name: a}]}}",
+        ));
+    }
+
+    #[test]
+    fn a_resize_is_charged_for_what_it_adds() {
+        let cluster = quota("hard: {cpu: 1}").and("pods", &pod("a", "400m")).and("pods", &pod("b", "400m"));
+        let resize = |cpu: &str| resized(&ResourceQuota, &cluster, &pod("a", "400m"), &pod("a", cpu));
+        assert!(resize("600m").starts_with("metadata:"));
+        expect![[
+            r#"403 pods "a" is forbidden: exceeded quota: q, requested: cpu=300m, used: cpu=800m, limited: cpu=1"#
+        ]]
+        .assert_eq(&resize("700m"));
+    }
+
+    #[test]
+    fn finished_pods_use_nothing() {
+        let finished = pod("a", "1").replacen('{', "{status: {phase: Succeeded}, ", 1);
+        let cluster = quota("hard: {cpu: 1}").and("pods", &finished);
+        assert!(admitted(&ResourceQuota, &cluster, "pods", &pod("c", "1")).starts_with("metadata:"));
+    }
+
+    #[test]
+    fn scopes_restrict_a_quota() {
+        let pod = pod("a", "2");
+        for (scope, is_allowed) in [("BestEffort", true), ("NotBestEffort", false), ("Terminating", true)] {
+            let result =
+                admitted(&ResourceQuota, &quota(&format!("hard: {{pods: 0}}, scopes: [{scope}]")), "pods", &pod);
+            assert_eq!(result.starts_with("metadata:"), is_allowed, "{scope}: {result}");
+        }
+        let gold = "scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [gold]}]}";
+        let cluster = quota(&format!("hard: {{pods: 0}}, {gold}"));
+        assert!(admitted(&ResourceQuota, &cluster, "pods", &pod).starts_with("metadata:"));
+        let important = pod.replace("spec: {", "spec: {priorityClassName: gold, ");
+        assert!(admitted(&ResourceQuota, &cluster, "pods", &important).starts_with("403"));
+    }
+
+    #[test]
+    fn other_objects_are_counted() {
+        let cluster = quota("hard: {count/deployments.apps: 1, configmaps: 0}")
+            .and("deployments", "{metadata: {name: a, namespace: team}}");
+        expect![[r#"403 deployments.apps "b" is forbidden: exceeded quota: q, requested: count/deployments.apps=1, used: count/deployments.apps=1, limited: count/deployments.apps=1"#]]
+            .assert_eq(&admitted(&ResourceQuota, &cluster, "deployments", "{metadata: {name: b}}"));
+        assert!(admitted(&ResourceQuota, &cluster, "configmaps", "{metadata: {name: c}}").starts_with("403"));
+        assert!(admitted(&ResourceQuota, &cluster, "secrets", "{metadata: {name: c}}").starts_with("metadata:"));
+    }
+
+    #[test]
+    fn services_are_charged_for_what_they_add() {
+        let service = |kind: &str| {
+            format!("{{metadata: {{name: s, namespace: team}}, spec: {{type: {kind}, ports: [{{port: 80}}]}}}}")
+        };
+        let cluster = quota("hard: {services: 1, services.loadbalancers: 0}").and("services", &service("ClusterIP"));
+        let update = |new: &str| updated(&ResourceQuota, &cluster, "services", &service("ClusterIP"), &service(new));
+        assert!(update("NodePort").starts_with("metadata:"));
+        expect![[r#"403 services "s" is forbidden: exceeded quota: q, requested: services.loadbalancers=1, used: services.loadbalancers=0, limited: services.loadbalancers=0"#]]
+            .assert_eq(&update("LoadBalancer"));
+    }
+}

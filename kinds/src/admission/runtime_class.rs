@@ -1,0 +1,136 @@
+//! RuntimeClass: adds the overhead and the placement of a pod's runtime.
+
+use kontiki_schema::status::ApiError;
+use serde_json::{Map, Value};
+
+use super::pod_resources::amounts;
+use super::{Attributes, Plugin, View};
+use crate::catalog::json_fields::{entries, is_set, items, object_mut, set, set_default};
+
+const CLASSES: (&str, &str) = ("node.k8s.io", "runtimeclasses");
+const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+
+#[derive(Debug)]
+pub struct RuntimeClass;
+
+impl Plugin for RuntimeClass {
+    fn name(&self) -> &'static str {
+        "RuntimeClass"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[CLASSES]
+    }
+
+    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+        if !write.creates("", "pods") {
+            return Ok(());
+        }
+        let Some(class) = class_of(write, object, view)? else { return Ok(()) };
+        let overhead = &class["overhead"]["podFixed"];
+        if is_set(overhead, "") {
+            if is_set(object, "/spec/overhead") && amounts(overhead) != amounts(&object["spec"]["overhead"]) {
+                return Err(write.forbidden(MISMATCH));
+            }
+            set(object, "/spec", "overhead", overhead.clone());
+        }
+        place(write, object, &class["scheduling"])
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        if !write.creates("", "pods") {
+            return Ok(());
+        }
+        let class = class_of(write, object, view)?.unwrap_or_default();
+        let (wanted, given) = (&class["overhead"]["podFixed"], &object["spec"]["overhead"]);
+        match (wanted.is_null(), given.is_null()) {
+            (true, false) => {
+                Err(write
+                    .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"))
+            }
+            (false, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn class_of(write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<Option<Value>, ApiError> {
+    let Some(name) = pod["spec"].get("runtimeClassName").and_then(Value::as_str) else { return Ok(None) };
+    match view.get(CLASSES.0, CLASSES.1, None, name) {
+        Some(class) => Ok(Some(class)),
+        None => Err(write.forbidden(&format!("pod rejected: RuntimeClass {name:?} not found"))),
+    }
+}
+
+fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<(), ApiError> {
+    let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
+    let selector: Map<String, Value> =
+        entries(scheduling, "/nodeSelector").map(|(k, v)| (k.clone(), v.clone())).collect();
+    if !selector.is_empty()
+        && let Some(Value::Object(own)) = object_mut(spec, "nodeSelector")
+    {
+        for (key, value) in selector {
+            if let Some(present) = own.get(&key).filter(|present| **present != value) {
+                let shown = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+                return Err(write.forbidden(&format!(
+                    "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
+                    shown(&value),
+                    shown(present)
+                )));
+            }
+            own.insert(key, value);
+        }
+    }
+    let added: Vec<Value> = items(scheduling, "/tolerations").to_vec();
+    if !added.is_empty() {
+        set_default(spec, "tolerations", Value::Array(Vec::new()));
+        if let Some(tolerations) = spec["tolerations"].as_array_mut() {
+            for toleration in added {
+                if !tolerations.contains(&toleration) {
+                    tolerations.push(toleration);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::RuntimeClass;
+    use crate::admission::test_cluster::{Cluster, admitted};
+
+    #[test]
+    fn pods_get_the_overhead_and_place_of_their_runtime() {
+        let cluster = Cluster::with(
+            "runtimeclasses",
+            "{metadata: {name: vm}, handler: vm, overhead: {podFixed: {cpu: 250m}}, scheduling: {nodeSelector: {vm: 'yes'},
+              tolerations: [{key: vm, operator: Exists}]}}",
+        );
+        let pod = |spec: &str| {
+            admitted(&RuntimeClass, &cluster, "pods", &format!("{{metadata: {{name: p}}, spec: {{{spec}}}}}"))
+        };
+        expect![[r#"
+            metadata:
+              name: p
+            spec:
+              runtimeClassName: vm
+              overhead:
+                cpu: 250m
+              nodeSelector:
+                vm: "yes"
+              tolerations:
+              - key: vm
+                operator: Exists
+        "#]]
+        .assert_eq(&pod("runtimeClassName: vm"));
+        expect![[r#"403 pods "p" is forbidden: pod rejected: RuntimeClass "x" not found"#]]
+            .assert_eq(&pod("runtimeClassName: x"));
+        expect![[r#"403 pods "p" is forbidden: conflict: runtimeClass.scheduling.nodeSelector[vm] = yes; pod.spec.nodeSelector[vm] = no"#]]
+            .assert_eq(&pod("runtimeClassName: vm, nodeSelector: {vm: 'no'}"));
+        expect![[r#"403 pods "p" is forbidden: pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"#]]
+            .assert_eq(&pod("overhead: {cpu: 1}"));
+    }
+}

@@ -1,0 +1,291 @@
+//! ServiceAccount: gives pods an identity, a token for the API, and the account's pull secrets.
+
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::core::pod::is_mirror;
+use crate::catalog::json_fields::{self, is_set, items, items_mut, object_mut, set_default, set_default_zero, text};
+
+const DEFAULT_ACCOUNT: &str = "default";
+const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TOKEN_VOLUME_PREFIX: &str = "kube-api-access-";
+/// Upstream's lifetime of tokens that pods may use for a while after they have expired.
+const TOKEN_LIFETIME_S: u32 = 3607;
+const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
+
+#[derive(Debug)]
+pub struct ServiceAccount;
+
+impl Plugin for ServiceAccount {
+    fn name(&self) -> &'static str {
+        "ServiceAccount"
+    }
+
+    fn reads(&self) -> &'static [(&'static str, &'static str)] {
+        &[("", "serviceaccounts")]
+    }
+
+    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
+        // Mirror pods get no account, because the agent that creates them would gain access to its tokens.
+        if !write.creates("", "pods") || is_mirror(object) {
+            return Ok(());
+        }
+        let uid = text(object, "/metadata/uid").to_owned();
+        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+        set_default_zero(spec, "serviceAccountName", DEFAULT_ACCOUNT);
+        let name = spec["serviceAccountName"].clone();
+        set_default_zero(spec, "serviceAccount", name);
+        let account = account(write, spec, view)?;
+        let automount = ["automountServiceAccountToken"; 2].into_iter().zip([&*spec, &account]);
+        let automount = automount.filter_map(|(field, object)| object.get(field)?.as_bool()).next();
+        if automount.unwrap_or(true) {
+            mount_token(spec, &suffix(&uid));
+        }
+        if !is_set(spec, "/imagePullSecrets") && is_set(&account, "/imagePullSecrets") {
+            json_fields::set(spec, "", "imagePullSecrets", account["imagePullSecrets"].clone());
+        }
+        Ok(())
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let adds_containers = write.subresource == "ephemeralcontainers" && write.operation == Operation::Update;
+        let adds_containers = adds_containers && write.kind.resource == "pods";
+        if !write.creates("", "pods") && !adds_containers {
+            return Ok(());
+        }
+        let spec = &object["spec"];
+        if is_mirror(object) {
+            return mirror_error(spec).map_or(Ok(()), |why| Err(write.forbidden(why)));
+        }
+        let account = account(write, spec, view)?;
+        if account["metadata"]["annotations"][ENFORCE_ANNOTATION] != "true" {
+            return Ok(());
+        }
+        secret_error(spec, &account).map_or(Ok(()), |why| Err(write.forbidden(&why)))
+    }
+}
+
+/// The pod's service account. The one named `default` is made soon after its namespace, so that it may be missing for a
+/// moment; any other must exist.
+fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Value, ApiError> {
+    let (namespace, name) = (write.namespace.unwrap_or_default(), text(spec, "/serviceAccountName"));
+    match view.get("", "serviceaccounts", write.namespace, name) {
+        Some(account) => Ok(account),
+        None if name == DEFAULT_ACCOUNT => Ok(json!({})),
+        None => Err(write.forbidden(&format!(
+            "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
+        ))),
+    }
+}
+
+fn mirror_error(spec: &Value) -> Option<&'static str> {
+    let sources = items(spec, "/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    if !text(spec, "/serviceAccountName").is_empty() {
+        Some("a mirror pod may not reference service accounts")
+    } else if references_secret(spec) {
+        Some("a mirror pod may not reference secrets")
+    } else if sources.into_iter().any(|source| source.get("serviceAccountToken").is_some()) {
+        Some("a mirror pod may not use ServiceAccountToken volume projections")
+    } else {
+        None
+    }
+}
+
+/// Whether any field of the spec names a secret.
+fn references_secret(value: &Value) -> bool {
+    const FIELDS: [&str; 5] = ["secret", "secretRef", "secretKeyRef", "imagePullSecrets", "nodePublishSecretRef"];
+    match value {
+        Value::Object(map) => {
+            map.iter().any(|(key, member)| FIELDS.contains(&key.as_str()) || references_secret(member))
+        }
+        Value::Array(items) => items.iter().any(references_secret),
+        _ => false,
+    }
+}
+
+/// Accounts can restrict their pods to the secrets they list.
+fn secret_error(spec: &Value, account: &Value) -> Option<String> {
+    let owner = text(account, "/metadata/name");
+    let why = |what: String| {
+        Some(format!("{what} is not allowed because service account {owner} does not reference that secret"))
+    };
+    let lists = |list: &str, name: &str| items(account, list).iter().any(|secret| text(secret, "/name") == name);
+    for volume in items(spec, "/volumes") {
+        let name = text(volume, "/secret/secretName");
+        if !name.is_empty() && !lists("/secrets", name) {
+            return why(format!("volume with secret.secretName={name:?}"));
+        }
+    }
+    let kinds = [
+        ("initContainers", "init container"),
+        ("containers", "container"),
+        ("ephemeralContainers", "ephemeral container"),
+    ];
+    for (list, what) in kinds {
+        for container in items(spec, &format!("/{list}")) {
+            let what = format!("{what} {}", text(container, "/name"));
+            for variable in items(container, "/env") {
+                let name = text(variable, "/valueFrom/secretKeyRef/name");
+                if !name.is_empty() && !lists("/secrets", name) {
+                    let variable = text(variable, "/name");
+                    return why(format!("{what} with envVar {variable} referencing secret.secretName={name:?}"));
+                }
+            }
+            for source in items(container, "/envFrom") {
+                let name = text(source, "/secretRef/name");
+                if !name.is_empty() && !lists("/secrets", name) {
+                    return why(format!("{what} with envFrom referencing secret.secretName={name:?}"));
+                }
+            }
+        }
+    }
+    let mut pull_secrets = items(spec, "/imagePullSecrets").iter().map(|secret| text(secret, "/name")).enumerate();
+    let (index, name) = pull_secrets.find(|(_, name)| !lists("/imagePullSecrets", name))?;
+    Some(format!(
+        "imagePullSecrets[{index}].name={name:?} is not allowed because service account {owner} does not reference that \
+         imagePullSecret"
+    ))
+}
+
+/// Five characters for the name of the token's volume. The uid is random already.
+fn suffix(uid: &str) -> String {
+    const LETTERS: &[u8; 16] = b"bcdfghjklmnpqrst";
+    let digits = uid.chars().filter_map(|c| c.to_digit(16)).take(5);
+    digits.map(|digit| char::from(LETTERS[digit as usize])).collect()
+}
+
+/// Adds the volume `kube-api-access-…`, and mounts it in every container whose mount path is free.
+pub fn mount_token(spec: &mut Value, suffix: &str) {
+    let volumes = items(spec, "/volumes").iter().map(|volume| text(volume, "/name"));
+    let present = volumes.into_iter().find(|name| name.starts_with(TOKEN_VOLUME_PREFIX)).map(str::to_owned);
+    let name = present.clone().unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
+    let mut mounted = false;
+    for list in ["initContainers", "containers"] {
+        for container in items_mut(spec, list) {
+            if items(container, "/volumeMounts").iter().any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH) {
+                continue;
+            }
+            set_default(container, "volumeMounts", Value::Array(Vec::new()));
+            if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+                mounts.push(json!({"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH}));
+                mounted = true;
+            }
+        }
+    }
+    if !mounted || present.is_some() {
+        return;
+    }
+    let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
+    let certificate = json!({"key": "ca.crt", "path": "ca.crt"});
+    let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFETIME_S, "path": "token"}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [certificate]}},
+        {"downwardAPI": {"items": [namespace]}},
+    ]}});
+    set_default(spec, "volumes", Value::Array(Vec::new()));
+    if let Some(volumes) = spec["volumes"].as_array_mut() {
+        volumes.push(volume);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::ServiceAccount;
+    use crate::admission::test_cluster::{Cluster, admitted};
+
+    fn cluster(account: &str) -> Cluster {
+        Cluster::with("serviceaccounts", &format!("{{metadata: {{name: robot, namespace: team}}{account}}}"))
+    }
+
+    #[test]
+    fn the_token_is_mounted_unless_the_path_is_taken() {
+        let pod = "{metadata: {name: p, uid: 0f8fad5b}, spec: {containers: [{name: a}, {name: b, volumeMounts:
+                   [{name: v, mountPath: /var/run/secrets/kubernetes.io/serviceaccount}]}]}}";
+        expect![[r#"
+            metadata:
+              name: p
+              uid: 0f8fad5b
+            spec:
+              containers:
+              - name: a
+                volumeMounts:
+                - name: kube-api-access-btltn
+                  readOnly: true
+                  mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              - name: b
+                volumeMounts:
+                - name: v
+                  mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              serviceAccountName: default
+              serviceAccount: default
+              volumes:
+              - name: kube-api-access-btltn
+                projected:
+                  defaultMode: 420
+                  sources:
+                  - serviceAccountToken:
+                      expirationSeconds: 3607
+                      path: token
+                  - configMap:
+                      name: kube-root-ca.crt
+                      items:
+                      - key: ca.crt
+                        path: ca.crt
+                  - downwardAPI:
+                      items:
+                      - path: namespace
+                        fieldRef:
+                          apiVersion: v1
+                          fieldPath: metadata.namespace
+        "#]]
+        .assert_eq(&admitted(&ServiceAccount, &cluster(""), "pods", pod));
+    }
+
+    #[test]
+    fn the_account_decides_on_tokens_and_pull_secrets() {
+        let account = cluster(", automountServiceAccountToken: false, imagePullSecrets: [{name: registry}]");
+        let pod = "{metadata: {name: p}, spec: {serviceAccountName: robot, containers: [{name: a}]}}";
+        expect![[r#"
+            metadata:
+              name: p
+            spec:
+              serviceAccountName: robot
+              containers:
+              - name: a
+              serviceAccount: robot
+              imagePullSecrets:
+              - name: registry
+        "#]]
+        .assert_eq(&admitted(&ServiceAccount, &account, "pods", pod));
+    }
+
+    #[test]
+    fn accounts_must_exist_and_can_restrict_secrets() {
+        let pod = "{metadata: {name: p}, spec: {serviceAccountName: ghost}}";
+        expect![[r#"403 pods "p" is forbidden: error looking up service account team/ghost: serviceaccount "ghost" not found"#]]
+            .assert_eq(&admitted(&ServiceAccount, &cluster(""), "pods", pod));
+        let account = Cluster::with(
+            "serviceaccounts",
+            "{metadata: {name: robot, namespace: team, annotations: {kubernetes.io/enforce-mountable-secrets: 'true'}}}",
+        );
+        let pod =
+            "{metadata: {name: p}, spec: {serviceAccountName: robot, volumes: [{name: v, secret: {secretName: s}}]}}";
+        expect![[r#"403 pods "p" is forbidden: volume with secret.secretName="s" is not allowed because service account robot does not reference that secret"#]]
+            .assert_eq(&admitted(&ServiceAccount, &account, "pods", pod));
+    }
+
+    #[test]
+    fn mirror_pods_get_no_account() {
+        let mirror = "{metadata: {name: p, annotations: {kubernetes.io/config.mirror: x}}, spec: {}}";
+        let result = admitted(&ServiceAccount, &cluster(""), "pods", mirror);
+        assert!(result.starts_with("metadata:") && !result.contains("serviceAccount"), "{result}");
+        let with_secret = mirror.replace("spec: {}", "spec: {volumes: [{name: v, secret: {secretName: s}}]}");
+        assert_eq!(
+            admitted(&ServiceAccount, &cluster(""), "pods", &with_secret),
+            "403 pods \"p\" is forbidden: a mirror pod may not reference secrets"
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! TaintNodesByCondition: no pod is scheduled to a new node before it is ready.
+
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::{Attributes, Plugin, View};
+use crate::catalog::json_fields::{items, object_mut, set_default, text};
+
+const NOT_READY: &str = "node.kubernetes.io/not-ready";
+
+#[derive(Debug)]
+pub struct TaintNodesByCondition;
+
+impl Plugin for TaintNodesByCondition {
+    fn name(&self) -> &'static str {
+        "TaintNodesByCondition"
+    }
+
+    fn mutate(&self, write: &Attributes<'_>, object: &mut Value, _view: &dyn View) -> Result<(), ApiError> {
+        let is_not_ready = |taint: &Value| text(taint, "/key") == NOT_READY && text(taint, "/effect") == "NoSchedule";
+        if !write.creates("", "nodes") || items(object, "/spec/taints").iter().any(is_not_ready) {
+            return Ok(());
+        }
+        let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
+        set_default(spec, "taints", Value::Array(Vec::new()));
+        if let Some(taints) = spec["taints"].as_array_mut() {
+            taints.push(json!({"key": NOT_READY, "effect": "NoSchedule"}));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::TaintNodesByCondition;
+    use crate::admission::test_cluster::{Cluster, admitted};
+
+    #[test]
+    fn new_nodes_are_tainted() {
+        let tainted = admitted(&TaintNodesByCondition, &Cluster::default(), "nodes", "{metadata: {name: n1}}");
+        expect![[r#"
+            metadata:
+              name: n1
+            spec:
+              taints:
+              - key: node.kubernetes.io/not-ready
+                effect: NoSchedule
+        "#]]
+        .assert_eq(&tainted);
+        assert_eq!(admitted(&TaintNodesByCondition, &Cluster::default(), "nodes", &tainted), tainted);
+    }
+}

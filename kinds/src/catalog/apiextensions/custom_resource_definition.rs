@@ -1,0 +1,59 @@
+//! CustomResourceDefinition.
+
+use kontiki_schema::status::FieldError;
+use kontiki_schema::structural::{default_definition, validate_definition};
+use serde_json::{Value, json};
+
+use crate::catalog::custom::{CLEANUP, conditions};
+use crate::catalog::json_fields::{items, keep_field};
+use crate::catalog::{Context, Strategy};
+use crate::verbs::{Target, set_meta};
+
+#[derive(Debug)]
+pub struct CustomResourceDefinition;
+
+impl Strategy for CustomResourceDefinition {
+    fn default(&self, object: &mut Value) {
+        default_definition(object);
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        object["status"] = json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}});
+        default_definition(object);
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "status");
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        validate_definition(object, None)
+    }
+
+    fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
+        // Schemas take long to check, and a change of conditions concerns none of them.
+        let is_same = |field: &str| new["status"][field] == old["status"][field];
+        if target == Target::Status && is_same("storedVersions") && is_same("acceptedNames") {
+            return Vec::new();
+        }
+        validate_definition(new, Some(old))
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    /// The objects go first.
+    fn prepare_for_delete(&self, object: &mut Value, ctx: &Context) {
+        if conditions::find(object, "Terminating").is_some() {
+            return;
+        }
+        let mut finalizers = items(object, "/metadata/finalizers").to_vec();
+        if !finalizers.iter().any(|name| name == CLEANUP) {
+            finalizers.push(CLEANUP.into());
+            set_meta(object, "finalizers", Some(finalizers.into()));
+        }
+        let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+        conditions::set(object, "Terminating", "True", "InstanceDeletionPending", message, &ctx.now);
+    }
+}

@@ -1,0 +1,189 @@
+//! APIService: a version of an API group, and the Service in the cluster that serves it, if not this server.
+
+use std::borrow::Cow;
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{flag, integer, is_set, items, set_default, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, name_cell};
+
+static COLUMNS: [Column; 4] = [
+    NAME_COLUMN,
+    Column::text("Service", "The reference to the service that hosts this API endpoint."),
+    Column::text("Available", "Whether this service is available."),
+    AGE_COLUMN,
+];
+
+#[derive(Debug)]
+pub struct ApiService;
+
+impl Strategy for ApiService {
+    fn default(&self, object: &mut Value) {
+        if let Some(service) = object.pointer_mut("/spec/service") {
+            set_default(service, "port", 443);
+        }
+    }
+
+    /// What this server serves itself is always available.
+    fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        let Some(map) = object.as_object_mut() else { return };
+        map.shift_remove("status");
+        if !map.get("spec").is_some_and(|spec| spec["service"].is_object()) {
+            let condition = json!({
+                "type": "Available", "status": "True", "lastTransitionTime": ctx.now, "reason": "Local",
+                "message": "Local APIServices are always available",
+            });
+            map.insert("status".to_owned(), json!({"conditions": [condition]}));
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate_name(&self, name: &str) -> Option<String> {
+        names::path_segment(name)
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let (group, version) = (text(spec, "/group"), text(spec, "/version"));
+        let (name, wanted) = (text(object, "/metadata/name"), format!("{version}.{group}"));
+        if name != wanted {
+            let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
+            errors.push(FieldError::invalid("metadata.name", &json!(name), &detail));
+        }
+        if !group.is_empty() {
+            checks::named(names::dns1123_subdomain, group, "spec.group", &mut errors);
+        } else if version != "v1" {
+            let detail = "only v1 may have an empty group and it better be legacy kube";
+            errors.push(FieldError::required("spec.group", detail));
+        }
+        checks::named(names::dns1035_label, version, "spec.version", &mut errors);
+        for (field, max) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1_000)] {
+            let priority = integer(spec, &format!("/{field}")).unwrap_or(0);
+            if !(1..=max).contains(&priority) {
+                let detail = format!("must be positive and less than {max}");
+                errors.push(FieldError::invalid(format!("spec.{field}"), &json!(priority), &detail));
+            }
+        }
+        server(spec, &mut errors);
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let service = match object["spec"].get("service") {
+            Some(service) => format!("{}/{}", text(service, "/namespace"), text(service, "/name")),
+            None => "Local".to_owned(),
+        };
+        let mut conditions = items(object, "/status/conditions").iter();
+        let available = match conditions.find(|condition| text(condition, "/type") == "Available") {
+            None => "Unknown".into(),
+            Some(condition) => match (text(condition, "/status"), text(condition, "/reason")) {
+                (status, "") | (status @ "True", _) => Cow::Borrowed(status),
+                (status, reason) => Cow::Owned(format!("{status} ({reason})")),
+            },
+        };
+        vec![name_cell(object), service.into(), available.into(), age_cell(object, now)]
+    }
+}
+
+fn server(spec: &Value, errors: &mut Vec<FieldError>) {
+    let (is_insecure, path) = (flag(spec, "/insecureSkipTLSVerify"), "spec.insecureSkipTLSVerify");
+    let Some(service) = spec.get("service").filter(|service| service.is_object()) else {
+        if is_set(spec, "/caBundle") {
+            let size = format!("{} bytes", text(spec, "/caBundle").len() / 4 * 3);
+            let detail = "local APIServices may not have a caBundle";
+            errors.push(FieldError::invalid("spec.caBundle", &json!(size), detail));
+        }
+        if is_insecure {
+            let detail = "local APIServices may not have insecureSkipTLSVerify";
+            errors.push(FieldError::invalid(path, &json!(true), detail));
+        }
+        return;
+    };
+    for field in ["namespace", "name"] {
+        field_rules::required(service, field, "spec.service", errors);
+    }
+    let port = integer(service, "/port").unwrap_or(0);
+    if !(1..=65_535).contains(&port) {
+        let detail = "port is not valid: must be between 1 and 65535, inclusive";
+        errors.push(FieldError::invalid("spec.service.port", &json!(port), detail));
+    }
+    if is_insecure && is_set(spec, "/caBundle") {
+        errors.push(FieldError::invalid(path, &json!(true), "may not be true if caBundle is present"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, invalid, row};
+
+    const METRICS: &str = "{metadata: {name: v1beta1.metrics.k8s.io}, spec: {group: metrics.k8s.io, version: v1beta1,
+      groupPriorityMinimum: 100, versionPriority: 100, service: {name: metrics-server, namespace: kube-system}}}";
+
+    #[test]
+    fn local_services_are_available() {
+        expect![[r#"
+            metadata:
+              name: v1.a
+            spec:
+              group: a
+              version: v1
+            status:
+              conditions:
+              - type: Available
+                status: "True"
+                lastTransitionTime: "2026-01-01T00:05:00Z"
+                reason: Local
+                message: Local APIServices are always available
+        "#]]
+        .assert_eq(&created(
+            kind("apiregistration.k8s.io", "apiservices"),
+            "{metadata: {name: v1.a}, spec: {group: a, version: v1}}",
+        ));
+    }
+
+    #[test]
+    fn names_and_priorities_are_validated() {
+        let kind = kind("apiregistration.k8s.io", "apiservices");
+        assert_eq!(invalid(kind, METRICS), "");
+        expect![[r#"
+            metadata.name: Invalid value: "a": must be `spec.version+"."+spec.group`: "v1."
+            spec.groupPriorityMinimum: Invalid value: 0: must be positive and less than 20000
+            spec.versionPriority: Invalid value: 1001: must be positive and less than 1000
+            spec.insecureSkipTLSVerify: Invalid value: true: local APIServices may not have insecureSkipTLSVerify"#]]
+        .assert_eq(&invalid(
+            kind,
+            "{metadata: {name: a}, spec: {version: v1, versionPriority: 1001, insecureSkipTLSVerify: true}}",
+        ));
+    }
+
+    #[test]
+    fn the_row_explains_why_a_service_is_unavailable() {
+        let status = "status: {conditions: [{type: Available, status: 'False', reason: MissingEndpoints}]}";
+        let service = format!("{}, {status}}}", METRICS.strip_suffix('}').expect("an object"));
+        assert_eq!(
+            row(kind("apiregistration.k8s.io", "apiservices"), &service),
+            "v1beta1.metrics.k8s.io | kube-system/metrics-server | False (MissingEndpoints) | <unknown>"
+        );
+    }
+}

@@ -1,0 +1,219 @@
+//! DaemonSet: one pod on each matching node.
+
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::workload::{self, count};
+use crate::catalog::core::pod_template;
+use crate::catalog::field_rules::{self, immutable, not_negative, not_negative_at};
+use crate::catalog::json_fields::{keep_field, labels_text, object_mut, same, set_default, set_default_zero, text};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
+
+/// Counts changes of the pod template. Older versions of the API had a field for it.
+const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+
+static COLUMNS: [Column; 11] = [
+    NAME_COLUMN,
+    Column::number("Desired", "The number of nodes that should run the pod."),
+    Column::number("Current", "The number of nodes that run the pod and should."),
+    Column::number("Ready", "The number of nodes on which the pod is ready."),
+    Column::number("Up-to-date", "The number of nodes that run the updated pod."),
+    Column::number("Available", "The number of nodes on which the pod has been ready for at least minReadySeconds."),
+    Column::text("Node Selector", "Labels that a node must have."),
+    AGE_COLUMN,
+    pod_template::CONTAINERS_COLUMN,
+    pod_template::IMAGES_COLUMN,
+    Column::wide("Selector", "A label query over pods that are managed by the daemon set."),
+];
+
+#[derive(Debug)]
+pub struct DaemonSet;
+
+impl Strategy for DaemonSet {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        pod_template::default(spec);
+        set_default(spec, "revisionHistoryLimit", 10);
+        let Some(strategy) = object_mut(spec, "updateStrategy") else { return };
+        set_default_zero(strategy, "type", "RollingUpdate");
+        if strategy["type"] == "RollingUpdate"
+            && let Some(rolling) = object_mut(strategy, "rollingUpdate")
+        {
+            set_default(rolling, "maxUnavailable", 1);
+            set_default(rolling, "maxSurge", 0);
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        object["status"] = json!({
+            "currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0,
+        });
+        let generation = template_generation(object).max(1);
+        set_template_generation(object, generation);
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "status");
+        self.default(new);
+        let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
+        set_template_generation(new, template_generation(old).saturating_add(i64::from(changed)));
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        workload::pods(spec, &spec["template"], "DaemonSet", "daemonset", &mut errors);
+        not_negative(object, "minReadySeconds", &mut errors);
+        update_strategy(&spec["updateStrategy"], &mut errors);
+        not_negative(object, "revisionHistoryLimit", &mut errors);
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        immutable(new, old, &["selector"])
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        pod_template::warnings(&object["spec"]["template"], "spec.template")
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        for field in [
+            "currentNumberScheduled",
+            "numberMisscheduled",
+            "desiredNumberScheduled",
+            "numberReady",
+            "observedGeneration",
+            "updatedNumberScheduled",
+            "numberAvailable",
+            "numberUnavailable",
+            "collisionCount",
+        ] {
+            not_negative_at(&new["status"], "status", field, &mut errors);
+        }
+        workload::collisions(new, old, &mut errors);
+        errors
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let template = &object["spec"]["template"];
+        vec![
+            name_cell(object),
+            count(object, "/status/desiredNumberScheduled"),
+            count(object, "/status/currentNumberScheduled"),
+            count(object, "/status/numberReady"),
+            count(object, "/status/updatedNumberScheduled"),
+            count(object, "/status/numberAvailable"),
+            labels_text(template.pointer("/spec/nodeSelector")).into(),
+            age_cell(object, now),
+            pod_template::containers_cell(template),
+            pod_template::images_cell(template),
+            label_selector::shown(&object["spec"]["selector"]).into(),
+        ]
+    }
+}
+
+fn template_generation(object: &Value) -> i64 {
+    object["metadata"]["annotations"][TEMPLATE_GENERATION].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+fn set_template_generation(object: &mut Value, generation: i64) {
+    if let Some(annotations) = object_mut(object, "metadata").and_then(|metadata| object_mut(metadata, "annotations")) {
+        annotations[TEMPLATE_GENERATION] = generation.to_string().into();
+    }
+}
+
+fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
+    let (rolling, path) = (&strategy["rollingUpdate"], "spec.updateStrategy.rollingUpdate");
+    match text(strategy, "/type") {
+        "OnDelete" => {}
+        "RollingUpdate" => {
+            let (unavailable, surge) = (&rolling["maxUnavailable"], &rolling["maxSurge"]);
+            for (value, field) in [(unavailable, "maxUnavailable"), (surge, "maxSurge")] {
+                int_or_percent::validate(value, &format!("{path}.{field}"), errors);
+                int_or_percent::at_most_all(value, &format!("{path}.{field}"), errors);
+            }
+            match (int_or_percent::is_zero(unavailable), int_or_percent::is_zero(surge)) {
+                (false, false) => {
+                    let detail = "may not be set when maxUnavailable is non-zero";
+                    errors.push(FieldError::invalid(format!("{path}.maxSurge"), surge, detail));
+                }
+                (true, true) => {
+                    let detail = "cannot be 0 when maxSurge is 0";
+                    errors.push(FieldError::required(format!("{path}.maxUnavailable"), detail));
+                }
+                _ => {}
+            }
+        }
+        other => {
+            let shown = json!({"Type": other, "RollingUpdate": rolling});
+            errors.push(field_rules::unsupported("spec.updateStrategy", &shown, &["RollingUpdate", "OnDelete"]));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{context, created_value, invalid, object, row, yaml};
+
+    const LOG: &str = "{metadata: {name: log}, spec: {selector: {matchLabels: {app: log}}, template: {
+        metadata: {labels: {app: log}}, spec: {nodeSelector: {a: b}, containers: [{name: a, image: 'b:1'}]}}}}";
+
+    #[test]
+    fn the_strategy_gets_defaults() {
+        let made = created_value(kind("apps", "daemonsets"), LOG);
+        expect![[r"
+            type: RollingUpdate
+            rollingUpdate:
+              maxUnavailable: 1
+              maxSurge: 0
+        "]]
+        .assert_eq(&yaml(&made["spec"]["updateStrategy"]));
+    }
+
+    #[test]
+    fn changes_of_the_template_are_counted() {
+        let strategy = &kind("apps", "daemonsets").strategy;
+        let old = created_value(kind("apps", "daemonsets"), LOG);
+        let generation = |manifest: &str| {
+            let mut new = object(manifest);
+            strategy.prepare_for_update(&mut new, &old, &context());
+            new["metadata"]["annotations"]["deprecated.daemonset.template.generation"].clone()
+        };
+        assert_eq!(generation(LOG), "1");
+        assert_eq!(generation(&LOG.replace("spec: {selector", "spec: {minReadySeconds: 3, selector")), "1");
+        assert_eq!(generation(&LOG.replace("b:1", "b:2")), "2");
+    }
+
+    #[test]
+    fn either_surge_or_unavailable_pods_are_allowed() {
+        assert_eq!(invalid(kind("apps", "daemonsets"), LOG), "");
+        for (rolling, expected) in [
+            ("{maxSurge: 1, maxUnavailable: 0}", ""),
+            ("{maxSurge: 1}", "maxSurge: Invalid value: 1: may not be set when maxUnavailable is non-zero"),
+            ("{maxUnavailable: 0}", "maxUnavailable: Required value: cannot be 0 when maxSurge is 0"),
+            ("{maxUnavailable: 101%}", "maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"),
+        ] {
+            let strategy = format!("updateStrategy: {{rollingUpdate: {rolling}}}, selector:");
+            let errors = invalid(kind("apps", "daemonsets"), &LOG.replace("selector:", &strategy));
+            assert_eq!(errors.trim_start_matches("spec.updateStrategy.rollingUpdate."), expected);
+        }
+    }
+
+    #[test]
+    fn the_row_counts_nodes() {
+        let log = yaml(&created_value(kind("apps", "daemonsets"), LOG));
+        assert_eq!(
+            row(kind("apps", "daemonsets"), &log),
+            "log | 0 | 0 | 0 | 0 | 0 | a=b | <unknown> | a | b:1 | app=log"
+        );
+    }
+}

@@ -1,0 +1,271 @@
+//! Deployment: replaces pods step by step when their template changes.
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use super::workload::{self, count};
+use crate::catalog::core::pod_template;
+use crate::catalog::field_rules::{self, immutable, not_negative};
+use crate::catalog::json_fields::{integer, object_mut, same, set_default, set_default_zero, text};
+use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
+use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
+
+static COLUMNS: [Column; 8] = [
+    NAME_COLUMN,
+    Column::text("Ready", "Number of the pod with ready state"),
+    Column::text("Up-to-date", "Number of pods that have the current template."),
+    Column::text("Available", "Number of pods that have been ready for at least minReadySeconds."),
+    AGE_COLUMN,
+    pod_template::CONTAINERS_COLUMN,
+    pod_template::IMAGES_COLUMN,
+    Column::wide("Selector", "Label selector for pods."),
+];
+
+#[derive(Debug)]
+pub struct Deployment;
+
+impl Strategy for Deployment {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        pod_template::default(spec);
+        set_default(spec, "replicas", 1);
+        set_default(spec, "revisionHistoryLimit", 10);
+        set_default(spec, "progressDeadlineSeconds", 600);
+        let Some(strategy) = object_mut(spec, "strategy") else { return };
+        set_default_zero(strategy, "type", "RollingUpdate");
+        if strategy["type"] == "RollingUpdate"
+            && let Some(rolling) = object_mut(strategy, "rollingUpdate")
+        {
+            set_default(rolling, "maxUnavailable", "25%");
+            set_default(rolling, "maxSurge", "25%");
+        }
+    }
+
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        new.get("spec") != old.get("spec") || !same(&new["metadata"]["annotations"], &old["metadata"]["annotations"])
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        not_negative(object, "replicas", &mut errors);
+        workload::pods(spec, &spec["template"], "ReplicaSet", "deployment", &mut errors);
+        update_strategy(&spec["strategy"], &mut errors);
+        not_negative(object, "minReadySeconds", &mut errors);
+        not_negative(object, "revisionHistoryLimit", &mut errors);
+        not_negative(object, "progressDeadlineSeconds", &mut errors);
+        if let Some(deadline) = integer(spec, "/progressDeadlineSeconds")
+            && deadline <= integer(spec, "/minReadySeconds").unwrap_or(0)
+        {
+            let detail = "must be greater than minReadySeconds";
+            errors.push(FieldError::invalid("spec.progressDeadlineSeconds", &deadline.into(), detail));
+        }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        immutable(new, old, &["selector"])
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+        let counters = [
+            "observedGeneration",
+            "replicas",
+            "updatedReplicas",
+            "readyReplicas",
+            "availableReplicas",
+            "unavailableReplicas",
+            "terminatingReplicas",
+            "collisionCount",
+        ];
+        let parts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
+        let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
+        workload::available_are_ready(&new["status"], "readyReplicas", &mut errors);
+        workload::collisions(new, old, &mut errors);
+        errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut warnings = pod_template::warnings(&object["spec"]["template"], "spec.template");
+        warnings.extend(pod_template::name_warning(object));
+        warnings
+    }
+
+    fn scale(&self, object: &Value) -> Option<Value> {
+        Some(scale::of(object, &label_selector::syntax(&object["spec"]["selector"])))
+    }
+
+    fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
+        scale::apply(object, scale)
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let template = &object["spec"]["template"];
+        vec![
+            name_cell(object),
+            workload::ready(object),
+            count(object, "/status/updatedReplicas"),
+            count(object, "/status/availableReplicas"),
+            age_cell(object, now),
+            pod_template::containers_cell(template),
+            pod_template::images_cell(template),
+            label_selector::syntax(&object["spec"]["selector"]).into(),
+        ]
+    }
+}
+
+fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
+    let path = "spec.strategy.rollingUpdate";
+    let rolling = &strategy["rollingUpdate"];
+    match text(strategy, "/type") {
+        "Recreate" if rolling.is_object() => {
+            errors.push(FieldError::forbidden(path, "may not be specified when strategy `type` is 'Recreate'"));
+        }
+        "Recreate" => {}
+        "RollingUpdate" => {
+            let (unavailable, surge) = (&rolling["maxUnavailable"], &rolling["maxSurge"]);
+            int_or_percent::validate(unavailable, &format!("{path}.maxUnavailable"), errors);
+            int_or_percent::validate(surge, &format!("{path}.maxSurge"), errors);
+            if int_or_percent::is_zero(unavailable) && int_or_percent::is_zero(surge) {
+                let detail = "may not be 0 when `maxSurge` is 0";
+                errors.push(FieldError::invalid(format!("{path}.maxUnavailable"), unavailable, detail));
+            }
+            int_or_percent::at_most_all(unavailable, &format!("{path}.maxUnavailable"), errors);
+        }
+        other => {
+            let shown = json!({"Type": other, "RollingUpdate": rolling});
+            errors.push(field_rules::unsupported("spec.strategy", &shown, &["Recreate", "RollingUpdate"]));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, invalid, invalid_status_update, invalid_update, object, row};
+
+    const WEB: &str = "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
+        metadata: {labels: {app: web}}, spec: {containers: [{name: a, image: 'b:1'}]}}}}";
+
+    #[test]
+    fn a_minimal_deployment_gets_all_defaults() {
+        expect![[r"
+            metadata:
+              name: web
+            spec:
+              selector:
+                matchLabels:
+                  app: web
+              template:
+                metadata:
+                  labels:
+                    app: web
+                spec:
+                  containers:
+                  - name: a
+                    image: b:1
+                    imagePullPolicy: IfNotPresent
+                    terminationMessagePath: /dev/termination-log
+                    terminationMessagePolicy: File
+                    resources: {}
+                  restartPolicy: Always
+                  terminationGracePeriodSeconds: 30
+                  dnsPolicy: ClusterFirst
+                  securityContext: {}
+                  schedulerName: default-scheduler
+              replicas: 1
+              revisionHistoryLimit: 10
+              progressDeadlineSeconds: 600
+              strategy:
+                type: RollingUpdate
+                rollingUpdate:
+                  maxUnavailable: 25%
+                  maxSurge: 25%
+        "]]
+        .assert_eq(&created(kind("apps", "deployments"), WEB));
+    }
+
+    #[test]
+    fn the_spec_is_validated() {
+        assert_eq!(invalid(kind("apps", "deployments"), WEB), "");
+        expect![[r#"
+            spec.selector: Required value
+            spec.template.metadata.labels: Invalid value: null: `selector` does not match template `labels`
+            spec.template.spec.containers: Required value"#]]
+        .assert_eq(&invalid(kind("apps", "deployments"), "{spec: {}}"));
+        expect![[r#"
+            spec.replicas: Invalid value: -1: must be greater than or equal to 0
+            spec.selector: Invalid value: {}: empty selector is invalid for deployment
+            spec.template.spec.restartPolicy: Unsupported value: "Never": supported values: "Always"
+            spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0
+            spec.progressDeadlineSeconds: Invalid value: 5: must be greater than minReadySeconds"#]]
+        .assert_eq(&invalid(
+            kind("apps", "deployments"),
+            "{spec: {replicas: -1, selector: {}, minReadySeconds: 5, progressDeadlineSeconds: 5,
+              strategy: {rollingUpdate: {maxSurge: 0%, maxUnavailable: 0}},
+              template: {spec: {restartPolicy: Never, containers: [{name: a, image: b}]}}}}",
+        ));
+    }
+
+    #[test]
+    fn strategies_are_validated() {
+        for (strategy, expected) in [
+            ("{type: Recreate}", ""),
+            (
+                "{type: Recreate, rollingUpdate: {}}",
+                "spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'",
+            ),
+            (
+                "{type: Fast}",
+                r#"spec.strategy: Unsupported value: {"Type":"Fast","RollingUpdate":null}: supported values: "Recreate", "RollingUpdate""#,
+            ),
+        ] {
+            let changed = WEB.replace("selector:", &format!("strategy: {strategy}, selector:"));
+            assert_eq!(invalid(kind("apps", "deployments"), &changed), expected);
+        }
+    }
+
+    #[test]
+    fn the_selector_is_immutable() {
+        let other = WEB.replace("app: web", "app: api");
+        assert_eq!(
+            invalid_update(kind("apps", "deployments"), &other, WEB),
+            r#"spec.selector: Invalid value: {"matchLabels":{"app":"api"}}: field is immutable"#
+        );
+    }
+
+    #[test]
+    fn annotations_count_as_a_generation() {
+        let strategy = &kind("apps", "deployments").strategy;
+        let [plain, noted] = ["{metadata: {}}", "{metadata: {annotations: {a: b}}}"].map(object);
+        assert!(strategy.bumps_generation(&noted, &plain));
+        assert!(!strategy.bumps_generation(&noted, &noted));
+    }
+
+    #[test]
+    fn the_counters_of_the_status_are_validated() {
+        expect![[r#"
+            status.unavailableReplicas: Invalid value: -1: must be greater than or equal to 0
+            status.availableReplicas: Invalid value: 2: cannot be greater than status.replicas
+            status.availableReplicas: Invalid value: 2: cannot be greater than readyReplicas
+            status.collisionCount: Invalid value: 0: cannot be decremented"#]]
+        .assert_eq(&invalid_status_update(
+            kind("apps", "deployments"),
+            "{status: {replicas: 1, readyReplicas: 1, availableReplicas: 2, unavailableReplicas: -1}}",
+            "{status: {collisionCount: 1}}",
+        ));
+    }
+
+    #[test]
+    fn the_row_counts_pods() {
+        let web = WEB
+            .replace("selector:", "replicas: 3, selector:")
+            .replace("metadata: {name: web}", "metadata: {name: web}, status: {readyReplicas: 1, updatedReplicas: 2}");
+        assert_eq!(row(kind("apps", "deployments"), &web), "web | 1/3 | 2 | 0 | <unknown> | a | b:1 | app=web");
+    }
+}

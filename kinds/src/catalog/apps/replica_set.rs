@@ -1,0 +1,137 @@
+//! ReplicaSet: keeps a given number of identical pods running.
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use super::workload::{self, count};
+use crate::catalog::core::pod_template;
+use crate::catalog::field_rules::{immutable, not_negative};
+use crate::catalog::json_fields::{object_mut, set_default};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{age_cell, label_selector, name_cell, scale};
+
+static COLUMNS: [Column; 8] = [
+    NAME_COLUMN,
+    Column::number("Desired", "The number of desired pods."),
+    Column::number("Current", "The most recently observed number of pods."),
+    Column::number("Ready", "The number of ready pods."),
+    AGE_COLUMN,
+    pod_template::CONTAINERS_COLUMN,
+    pod_template::IMAGES_COLUMN,
+    Column::wide("Selector", "A label query over pods that should match the replica count."),
+];
+
+#[derive(Debug)]
+pub struct ReplicaSet;
+
+impl Strategy for ReplicaSet {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        pod_template::default(spec);
+        set_default(spec, "replicas", 1);
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        object["status"] = json!({"replicas": 0});
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        not_negative(object, "replicas", &mut errors);
+        not_negative(object, "minReadySeconds", &mut errors);
+        // Upstream's message names the wrong kind.
+        workload::pods(spec, &spec["template"], "ReplicaSet", "deployment", &mut errors);
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        immutable(new, old, &["selector"])
+    }
+
+    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+        let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
+        let counters = ["replicas", parts[0], parts[1], parts[2], "observedGeneration", "terminatingReplicas"];
+        let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
+        workload::available_are_ready(&new["status"], "readyReplicas", &mut errors);
+        errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut warnings = pod_template::warnings(&object["spec"]["template"], "spec.template");
+        warnings.extend(pod_template::name_warning(object));
+        warnings
+    }
+
+    fn scale(&self, object: &Value) -> Option<Value> {
+        Some(scale::of(object, &label_selector::syntax(&object["spec"]["selector"])))
+    }
+
+    fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
+        scale::apply(object, scale)
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let template = &object["spec"]["template"];
+        vec![
+            name_cell(object),
+            count(object, "/spec/replicas"),
+            count(object, "/status/replicas"),
+            count(object, "/status/readyReplicas"),
+            age_cell(object, now),
+            pod_template::containers_cell(template),
+            pod_template::images_cell(template),
+            label_selector::shown(&object["spec"]["selector"]).into(),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, invalid_update, row, yaml};
+
+    const WEB: &str = "{metadata: {name: web}, spec: {selector: {matchLabels: {app: web}}, template: {
+        metadata: {labels: {app: web}}, spec: {containers: [{name: a, image: 'b:1'}]}}}}";
+
+    #[test]
+    fn there_is_one_pod_by_default() {
+        let made = created_value(kind("apps", "replicasets"), WEB);
+        assert_eq!((&made["spec"]["replicas"], &made["status"]["replicas"]), (&1.into(), &0.into()));
+        assert_eq!(made["spec"]["template"]["spec"]["restartPolicy"], "Always");
+    }
+
+    #[test]
+    fn the_selector_is_validated_and_immutable() {
+        assert_eq!(invalid(kind("apps", "replicasets"), WEB), "");
+        let other = WEB.replace("matchLabels: {app: web}", "matchLabels: {app: api}");
+        assert_eq!(
+            invalid(kind("apps", "replicasets"), &other),
+            r#"spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`"#
+        );
+        assert!(invalid_update(kind("apps", "replicasets"), &other, WEB).ends_with("field is immutable"));
+    }
+
+    #[test]
+    fn the_scale_and_the_row_show_replicas() {
+        let web = created_value(kind("apps", "replicasets"), WEB);
+        expect![[r"
+            kind: Scale
+            apiVersion: autoscaling/v1
+            metadata:
+              name: web
+            spec:
+              replicas: 1
+            status:
+              replicas: 0
+              selector: app=web
+        "]]
+        .assert_eq(&yaml(&kind("apps", "replicasets").strategy.scale(&web).unwrap()));
+        assert_eq!(row(kind("apps", "replicasets"), &yaml(&web)), "web | 1 | 0 | 0 | <unknown> | a | b:1 | app=web");
+    }
+}

@@ -1,0 +1,436 @@
+//! Job: runs pods until a given number of them has succeeded.
+
+use std::borrow::Cow;
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::job_spec;
+use crate::catalog::core::pod_template::{self, name_warning};
+use crate::catalog::field_rules::{immutable, not_negative_at};
+use crate::catalog::json_fields::{flag, integer, is_set, items, keep_field, same, text};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{age, age_cell, json_fields, label_selector, name_cell};
+use crate::verbs::set_meta;
+
+const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+/// The names of both labels before 1.27, which programs still select by.
+const OLD_UID_LABEL: &str = "controller-uid";
+const OLD_NAME_LABEL: &str = "job-name";
+
+static COLUMNS: [Column; 8] = [
+    NAME_COLUMN,
+    Column::text("Status", "Status of the job."),
+    Column::text("Completions", "The number of pods which reached phase Succeeded, and the desired number."),
+    Column::text("Duration", "Time required to complete the job."),
+    AGE_COLUMN,
+    pod_template::CONTAINERS_COLUMN,
+    pod_template::IMAGES_COLUMN,
+    Column::wide("Selector", "A label query over pods that should match the pod count."),
+];
+
+#[derive(Debug)]
+pub struct Job;
+
+impl Strategy for Job {
+    fn default(&self, object: &mut Value) {
+        pod_template::default_labels(object);
+        let Some(spec) = json_fields::object_mut(object, "spec") else { return };
+        pod_template::default(spec);
+        if !is_set(spec, "/completions") && !is_set(spec, "/parallelism") {
+            json_fields::set_default(spec, "completions", 1);
+        }
+        json_fields::set_default(spec, "parallelism", 1);
+        let per_index = is_set(spec, "/backoffLimitPerIndex");
+        json_fields::set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
+        json_fields::set_default(spec, "completionMode", "NonIndexed");
+        json_fields::set_default(spec, "suspend", false);
+        json_fields::set_default(spec, "manualSelector", false);
+        let replacement = if spec["podFailurePolicy"].is_object() { "Failed" } else { "TerminatingOrFailed" };
+        json_fields::set_default(spec, "podReplacementPolicy", replacement);
+        default_conditions(spec);
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        object["status"] = json!({});
+        if !flag(object, "/spec/manualSelector") {
+            let is_labelled_alike = object["metadata"]["labels"] == object["spec"]["template"]["metadata"]["labels"];
+            generate_selector(object, &ctx.uid);
+            if is_labelled_alike {
+                let labels = object["spec"]["template"]["metadata"]["labels"].clone();
+                set_meta(object, "labels", Some(labels));
+            }
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        job_spec::validate(spec, "spec", &mut errors);
+        let malformed = label_selector::errors(&spec["selector"], "spec.selector");
+        if !spec["selector"].is_object() {
+            errors.push(FieldError::required("spec.selector", ""));
+        }
+        if malformed.is_empty() && !label_selector::matches(&spec["selector"], &spec["template"]["metadata"]["labels"])
+        {
+            errors.push(pod_template::not_selected(&spec["template"]));
+        }
+        errors.extend(malformed);
+        errors.extend(host_names(object));
+        errors
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        generated_selector(object, &mut errors);
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
+        let mut errors = Vec::new();
+        if text(new_spec, "/completionMode") != "Indexed" {
+            errors.extend(immutable(new, old, &["completions"]));
+        } else if new_spec["completions"] != old_spec["completions"]
+            && new_spec["completions"] != new_spec["parallelism"]
+        {
+            let detail = "can only be modified in tandem with spec.parallelism";
+            errors.push(FieldError::invalid("spec.completions", &new_spec["completions"], detail));
+        }
+        errors.extend(immutable(new, old, &["selector"]));
+        errors.extend(template_change(new, old));
+        errors.extend(immutable(
+            new,
+            old,
+            &["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"],
+        ));
+        errors
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _subresource: &str) -> Vec<FieldError> {
+        let (mut errors, status) = (Vec::new(), &new["status"]);
+        for field in ["active", "succeeded", "failed", "ready", "terminating"] {
+            not_negative_at(status, "status", field, &mut errors);
+        }
+        let (active, ready) = (integer(status, "/active").unwrap_or(0), integer(status, "/ready").unwrap_or(0));
+        if ready > active {
+            errors.push(FieldError::invalid("status.ready", &ready.into(), "cannot set more ready pods than active"));
+        }
+        let (start, started) = (&status["startTime"], &old["status"]["startTime"]);
+        if !started.is_null() && start != started && !flag(new, "/spec/suspend") {
+            let detail = "field is immutable for unsuspended job once set";
+            errors.push(FieldError::invalid("status.startTime", start, detail));
+        }
+        errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let mut warnings: Vec<String> = name_warning(object).into_iter().collect();
+        warnings.extend(job_spec::warnings(&object["spec"], "spec"));
+        warnings
+    }
+
+    fn default_propagation(&self) -> &'static str {
+        "Orphan"
+    }
+
+    fn delete_warning(&self) -> Option<&'static str> {
+        Some(
+            "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them \
+             or set propagationPolicy=Orphan to suppress this warning",
+        )
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![
+            name_cell(object),
+            state(object).into(),
+            completions(object).into(),
+            duration(object, now).into(),
+            age_cell(object, now),
+            pod_template::containers_cell(&object["spec"]["template"]),
+            pod_template::images_cell(&object["spec"]["template"]),
+            label_selector::shown(&object["spec"]["selector"]).into(),
+        ]
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        vec![("status.successful".into(), integer(object, "/status/succeeded").unwrap_or(0).to_string())]
+    }
+}
+
+/// Labels the pods with the name and uid of the job, and selects them by uid.
+fn generate_selector(job: &mut Value, uid: &str) {
+    let name = text(job, "/metadata/name").to_owned();
+    let Some(spec) = json_fields::object_mut(job, "spec") else { return };
+    let selected =
+        json_fields::object_mut(spec, "selector").and_then(|selector| json_fields::object_mut(selector, "matchLabels"));
+    if let Some(selected) = selected {
+        json_fields::set_default(selected, UID_LABEL, uid);
+    }
+    let labels = json_fields::object_mut(spec, "template")
+        .and_then(|template| json_fields::object_mut(template, "metadata"))
+        .and_then(|metadata| json_fields::object_mut(metadata, "labels"));
+    if let Some(labels) = labels {
+        for (label, value) in [(UID_LABEL, uid), (OLD_UID_LABEL, uid), (NAME_LABEL, &*name), (OLD_NAME_LABEL, &*name)] {
+            json_fields::set_default(labels, label, value);
+        }
+    }
+}
+
+/// Pods of an indexed job are also host names.
+fn host_names(job: &Value) -> Option<FieldError> {
+    let completions = integer(job, "/spec/completions").filter(|completions| *completions > 0)?;
+    let (name, indexed) = (text(job, "/metadata/name"), text(job, "/spec/completionMode") == "Indexed");
+    let last = format!("{name}-{}", completions - 1);
+    (indexed && names::dns1123_label(&last).is_some()).then(|| {
+        let detail = format!("will not able to create pod with invalid DNS label: {last}");
+        FieldError::invalid("metadata.name", &name.into(), &detail)
+    })
+}
+
+/// A job must not count the pods of other owners, so only `manualSelector` permits a selector that was not generated.
+fn generated_selector(job: &Value, errors: &mut Vec<FieldError>) {
+    let selector = &job["spec"]["selector"];
+    if flag(job, "/spec/manualSelector") || !selector.is_object() {
+        return;
+    }
+    let (uid, name) = (text(job, "/metadata/uid"), text(job, "/metadata/name"));
+    let expected = [(OLD_UID_LABEL, uid), (OLD_NAME_LABEL, name), (UID_LABEL, uid), (NAME_LABEL, name)];
+    let labels = &job["spec"]["template"]["metadata"]["labels"];
+    for (label, value) in expected {
+        if labels.get(label).and_then(Value::as_str) != Some(value) {
+            let path = format!("spec.template.metadata.labels[{label}]");
+            errors.push(FieldError::invalid(path, labels, &format!("must be '{value}'")));
+        }
+    }
+    let generated: Value = expected.into_iter().map(|(label, value)| (label.to_owned(), Value::from(value))).collect();
+    if !label_selector::matches(selector, &generated) {
+        errors.push(FieldError::invalid("spec.selector", selector, "`selector` not auto-generated"));
+    }
+}
+
+/// The template is immutable, except for scheduling and resources while a suspended job has no pods.
+fn template_change(new: &Value, old: &Value) -> Option<FieldError> {
+    let suspended = flag(old, "/spec/suspend")
+        && (!is_set(old, "/status/startTime") || has(old, "Suspended"))
+        && integer(old, "/status/active").unwrap_or(0) == 0;
+    let (template, mut allowed) = (&new["spec"]["template"], old["spec"]["template"].clone());
+    if suspended {
+        keep_scheduling(&mut allowed, template);
+    }
+    if same(template, &allowed) {
+        return None;
+    }
+    let (path, shown) = if suspended { ("spec.template.spec", &template["spec"]) } else { ("spec.template", template) };
+    Some(FieldError::invalid(path, shown, "field is immutable"))
+}
+
+/// Copies what may change from the new template.
+fn keep_scheduling(allowed: &mut Value, new: &Value) {
+    if let Some(metadata) = json_fields::object_mut(allowed, "metadata") {
+        for field in ["labels", "annotations"] {
+            keep_field(metadata, &new["metadata"], field);
+        }
+    }
+    let Some(spec) = json_fields::object_mut(allowed, "spec") else { return };
+    for field in ["nodeSelector", "tolerations", "schedulingGates"] {
+        keep_field(spec, &new["spec"], field);
+    }
+    if let Some(affinity) = json_fields::object_mut(spec, "affinity") {
+        keep_field(affinity, &new["spec"]["affinity"], "nodeAffinity");
+    }
+    for list in ["containers", "initContainers"] {
+        let named = items(&new["spec"], &format!("/{list}"));
+        for (container, new) in json_fields::items_mut(spec, list).zip(named) {
+            if container.get("name") == new.get("name") {
+                keep_field(container, new, "resources");
+            }
+        }
+    }
+}
+
+/// Pod conditions of a failure policy match `True` by default.
+pub(super) fn default_conditions(spec: &mut Value) {
+    let Some(policy) = spec.get_mut("podFailurePolicy") else { return };
+    for rule in json_fields::items_mut(policy, "rules") {
+        for condition in json_fields::items_mut(rule, "onPodConditions") {
+            json_fields::set_default_zero(condition, "status", "True");
+        }
+    }
+}
+
+fn has(job: &Value, condition: &str) -> bool {
+    items(job, "/status/conditions").iter().any(|c| c["type"] == condition && c["status"] == "True")
+}
+
+fn state(job: &Value) -> &'static str {
+    if has(job, "Complete") {
+        "Complete"
+    } else if has(job, "Failed") {
+        "Failed"
+    } else if is_set(job, "/metadata/deletionTimestamp") {
+        "Terminating"
+    } else if has(job, "Suspended") {
+        "Suspended"
+    } else if has(job, "FailureTarget") {
+        "FailureTarget"
+    } else if has(job, "SuccessCriteriaMet") {
+        "SuccessCriteriaMet"
+    } else {
+        "Running"
+    }
+}
+
+fn completions(job: &Value) -> String {
+    let succeeded = integer(job, "/status/succeeded").unwrap_or(0);
+    match (integer(job, "/spec/completions"), integer(job, "/spec/parallelism").unwrap_or(0)) {
+        (Some(wanted), _) => format!("{succeeded}/{wanted}"),
+        (None, parallelism @ 2..) => format!("{succeeded}/1 of {parallelism}"),
+        (None, _) => format!("{succeeded}/1"),
+    }
+}
+
+fn duration(job: &Value, now: &str) -> String {
+    let start = text(job, "/status/startTime");
+    if start.is_empty() {
+        return String::new();
+    }
+    match text(job, "/status/completionTime") {
+        "" => age::since(start, now),
+        end => age::since(start, end),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, created_value, invalid_update, lines, row};
+
+    const ONCE: &str = "{metadata: {name: pi}, spec: {template: {spec: {restartPolicy: Never, containers: [{name: a, image: 'b:1'}]}}}}";
+
+    /// Validation errors of the job as stored by a create.
+    fn created_errors(job: &str) -> String {
+        let mut job = created_value(kind("batch", "jobs"), job);
+        job["metadata"]["uid"] = crate::catalog::testing::context().uid.into();
+        let strategy = &kind("batch", "jobs").strategy;
+        lines(&[strategy.validate(&job), strategy.validate_create(&job)].concat())
+    }
+
+    #[test]
+    fn a_job_selects_its_pods_by_uid() {
+        expect![[r#"
+            metadata:
+              name: pi
+              labels:
+                batch.kubernetes.io/controller-uid: 0f8fad5b-d9cb-469f-a165-70867728950e
+                controller-uid: 0f8fad5b-d9cb-469f-a165-70867728950e
+                batch.kubernetes.io/job-name: pi
+                job-name: pi
+            spec:
+              template:
+                spec:
+                  restartPolicy: Never
+                  containers:
+                  - name: a
+                    image: b:1
+                    imagePullPolicy: IfNotPresent
+                    terminationMessagePath: /dev/termination-log
+                    terminationMessagePolicy: File
+                    resources: {}
+                  terminationGracePeriodSeconds: 30
+                  dnsPolicy: ClusterFirst
+                  securityContext: {}
+                  schedulerName: default-scheduler
+                metadata:
+                  labels:
+                    batch.kubernetes.io/controller-uid: 0f8fad5b-d9cb-469f-a165-70867728950e
+                    controller-uid: 0f8fad5b-d9cb-469f-a165-70867728950e
+                    batch.kubernetes.io/job-name: pi
+                    job-name: pi
+              completions: 1
+              parallelism: 1
+              backoffLimit: 6
+              completionMode: NonIndexed
+              suspend: false
+              manualSelector: false
+              podReplacementPolicy: TerminatingOrFailed
+              selector:
+                matchLabels:
+                  batch.kubernetes.io/controller-uid: 0f8fad5b-d9cb-469f-a165-70867728950e
+            status: {}
+        "#]]
+        .assert_eq(&created(kind("batch", "jobs"), ONCE));
+        assert_eq!(created_errors(ONCE), "");
+    }
+
+    #[test]
+    fn defaults_of_completions_and_parallelism_depend_on_each_other() {
+        for (spec, completions, parallelism) in [
+            ("{}", json!(1), json!(1)),
+            ("{completions: 4}", json!(4), json!(1)),
+            ("{parallelism: 4}", Value::Null, json!(4)),
+        ] {
+            let job = created_value(kind("batch", "jobs"), &format!("{{metadata: {{name: j}}, spec: {spec}}}"));
+            assert_eq!(
+                (&job["spec"]["completions"], &job["spec"]["parallelism"]),
+                (&completions, &parallelism),
+                "{spec}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_spec_is_validated() {
+        expect![[r#"
+            spec.parallelism: Invalid value: -1: must be greater than or equal to 0
+            spec.completions: Required value: when completion mode is Indexed
+            spec.template.spec.restartPolicy: Required value: valid values: "OnFailure", "Never"
+            spec.template.metadata.labels: Invalid value: {"batch.kubernetes.io/controller-uid":"0f8fad5b-d9cb-469f-a165-70867728950e","batch.kubernetes.io/job-name":"j","controller-uid":"0f8fad5b-d9cb-469f-a165-70867728950e","job-name":"j"}: `selector` does not match template `labels`
+            spec.selector: Invalid value: {"matchLabels":{"a":"b","batch.kubernetes.io/controller-uid":"0f8fad5b-d9cb-469f-a165-70867728950e"}}: `selector` not auto-generated"#]].assert_eq(&created_errors(
+            "{metadata: {name: j}, spec: {parallelism: -1, completionMode: Indexed, selector: {matchLabels: {a: b}},
+              template: {spec: {containers: [{name: a, image: b}]}}}}",
+        ));
+    }
+
+    #[test]
+    fn the_template_is_immutable_except_for_scheduling_before_the_first_start() {
+        let job = |suspend: bool, node: &str, image: &str| {
+            format!(
+                "{{spec: {{suspend: {suspend}, template: {{spec: {{nodeSelector: {{a: {node}}}, containers: [{{name: a, image: {image}}}]}}}}}}}}"
+            )
+        };
+        assert_eq!(invalid_update(kind("batch", "jobs"), &job(false, "y", "b"), &job(true, "x", "b")), "");
+        let refused = invalid_update(kind("batch", "jobs"), &job(false, "y", "b"), &job(false, "x", "b"));
+        assert!(
+            refused.starts_with("spec.template: Invalid value") && refused.ends_with("field is immutable"),
+            "{refused}"
+        );
+        assert!(!invalid_update(kind("batch", "jobs"), &job(true, "x", "c"), &job(true, "x", "b")).is_empty());
+    }
+
+    #[test]
+    fn the_row_shows_progress() {
+        let job = |spec: &str, status: &str| {
+            let row = row(
+                kind("batch", "jobs"),
+                &format!("{{metadata: {{name: j}}, spec: {{{spec}}}, status: {{{status}}}}}"),
+            );
+            row.split(" | ").skip(1).take(3).collect::<Vec<_>>().join(" | ")
+        };
+        assert_eq!(job("completions: 3", "succeeded: 1, startTime: '2026-01-01T00:04:00Z'"), "Running | 1/3 | 60s");
+        let done = "succeeded: 1, startTime: '2026-01-01T00:00:00Z', completionTime: '2026-01-01T00:00:07Z',
+                    conditions: [{type: Complete, status: 'True'}]";
+        assert_eq!(job("completions: 1", done), "Complete | 1/1 | 7s");
+        assert_eq!(job("parallelism: 3", ""), "Running | 0/1 of 3 | ");
+        assert_eq!(job("parallelism: 1", "conditions: [{type: Failed, status: 'True'}]"), "Failed | 0/1 | ");
+    }
+}

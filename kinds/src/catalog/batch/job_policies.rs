@@ -1,0 +1,211 @@
+//! Validation of the rules by which a job fails or succeeds early.
+
+use std::collections::HashSet;
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::field_rules::{invalid_whole, not_negative_at};
+use crate::catalog::json_fields::{integer, items, text};
+
+const RULES_MAX: usize = 20;
+const EXIT_CODES_MAX: usize = 255;
+const CONDITIONS_MAX: usize = 20;
+const INDEXES_SIZE_MAX: usize = 64 * 1024;
+
+const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
+
+pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let rules = items(spec, "/podFailurePolicy/rules");
+    if rules.len() > RULES_MAX {
+        errors.push(FieldError::too_many(format!("{path}.rules"), rules.len(), RULES_MAX));
+    }
+    for (index, rule) in rules.iter().enumerate() {
+        let path = format!("{path}.rules[{index}]");
+        let action = text(rule, "/action");
+        match action {
+            "FailIndex" if !spec["backoffLimitPerIndex"].is_number() => {
+                let detail = "requires the backoffLimitPerIndex to be set";
+                errors.push(FieldError::invalid(format!("{path}.action"), &action.into(), detail));
+            }
+            _ => one_of(rule, "action", &path, &ACTIONS, errors),
+        }
+        let (codes, conditions) = (&rule["onExitCodes"], items(rule, "/onPodConditions"));
+        if codes.is_object() {
+            exit_codes(spec, codes, &format!("{path}.onExitCodes"), errors);
+        }
+        pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
+        match (codes.is_object(), conditions.is_empty()) {
+            (true, false) => {
+                let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
+                errors.push(invalid_whole(path, detail));
+            }
+            (false, true) => {
+                let detail = "specifying one of OnExitCodes and OnPodConditions is required";
+                errors.push(invalid_whole(path, detail));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Like `field_rules::enumerated`, but the message about a missing value lists the valid ones.
+fn one_of(object: &Value, field: &str, path: &str, values: &[&str], errors: &mut Vec<FieldError>) {
+    match text(object, &format!("/{field}")) {
+        "" => {
+            let shown: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
+            let detail = format!("valid values: [{}]", shown.join(" "));
+            errors.push(FieldError::required(format!("{path}.{field}"), &detail));
+        }
+        value if values.contains(&value) => {}
+        value => errors.push(FieldError::not_supported(format!("{path}.{field}"), value, values)),
+    }
+}
+
+fn exit_codes(spec: &Value, codes: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    one_of(codes, "operator", path, &["In", "NotIn"], errors);
+    if let Some(name) = codes.get("containerName") {
+        let lists = ["/template/spec/containers", "/template/spec/initContainers"];
+        if !lists.iter().flat_map(|list| items(spec, list)).any(|container| container.get("name") == Some(name)) {
+            let detail = "must be one of the container or initContainer names in the pod template";
+            errors.push(FieldError::invalid(format!("{path}.containerName"), name, detail));
+        }
+    }
+    let (values, path) = (items(codes, "/values"), format!("{path}.values"));
+    if values.is_empty() {
+        errors.push(FieldError::invalid(path.as_str(), &codes["values"], "at least one value is required"));
+    } else if values.len() > EXIT_CODES_MAX {
+        errors.push(FieldError::too_many(path.as_str(), values.len(), EXIT_CODES_MAX));
+    }
+    let mut seen = HashSet::new();
+    for (index, value) in values.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        if *value == 0 && codes["operator"] == "In" {
+            errors.push(FieldError::invalid(path.as_str(), value, "must not be 0 for the In operator"));
+        }
+        if !seen.insert(value.as_i64()) {
+            errors.push(FieldError::duplicate(path, value));
+        }
+    }
+    if !values.is_sorted_by_key(Value::as_i64) {
+        errors.push(FieldError::invalid(path, &codes["values"], "must be ordered"));
+    }
+}
+
+fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    if conditions.len() > CONDITIONS_MAX {
+        errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
+    }
+    for (index, condition) in conditions.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        let kind = text(condition, "/type");
+        if let Some(message) = names::qualified_name(kind) {
+            errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), &message));
+        }
+        one_of(condition, "status", &path, &["False", "True", "Unknown"], errors);
+    }
+}
+
+pub(super) fn success_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let rules = items(spec, "/successPolicy/rules");
+    if rules.is_empty() {
+        let detail = "at least one rules must be specified when the successPolicy is specified";
+        errors.push(FieldError::required(format!("{path}.rules"), detail));
+    }
+    if rules.len() > RULES_MAX {
+        errors.push(FieldError::too_many(format!("{path}.rules"), rules.len(), RULES_MAX));
+    }
+    let completions = integer(spec, "/completions").unwrap_or(0);
+    for (index, rule) in rules.iter().enumerate() {
+        success_rule(rule, completions, &format!("{path}.rules[{index}]"), errors);
+    }
+}
+
+fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<FieldError>) {
+    let (count, indexes) = (integer(rule, "/succeededCount"), rule.get("succeededIndexes").and_then(Value::as_str));
+    if count.is_none() && indexes.is_none() {
+        let detail = "at least one of succeededCount or succeededIndexes must be specified";
+        errors.push(FieldError::required(path, detail));
+    }
+    let mut listed = 0;
+    if let Some(indexes) = indexes {
+        let path = format!("{path}.succeededIndexes");
+        if indexes.len() > INDEXES_SIZE_MAX {
+            errors.push(FieldError::too_long(path.as_str(), INDEXES_SIZE_MAX));
+        }
+        match count_indexes(indexes, completions) {
+            Ok(count) => listed = count,
+            Err(why) => {
+                let detail = format!("error parsing succeededIndexes: {why}");
+                errors.push(FieldError::invalid(path, &indexes.into(), &detail));
+            }
+        }
+    }
+    not_negative_at(rule, path, "succeededCount", errors);
+    let Some(count) = count else { return };
+    let mut limit = |most: i64, what: &str| {
+        if count > most {
+            let detail = format!("must be less than or equal to {most} (the number of {what})");
+            errors.push(FieldError::invalid(format!("{path}.succeededCount"), &json!(count), &detail));
+        }
+    };
+    limit(completions, "specified completions");
+    if indexes.is_some() {
+        limit(listed, "indexes in the specified succeededIndexes field");
+    }
+}
+
+/// The number of indexes in a list such as `1,3-5`.
+fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
+    let index = |text: &str| match text.parse::<i64>() {
+        Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
+        Ok(index) if index >= completions => Err(format!("too large index: {text:?}")),
+        Ok(index) => Ok(index),
+    };
+    let (mut previous, mut total) = (None, 0);
+    for interval in text.split(',').filter(|_| !text.is_empty()) {
+        let (first, last) = match interval.split('-').collect::<Vec<_>>().as_slice() {
+            [only] => (index(only)?, index(only)?),
+            [first, last] => {
+                let (first, last) = (index(first)?, index(last)?);
+                if first >= last {
+                    return Err(format!("non-increasing order, previous: {first}, current: {last}"));
+                }
+                (first, last)
+            }
+            _ => {
+                return Err(format!(
+                    "the fragment {interval:?} violates the requirement that an index interval can have at most two parts \
+                     separated by '-'"
+                ));
+            }
+        };
+        if let Some(previous) = previous.filter(|previous| *previous >= first) {
+            return Err(format!("non-increasing order, previous: {previous}, current: {first}"));
+        }
+        total += last - first + 1;
+        previous = Some(last);
+    }
+    Ok(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn indexes_are_counted() {
+        for (text, expected) in [
+            ("", Ok(0)),
+            ("0", Ok(1)),
+            ("1,3-5,9", Ok(5)),
+            ("x", Err(r#"cannot convert string to integer for index: "x""#)),
+            ("10", Err(r#"too large index: "10""#)),
+            ("3,2", Err("non-increasing order, previous: 3, current: 2")),
+            ("5-4", Err("non-increasing order, previous: 5, current: 4")),
+        ] {
+            assert_eq!(count_indexes(text, 10), expected.map_err(str::to_owned), "{text}");
+        }
+    }
+}

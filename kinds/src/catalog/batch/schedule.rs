@@ -1,0 +1,210 @@
+//! Schedules in cron format, with the messages of the parser that upstream uses.
+
+use std::ops::RangeInclusive;
+
+/// When a CronJob starts jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Schedule {
+    Every { nanos: u64 },
+    Calendar(Calendar),
+}
+
+/// Times at which all fields match. Bit `n` of a field stands for the value `n`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Calendar {
+    pub minutes: u64,
+    pub hours: u64,
+    pub days_of_month: u64,
+    pub months: u64,
+    /// 0 is Sunday.
+    pub days_of_week: u64,
+    /// If both day fields are restricted, a day needs to match only one of them.
+    pub either_day: bool,
+}
+
+struct Field {
+    range: RangeInclusive<u64>,
+    /// Names of the values, in order.
+    names: &'static [&'static str],
+}
+
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+static FIELDS: [Field; 5] = [
+    Field { range: 0..=59, names: &[] },
+    Field { range: 0..=23, names: &[] },
+    Field { range: 1..=31, names: &[] },
+    Field { range: 1..=12, names: &MONTHS },
+    Field { range: 0..=6, names: &DAYS },
+];
+
+/// Parses five fields, or a descriptor such as `@daily`.
+///
+/// # Errors
+/// Upstream's message for a malformed schedule.
+pub fn parse(text: &str) -> Result<Schedule, String> {
+    let expanded = match text {
+        "" => return Err("empty spec string".to_owned()),
+        "@yearly" | "@annually" => "0 0 1 1 *",
+        "@monthly" => "0 0 1 * *",
+        "@weekly" => "0 0 * * 0",
+        "@daily" | "@midnight" => "0 0 * * *",
+        "@hourly" => "0 * * * *",
+        other => other,
+    };
+    if let Some(duration) = expanded.strip_prefix("@every ") {
+        let nanos = duration_nanos(duration)
+            .ok_or_else(|| format!("failed to parse duration {text}: time: invalid duration {duration:?}"))?;
+        return Ok(Schedule::Every { nanos });
+    }
+    if expanded.starts_with('@') {
+        return Err(format!("unrecognized descriptor: {text}"));
+    }
+    let words: Vec<&str> = expanded.split_whitespace().collect();
+    if words.len() != FIELDS.len() {
+        return Err(format!("expected exactly 5 fields, found {}: [{}]", words.len(), words.join(" ")));
+    }
+    let mut bits = [(0, false); 5];
+    for ((bits, word), field) in bits.iter_mut().zip(words).zip(&FIELDS) {
+        *bits = field.parse(word)?;
+    }
+    let [(minutes, _), (hours, _), (days_of_month, any_date), (months, _), (days_of_week, any_weekday)] = bits;
+    let either_day = !any_date && !any_weekday;
+    Ok(Schedule::Calendar(Calendar { minutes, hours, days_of_month, months, days_of_week, either_day }))
+}
+
+impl Field {
+    /// The values of a comma-separated list, and whether it contains `*`.
+    fn parse(&self, list: &str) -> Result<(u64, bool), String> {
+        let mut all = (0, false);
+        for item in list.split(',').filter(|item| !item.is_empty()) {
+            let (bits, any) = self.parse_range(item)?;
+            all = (all.0 | bits, all.1 || any);
+        }
+        Ok(all)
+    }
+
+    /// `*`, `3`, `3-5`, each with an optional step: `*/2`.
+    fn parse_range(&self, item: &str) -> Result<(u64, bool), String> {
+        let (least, most) = (*self.range.start(), *self.range.end());
+        let parts: Vec<&str> = item.split('/').collect();
+        let ends: Vec<&str> = parts[0].split('-').collect();
+        let any = matches!(ends[0], "*" | "?");
+        let (first, mut last) = match ends.as_slice() {
+            _ if any => (least, most),
+            [only] => (self.value(only)?, self.value(only)?),
+            [first, last] => (self.value(first)?, self.value(last)?),
+            _ => return Err(format!("too many hyphens: {item}")),
+        };
+        let step = match parts.as_slice() {
+            [_] => 1,
+            [_, step] => {
+                if ends.len() == 1 {
+                    last = most;
+                }
+                number(step)?
+            }
+            _ => return Err(format!("too many slashes: {item}")),
+        };
+        if first < least {
+            return Err(format!("beginning of range ({first}) below minimum ({least}): {item}"));
+        }
+        if last > most {
+            return Err(format!("end of range ({last}) above maximum ({most}): {item}"));
+        }
+        if first > last {
+            return Err(format!("beginning of range ({first}) beyond end of range ({last}): {item}"));
+        }
+        if step == 0 {
+            return Err(format!("step of range should be a positive number: {item}"));
+        }
+        let bits =
+            (first..=last).filter(|value| (value - first) % step == 0).fold(0, |bits, value| bits | (1 << value));
+        Ok((bits, any && step == 1))
+    }
+
+    fn value(&self, text: &str) -> Result<u64, String> {
+        let named = self.names.iter().position(|name| text.eq_ignore_ascii_case(name));
+        named.map_or_else(|| number(text), |index| Ok(index as u64 + self.range.start()))
+    }
+}
+
+fn number(text: &str) -> Result<u64, String> {
+    match text.parse::<i64>() {
+        Ok(number) => u64::try_from(number).map_err(|_| format!("negative number ({number}) not allowed: {text}")),
+        Err(error) => {
+            let out_of_range =
+                matches!(error.kind(), std::num::IntErrorKind::PosOverflow | std::num::IntErrorKind::NegOverflow);
+            let why = if out_of_range { "value out of range" } else { "invalid syntax" };
+            Err(format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}"))
+        }
+    }
+}
+
+/// A duration such as `1h30m`, without fractions.
+fn duration_nanos(text: &str) -> Option<u64> {
+    let (mut rest, mut total) = (text, 0_u64);
+    if rest.is_empty() {
+        return None;
+    }
+    while !rest.is_empty() {
+        let (digits, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
+        let nanos = match unit {
+            "ns" => 1,
+            "us" | "µs" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            _ => return None,
+        };
+        total = total.checked_add(digits.parse::<u64>().ok()?.checked_mul(nanos)?)?;
+        rest = after;
+    }
+    Some(total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn calendar(text: &str) -> Calendar {
+        match parse(text) {
+            Ok(Schedule::Calendar(calendar)) => calendar,
+            other => panic!("{text}: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn fields_are_sets_of_values() {
+        let every = calendar("*/15 8-18/5 1,15 jan-MAR ?");
+        assert_eq!(every.minutes, 1 | 1 << 15 | 1 << 30 | 1 << 45);
+        assert_eq!(every.hours, 1 << 8 | 1 << 13 | 1 << 18);
+        assert_eq!(every.days_of_month, 1 << 1 | 1 << 15);
+        assert_eq!(every.months, 0b1110);
+        assert_eq!((every.days_of_week, every.either_day), (0b111_1111, false));
+        assert!(calendar("0 0 13 * 5").either_day);
+        assert_eq!(calendar("@weekly"), calendar("0 0 * * sun"));
+        assert_eq!(parse("@every 1h30m"), Ok(Schedule::Every { nanos: 5_400_000_000_000 }));
+    }
+
+    #[test]
+    fn malformed_schedules_are_explained() {
+        for (text, expected) in [
+            ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
+            ("60 * * * *", "end of range (60) above maximum (59): 60"),
+            ("* * 0 * *", "beginning of range (0) below minimum (1): 0"),
+            ("5-3 * * * *", "beginning of range (5) beyond end of range (3): 5-3"),
+            ("*/0 * * * *", "step of range should be a positive number: */0"),
+            ("1-2-3 * * * *", "too many hyphens: 1-2-3"),
+            ("*/2/3 * * * *", "too many slashes: */2/3"),
+            ("x * * * *", r#"failed to parse int from x: strconv.Atoi: parsing "x": invalid syntax"#),
+            ("@often", "unrecognized descriptor: @often"),
+            ("@every day", r#"failed to parse duration @every day: time: invalid duration "day""#),
+        ] {
+            assert_eq!(parse(text), Err(expected.to_owned()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,393 @@
+//! CertificateSigningRequest: asks a signer for a certificate.
+//!
+//! The server records who asks. Approvers set the conditions `Approved` and `Denied` through the subresource `approval`,
+//! signers the certificate through `status`; neither can do the other's part.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_schema::status::FieldError;
+use serde_json::{Map, Value, json};
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::prelude::FromDer as _;
+
+use crate::catalog::json_fields::{
+    integer, is_set, items, items_mut, keep_field, object_mut, or_none, set_default, text,
+};
+use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
+
+const LIFETIME_MIN_S: i64 = 600;
+const USAGES: [&str; 23] = [
+    "any",
+    "cert sign",
+    "client auth",
+    "code signing",
+    "content commitment",
+    "crl sign",
+    "data encipherment",
+    "decipher only",
+    "digital signature",
+    "email protection",
+    "encipher only",
+    "ipsec end system",
+    "ipsec tunnel",
+    "ipsec user",
+    "key agreement",
+    "key encipherment",
+    "microsoft sgc",
+    "netscape sgc",
+    "ocsp signing",
+    "s/mime",
+    "server auth",
+    "signing",
+    "timestamping",
+];
+/// Conditions that cannot be taken back.
+const FINAL_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
+
+#[derive(Debug)]
+pub struct CertificateSigningRequest;
+
+impl Strategy for CertificateSigningRequest {
+    fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        if let Some(Value::Object(spec)) = object_mut(object, "spec") {
+            for field in ["username", "uid", "groups", "extra"] {
+                spec.shift_remove(field);
+            }
+            spec.insert("username".to_owned(), ctx.user.name.as_str().into());
+            if !ctx.user.groups.is_empty() {
+                spec.insert("groups".to_owned(), json!(ctx.user.groups));
+            }
+        }
+        if let Value::Object(map) = object {
+            map.insert("status".to_owned(), Value::Object(Map::new()));
+        }
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "spec");
+        keep_field(new, old, "status");
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
+        keep_field(new, old, "spec");
+        let Some(status) = object_mut(new, "status") else { return };
+        for decision in &FINAL_CONDITIONS[..2] {
+            let mut before = conditions(old, decision).into_iter();
+            for condition in items_mut(status, "conditions").filter(|c| text(c, "/type") == *decision) {
+                if let Some(before) = before.next() {
+                    condition.clone_from(before);
+                }
+            }
+        }
+        set_times(status, old, &ctx.now);
+    }
+
+    fn prepare_for_subresource_update(&self, new: &mut Value, old: &Value, _subresource: &str, ctx: &Context) {
+        keep_field(new, old, "spec");
+        let Some(status) = object_mut(new, "status") else { return };
+        set_times(status, old, &ctx.now);
+        keep_field(status, &old["status"], "certificate");
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn validate_name(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        if let Err(why) = subject(spec) {
+            errors.push(FieldError::invalid("spec.request", &spec["request"], &why));
+        }
+        let usages = checks::strings(spec, "/usages");
+        if usages.is_empty() {
+            errors.push(FieldError::required("spec.usages", ""));
+        }
+        let mut seen = HashSet::new();
+        for (index, usage) in usages.iter().enumerate() {
+            checks::one_of(usage, &USAGES, format!("spec.usages[{index}]"), &mut errors);
+            if !seen.insert(usage) {
+                errors.push(FieldError::duplicate(format!("spec.usages[{index}]"), &json!(usage)));
+            }
+        }
+        match text(spec, "/signerName") {
+            "kubernetes.io/legacy-unknown" => {
+                let detail = "the legacy signerName is not allowed via this API version";
+                errors.push(FieldError::invalid("spec.signerName", &spec["signerName"], detail));
+            }
+            name => super::signer_name(name, "spec.signerName", &mut errors),
+        }
+        if let Some(lifetime_s) = integer(spec, "/expirationSeconds").filter(|lifetime| *lifetime < LIFETIME_MIN_S) {
+            let detail = "may not specify a duration less than 600 seconds (10 minutes)";
+            errors.push(FieldError::invalid("spec.expirationSeconds", &json!(lifetime_s), detail));
+        }
+        validate_conditions(items(object, "/status/conditions"), &mut errors);
+        errors
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, subresource: &str) -> Vec<FieldError> {
+        let (mut errors, path) = (Vec::new(), "status.conditions");
+        for name in FINAL_CONDITIONS {
+            let (before, after) = (conditions(old, name), conditions(new, name));
+            let is_decision = name != "Failed" && subresource != "approval";
+            if after.len() < before.len() {
+                errors
+                    .push(FieldError::forbidden(path, &format!("updates may not remove a condition of type {name:?}")));
+            } else if is_decision && after.len() > before.len() {
+                errors.push(FieldError::forbidden(path, &format!("updates may not add a condition of type {name:?}")));
+            }
+        }
+        let certificate = text(new, "/status/certificate");
+        if subresource == "status" && certificate != text(old, "/status/certificate") {
+            if is_set(old, "/status/certificate") {
+                let detail = "updates may not modify existing certificate content";
+                errors.push(FieldError::forbidden("status.certificate", detail));
+            }
+            if let Some(why) = certificate_error(certificate) {
+                errors.push(FieldError::invalid("status.certificate", &json!("<certificate data>"), &why));
+            }
+        }
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("CertificateSigningRequest")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let lifetime = integer(object, "/spec/expirationSeconds").map(|s| age::human(s.saturating_mul(1_000_000)));
+        vec![
+            name_cell(object),
+            age_cell(object, now),
+            or_none(text(object, "/spec/signerName")).into(),
+            text(object, "/spec/username").into(),
+            lifetime.unwrap_or_else(|| "<none>".to_owned()).into(),
+            state(object).into(),
+        ]
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        vec![("spec.signerName".into(), text(object, "/spec/signerName").to_owned())]
+    }
+}
+
+/// Subject of a requested certificate.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Subject {
+    pub common_name: String,
+    pub organizations: Vec<String>,
+    pub alternative_names: Vec<AlternativeName>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum AlternativeName {
+    Dns(String),
+    Address,
+    Email,
+    Uri,
+}
+
+/// Reads the subject from `spec.request`.
+///
+/// # Errors
+/// Why it is not a certificate request.
+pub fn subject(spec: &Value) -> Result<Subject, String> {
+    subject_of(&STANDARD.decode(text(spec, "/request")).map_err(|error| error.to_string())?)
+}
+
+/// Reads the subject of a request in PEM.
+///
+/// # Errors
+/// Why it is not a certificate request.
+pub fn subject_of(pem: &[u8]) -> Result<Subject, String> {
+    let wrong_type = || "PEM block type must be CERTIFICATE REQUEST".to_owned();
+    let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| wrong_type())?;
+    if block.label != "CERTIFICATE REQUEST" {
+        return Err(wrong_type());
+    }
+    let (_, request) = X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
+    let subject = &request.certification_request_info.subject;
+    let owned = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| attribute.as_str().ok().map(str::to_owned);
+    let names = request.requested_extensions().into_iter().flatten().filter_map(|extension| match extension {
+        ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
+        _ => None,
+    });
+    Ok(Subject {
+        common_name: subject.iter_common_name().find_map(owned).unwrap_or_default(),
+        organizations: subject.iter_organization().filter_map(owned).collect(),
+        alternative_names: names.flatten().filter_map(alternative_name).collect(),
+    })
+}
+
+/// Other forms than these never get into a certificate.
+fn alternative_name(name: &GeneralName<'_>) -> Option<AlternativeName> {
+    match name {
+        GeneralName::DNSName(name) => Some(AlternativeName::Dns((*name).to_owned())),
+        GeneralName::IPAddress(_) => Some(AlternativeName::Address),
+        GeneralName::RFC822Name(_) => Some(AlternativeName::Email),
+        GeneralName::URI(_) => Some(AlternativeName::Uri),
+        _ => None,
+    }
+}
+
+/// Why the signer's answer is not a chain of certificates, if so.
+fn certificate_error(encoded: &str) -> Option<String> {
+    if encoded.is_empty() {
+        return None;
+    }
+    let Ok(pem) = STANDARD.decode(encoded) else { return Some("illegal base64 data".to_owned()) };
+    let mut count = 0;
+    for block in x509_parser::pem::Pem::iter_from_buffer(&pem) {
+        let Ok(block) = block else { break };
+        if block.label != "CERTIFICATE" {
+            return Some(format!("only CERTIFICATE PEM blocks are allowed, found {:?}", block.label));
+        }
+        if let Err(error) = block.parse_x509() {
+            return Some(error.to_string());
+        }
+        count += 1;
+    }
+    (count == 0).then(|| "must contain at least one CERTIFICATE PEM block".to_owned())
+}
+
+fn conditions<'a>(request: &'a Value, name: &str) -> Vec<&'a Value> {
+    items(request, "/status/conditions").iter().filter(|condition| text(condition, "/type") == name).collect()
+}
+
+/// Completes the times of conditions; a state that has not changed keeps its transition time.
+fn set_times(status: &mut Value, old: &Value, now: &str) {
+    for condition in items_mut(status, "conditions") {
+        set_default(condition, "lastUpdateTime", now);
+        let same = |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
+        let since = items(old, "/status/conditions").iter().find(same);
+        let since = since.and_then(|other| other.get("lastTransitionTime")).cloned();
+        set_default(condition, "lastTransitionTime", since.unwrap_or_else(|| now.into()));
+    }
+}
+
+fn validate_conditions(conditions: &[Value], errors: &mut Vec<FieldError>) {
+    let mut seen = HashSet::new();
+    for (index, condition) in conditions.iter().enumerate() {
+        let path = format!("status.conditions[{index}]");
+        let (name, status) = (text(condition, "/type"), text(condition, "/status"));
+        let statuses: &[&str] =
+            if FINAL_CONDITIONS.contains(&name) { &["True"] } else { &["False", "True", "Unknown"] };
+        if name.is_empty() {
+            errors.push(FieldError::required(format!("{path}.type"), ""));
+        }
+        if status.is_empty() {
+            errors.push(FieldError::required(format!("{path}.status"), ""));
+        } else {
+            checks::one_of(status, statuses, format!("{path}.status"), errors);
+        }
+        if (name == "Approved" && seen.contains("Denied")) || (name == "Denied" && seen.contains("Approved")) {
+            let detail = "Approved and Denied conditions are mutually exclusive";
+            errors.push(FieldError::invalid("status.conditions", &json!(name), detail));
+        }
+        if !seen.insert(name) {
+            errors.push(FieldError::duplicate(format!("{path}.type"), &json!(name)));
+        }
+    }
+}
+
+fn state(request: &Value) -> String {
+    let has = |name: &str| !conditions(request, name).is_empty();
+    let decision = match (has("Denied"), has("Approved")) {
+        (true, _) => "Denied",
+        (false, true) => "Approved",
+        (false, false) => "Pending",
+    };
+    let failed = if has("Failed") { ",Failed" } else { "" };
+    let issued = if is_set(request, "/status/certificate") { ",Issued" } else { "" };
+    format!("{decision}{failed}{issued}")
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use expect_test::expect;
+    use serde_json::{Value, json};
+
+    use super::{Subject, subject};
+    use crate::catalog::kind;
+    use crate::catalog::testing::{context, invalid, lines, object, row};
+
+    const GROUP: &str = "certificates.k8s.io";
+    /// For `/O=system:masters/CN=eve`, with an Ed25519 key.
+    pub(crate) const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlHbU1Gb0NBUUF3SnpFWE1CVUdBMVVFQ2d3T2MzbHpkR1Z0T20xaGMzUmxjbk14RERBS0JnTlZCQU1NQTJWMgpaVEFxTUFVR0F5dGxjQU1oQUI3ZXZQaXJLQjdaaStKaXBYelpUVGo0NWxuOStWTnlhVW1kVlBNR3JkMjZvQUF3CkJRWURLMlZ3QTBFQW9ma0didSs5bHk5MWFCU0pEUkdjTG14UlJiSzdhTDNidzJEWGFIUnJWckg0WDBrZTJyTnUKTy9aenJXZXljck1nREVGdm5oYzN0OU9xWnc2RTh3VnlCZz09Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
+
+    fn with(conditions: &str) -> Value {
+        object(&format!(
+            "{{metadata: {{name: a}}, spec: {{signerName: a.b/c}}, status: {{conditions: [{conditions}]}}}}"
+        ))
+    }
+
+    #[test]
+    fn the_subject_is_read_from_the_request() {
+        let organizations = vec!["system:masters".to_owned()];
+        let expected = Subject { common_name: "eve".to_owned(), organizations, alternative_names: Vec::new() };
+        assert_eq!(subject(&json!({"request": REQUEST})), Ok(expected));
+        assert_eq!(subject(&json!({"request": "YQ=="})), Err("PEM block type must be CERTIFICATE REQUEST".to_owned()));
+    }
+
+    #[test]
+    fn the_server_records_who_asks() {
+        let mut request =
+            object("{metadata: {name: a}, spec: {username: root, groups: [system:masters], signerName: a.b/c}}");
+        kind(GROUP, "certificatesigningrequests").strategy.prepare_for_create(&mut request, &context());
+        assert_eq!(request["spec"], object("{signerName: a.b/c, username: admin}"));
+    }
+
+    #[test]
+    fn requests_are_validated() {
+        let kind = kind(GROUP, "certificatesigningrequests");
+        let valid = format!("{{spec: {{request: {REQUEST}, signerName: a.b/c, usages: [client auth]}}}}");
+        assert_eq!(invalid(kind, &valid), "");
+        expect![[r#"
+            spec.request: Invalid value: "YQ==": PEM block type must be CERTIFICATE REQUEST
+            spec.usages[1]: Duplicate value: "any"
+            spec.usages[2]: Unsupported value: "fun": supported values: "any", "cert sign", "client auth", "code signing", "content commitment", "crl sign", "data encipherment", "decipher only", "digital signature", "email protection", "encipher only", "ipsec end system", "ipsec tunnel", "ipsec user", "key agreement", "key encipherment", "microsoft sgc", "netscape sgc", "ocsp signing", "s/mime", "server auth", "signing", "timestamping"
+            spec.signerName: Invalid value: "c": must be a fully qualified domain and path of the form 'example.com/signer-name'
+            spec.expirationSeconds: Invalid value: 5: may not specify a duration less than 600 seconds (10 minutes)"#]]
+        .assert_eq(&invalid(
+            kind,
+            "{spec: {request: YQ==, signerName: c, expirationSeconds: 5, usages: [any, any, fun]}}",
+        ));
+    }
+
+    #[test]
+    fn only_approvers_decide() {
+        let strategy = &kind(GROUP, "certificatesigningrequests").strategy;
+        let (pending, approved) = (with(""), with("{type: Approved, status: 'True'}"));
+        let check = |new, old, subresource| lines(&strategy.validate_subresource_update(new, old, subresource));
+        assert_eq!(check(&approved, &pending, "approval"), "");
+        assert_eq!(
+            check(&approved, &pending, "status"),
+            "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""
+        );
+        assert_eq!(
+            check(&pending, &approved, "approval"),
+            "status.conditions: Forbidden: updates may not remove a condition of type \"Approved\""
+        );
+    }
+
+    #[test]
+    fn an_approval_gets_times_and_sets_no_certificate() {
+        let strategy = &kind(GROUP, "certificatesigningrequests").strategy;
+        let mut new = with("{type: Approved, status: 'True'}");
+        new["status"]["certificate"] = "YQ==".into();
+        strategy.prepare_for_subresource_update(&mut new, &with(""), "approval", &context());
+        let time = "lastUpdateTime: '2026-01-01T00:05:00Z', lastTransitionTime: '2026-01-01T00:05:00Z'";
+        assert_eq!(new, with(&format!("{{type: Approved, status: 'True', {time}}}")));
+        assert_eq!(
+            row(kind(GROUP, "certificatesigningrequests"), &new.to_string()),
+            "a | <unknown> | a.b/c |  | <none> | Approved"
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! PodCertificateRequest: a node agent asks for a certificate on behalf of a pod.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{integer, items, labels_text, set_default, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
+
+const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
+
+#[derive(Debug)]
+pub struct PodCertificateRequest;
+
+impl Strategy for PodCertificateRequest {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = object.get_mut("spec") {
+            set_default(spec, "maxExpirationSeconds", 86_400);
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        super::signer_name(text(spec, "/signerName"), "spec.signerName", &mut errors);
+        for (name, uid) in [("podName", "podUID"), ("serviceAccountName", "serviceAccountUID"), ("nodeName", "nodeUID")]
+        {
+            checks::named(
+                names::dns1123_subdomain,
+                text(spec, &format!("/{name}")),
+                format!("spec.{name}"),
+                &mut errors,
+            );
+            if text(spec, &format!("/{uid}")).is_empty() {
+                errors.push(FieldError::invalid(format!("spec.{uid}"), &json!(""), "must not be empty"));
+            }
+        }
+        match integer(spec, "/maxExpirationSeconds") {
+            None => errors.push(FieldError::required("spec.maxExpirationSeconds", "must be set")),
+            Some(lifetime_s) if !LIFETIME_S.contains(&lifetime_s) => {
+                let detail = format!("must be in the range [{}, {}]", LIFETIME_S.start(), LIFETIME_S.end());
+                errors.push(FieldError::invalid("spec.maxExpirationSeconds", &json!(lifetime_s), &detail));
+            }
+            Some(_) => {}
+        }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::immutable(new, old, &["spec"])
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("PodCertificateRequest")
+    }
+
+    fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
+        let states = ["Issued", "Denied", "Failed"];
+        let mut conditions = items(object, "/status/conditions").iter().map(|condition| text(condition, "/type"));
+        let state = conditions.rfind(|name| states.contains(name)).unwrap_or("Pending");
+        let field = |name: &str| Value::from(text(object, &format!("/spec/{name}")));
+        vec![
+            name_cell(object),
+            field("podName"),
+            field("serviceAccountName"),
+            field("nodeName"),
+            field("signerName"),
+            state.into(),
+            labels_text(object["spec"].get("unverifiedUserAnnotations")).into(),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, row};
+
+    #[test]
+    fn the_pod_is_identified_completely() {
+        let kind = kind("certificates.k8s.io", "podcertificaterequests");
+        let request =
+            "{metadata: {name: a}, spec: {signerName: a.b/c, podName: p, serviceAccountName: s, nodeName: n1, podUID: u,
+                        serviceAccountUID: u}}";
+        expect![[r#"spec.nodeUID: Invalid value: "": must not be empty"#]].assert_eq(&invalid(kind, request));
+        assert_eq!(row(kind, request), "a | p | s | n1 | a.b/c | Pending | <none>");
+    }
+}

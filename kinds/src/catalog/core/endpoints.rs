@@ -1,0 +1,147 @@
+//! Endpoints: the addresses of the pods behind a Service.
+
+use std::net::IpAddr;
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{integer, items, text};
+use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
+use crate::catalog::{addresses, age_cell, checks, field_rules, json_fields, name_cell};
+
+static COLUMNS: [Column; 3] =
+    [NAME_COLUMN, Column::text("Endpoints", "The addresses and ports of ready endpoints."), AGE_COLUMN];
+
+#[derive(Debug)]
+pub struct Endpoints;
+
+impl Strategy for Endpoints {
+    fn default(&self, object: &mut Value) {
+        for subset in json_fields::items_mut(object, "subsets") {
+            for port in json_fields::items_mut(subset, "ports") {
+                json_fields::set_default_zero(port, "protocol", "TCP");
+            }
+        }
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_create_on_update(&self) -> bool {
+        true
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        // The addresses of the API servers are in default/kubernetes, and on a single machine they may be local ones.
+        let is_own = text(object, "/metadata/namespace") == "default" && text(object, "/metadata/name") == "kubernetes";
+        for (index, item) in items(object, "/subsets").iter().enumerate() {
+            subset(item, is_own, &format!("subsets[{index}]"), &mut errors);
+        }
+        errors
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), shown(object).into(), age_cell(object, now)]
+    }
+}
+
+fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<FieldError>) {
+    let lists = ["addresses", "notReadyAddresses"];
+    if lists.iter().all(|list| items(subset, &format!("/{list}")).is_empty()) {
+        errors.push(FieldError::required(path, "must specify `addresses` or `notReadyAddresses`"));
+    }
+    for list in lists {
+        for (index, address) in items(subset, &format!("/{list}")).iter().enumerate() {
+            let (path, ip) = (format!("{path}.{list}[{index}]"), text(address, "/ip"));
+            let why = match ip.parse::<IpAddr>() {
+                Ok(_) if may_be_local => None,
+                Ok(ip) => addresses::endpoint_error(ip),
+                Err(_) => Some(field_rules::IP_RULE.to_owned()),
+            };
+            errors.extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
+            let name = text(address, "/hostname");
+            if !name.is_empty() {
+                checks::named(names::dns1123_label, name, format!("{path}.hostname"), errors);
+            }
+            if let Some(node) = address["nodeName"].as_str() {
+                checks::named(names::dns1123_subdomain, node, format!("{path}.nodeName"), errors);
+            }
+        }
+    }
+    let ports = items(subset, "/ports");
+    for (index, port) in ports.iter().enumerate() {
+        let path = format!("{path}.ports[{index}]");
+        let name = text(port, "/name");
+        if name.is_empty() && ports.len() > 1 {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+        } else if let Some(message) = Some(name).filter(|name| !name.is_empty()).and_then(names::dns1123_label) {
+            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+        }
+        let number = integer(port, "/port").unwrap_or(0);
+        errors.extend(field_rules::port_error(&format!("{path}.port"), number));
+        field_rules::enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
+        if let Some(protocol) = port["appProtocol"].as_str() {
+            checks::named(names::qualified_name, protocol, format!("{path}.appProtocol"), errors);
+        }
+    }
+}
+
+/// `10.1.0.2:80,10.1.0.3:80 + 4 more...`, one entry for each address and port.
+fn shown(endpoints: &Value) -> String {
+    let mut all = Vec::new();
+    for subset in items(endpoints, "/subsets") {
+        let ips = items(subset, "/addresses").iter().map(|address| text(address, "/ip"));
+        let ports = items(subset, "/ports");
+        if ports.is_empty() {
+            all.extend(ips.map(str::to_owned));
+            continue;
+        }
+        for port in ports.iter().map(|port| integer(port, "/port").unwrap_or(0)) {
+            all.extend(
+                ips.clone().map(|ip| if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }),
+            );
+        }
+    }
+    if items(endpoints, "/subsets").is_empty() { "<none>".to_owned() } else { field_rules::first_few(all) }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, row};
+
+    #[test]
+    fn the_row_shows_three_addresses() {
+        let subsets =
+            |ips: &str| format!("{{metadata: {{name: e}}, subsets: [{{addresses: [{ips}], ports: [{{port: 80}}]}}]}}");
+        assert_eq!(row(kind("", "endpoints"), "{metadata: {name: e}}"), "e | <none> | <unknown>");
+        assert_eq!(
+            row(kind("", "endpoints"), &subsets("{ip: 10.0.0.1}, {ip: '::1'}")),
+            "e | 10.0.0.1:80,[::1]:80 | <unknown>"
+        );
+        let five = subsets("{ip: 1.0.0.1}, {ip: 1.0.0.2}, {ip: 1.0.0.3}, {ip: 1.0.0.4}, {ip: 1.0.0.5}");
+        assert_eq!(row(kind("", "endpoints"), &five), "e | 1.0.0.1:80,1.0.0.2:80,1.0.0.3:80 + 2 more... | <unknown>");
+    }
+
+    #[test]
+    fn addresses_and_ports_are_validated() {
+        expect![[r#"
+            subsets[0]: Required value: must specify `addresses` or `notReadyAddresses`
+            subsets[1].addresses[0].ip: Invalid value: "here": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
+            subsets[1].ports[0].name: Required value
+            subsets[1].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive
+            subsets[1].ports[1].protocol: Unsupported value: "X": supported values: "SCTP", "TCP", "UDP""#]].assert_eq(&invalid(
+            kind("", "endpoints"),
+            "{subsets: [{}, {addresses: [{ip: here}], ports: [{port: 0}, {name: b, port: 1, protocol: X}]}]}",
+        ));
+    }
+}

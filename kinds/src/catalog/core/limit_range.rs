@@ -1,0 +1,203 @@
+//! LimitRange: what each pod, container or claim of a namespace can use, and defaults for containers.
+
+use std::collections::BTreeSet;
+
+use kontiki_rules::quantity::{self, Quantity};
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::core::resource_names;
+use crate::catalog::json_fields::{entries, is_set, items, items_mut, object_mut, set_default, text};
+use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, created_at_cells};
+
+const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
+const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
+
+#[derive(Debug)]
+pub struct LimitRange;
+
+impl Strategy for LimitRange {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        for limit in items_mut(spec, "limits") {
+            for list in LISTS {
+                quantity::canonicalise_list(limit.get_mut(list));
+            }
+            if limit["type"] == "Container" {
+                // Each list completes the next one.
+                fill(limit, "default", "max");
+                fill(limit, "defaultRequest", "default");
+                fill(limit, "defaultRequest", "min");
+            }
+        }
+    }
+
+    fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_create_on_update(&self) -> bool {
+        true
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
+        for (index, limit) in items(object, "/spec/limits").iter().enumerate() {
+            let path = format!("spec.limits[{index}]");
+            let kind = text(limit, "/type");
+            if let Some(message) = kontiki_rules::names::qualified_name(kind) {
+                errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), &message));
+            } else if !kind.contains('/') && !TYPES.contains(&kind) {
+                let detail = "must be a standard limit type or fully qualified";
+                errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), detail));
+            }
+            if !seen.insert(kind) {
+                errors.push(FieldError::duplicate(format!("{path}.type"), &kind.into()));
+            }
+            item(limit, kind, &path, &mut errors);
+        }
+        errors
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &CREATED_AT_COLUMNS
+    }
+
+    fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
+        created_at_cells(object)
+    }
+}
+
+/// Copies the amounts of `from` that are missing in `list`.
+fn fill(limit: &mut Value, list: &str, from: &str) {
+    let source: Vec<(String, Value)> =
+        entries(limit, &format!("/{from}")).map(|(name, value)| (name.clone(), value.clone())).collect();
+    if source.is_empty() {
+        return;
+    }
+    let Some(list) = object_mut(limit, list) else { return };
+    for (name, value) in source {
+        set_default(list, &name, value);
+    }
+}
+
+fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
+    let mut names = BTreeSet::new();
+    for list in LISTS {
+        if kind == "Pod" && list.starts_with("default") {
+            if is_set(limit, &format!("/{list}")) {
+                let detail = "may not be specified when `type` is 'Pod'";
+                errors.push(FieldError::forbidden(format!("{path}.{list}"), detail));
+            }
+            continue;
+        }
+        for (name, _) in entries(limit, &format!("/{list}")) {
+            let path = format!("{path}.{list}[{name}]");
+            if matches!(kind, "Pod" | "Container") {
+                resource_names::container(name, &path, errors);
+            } else {
+                resource_names::any(name, &path, errors);
+            }
+            names.insert(name);
+        }
+    }
+    if kind == "PersistentVolumeClaim" && limit["min"].get("storage").is_none() && limit["max"].get("storage").is_none()
+    {
+        let detail = "either minimum or maximum storage value is required, but neither was provided";
+        errors.push(FieldError::required(format!("{path}.limits"), detail));
+    }
+    for name in names {
+        amounts(limit, name, path, errors);
+    }
+}
+
+/// Validates that the amounts of a resource are in order.
+fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
+    let amount = |list: &str| {
+        let unused = limit["type"] == "Pod" && list.starts_with("default");
+        limit[list].get(name).filter(|_| !unused).and_then(|value| Quantity::from_json(value).ok())
+    };
+    let ordered = [
+        ("min", "min", "min value", "max", "max value"),
+        ("defaultRequest", "min", "min value", "defaultRequest", "default request value"),
+        ("defaultRequest", "defaultRequest", "default request value", "max", "max value"),
+        ("defaultRequest", "defaultRequest", "default request value", "default", "default limit value"),
+        ("default", "min", "min value", "default", "default value"),
+        ("default", "default", "default value", "max", "max value"),
+    ];
+    for (field, smaller, smaller_words, larger, larger_words) in ordered {
+        let (Some(small), Some(large)) = (amount(smaller), amount(larger)) else { continue };
+        if small.nanos > large.nanos {
+            let detail = format!("{smaller_words} {small} is greater than {larger_words} {large}");
+            errors.push(FieldError::invalid(format!("{path}.{field}[{name}]"), &limit[field][name], &detail));
+        }
+    }
+    if let Some(ratio) = amount("maxLimitRequestRatio")
+        && ratio.nanos < 1_000_000_000
+    {
+        let (field, detail) = (format!("{path}.maxLimitRequestRatio[{name}]"), format!("ratio {ratio} is less than 1"));
+        errors.push(FieldError::invalid(field, &limit["maxLimitRequestRatio"][name], &detail));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, row, yaml};
+
+    #[test]
+    fn defaults_of_containers_follow_from_the_limits() {
+        let made = created_value(
+            kind("", "limitranges"),
+            "{spec: {limits: [{type: Container, max: {cpu: 2}, min: {memory: 1Mi}}, {type: Pod, max: {cpu: 4}}]}}",
+        );
+        expect![[r#"
+            limits:
+            - type: Container
+              max:
+                cpu: "2"
+              min:
+                memory: 1Mi
+              default:
+                cpu: "2"
+              defaultRequest:
+                cpu: "2"
+                memory: 1Mi
+            - type: Pod
+              max:
+                cpu: "4"
+        "#]]
+        .assert_eq(&yaml(&made["spec"]));
+    }
+
+    #[test]
+    fn the_limits_are_validated() {
+        expect![[r#"
+            spec.limits[0].default: Forbidden: may not be specified when `type` is 'Pod'
+            spec.limits[0].min[cpu]: Invalid value: "2": min value 2 is greater than max value 1
+            spec.limits[1].type: Duplicate value: "Pod"
+            spec.limits[2].limits: Required value: either minimum or maximum storage value is required, but neither was provided
+            spec.limits[3].type: Invalid value: "Node": must be a standard limit type or fully qualified
+            spec.limits[4].max[disk]: Invalid value: "disk": must be a standard resource type or fully qualified
+            spec.limits[4].max[disk]: Invalid value: "disk": must be a standard resource for containers
+            spec.limits[4].default[disk]: Invalid value: "disk": must be a standard resource type or fully qualified
+            spec.limits[4].default[disk]: Invalid value: "disk": must be a standard resource for containers
+            spec.limits[4].defaultRequest[disk]: Invalid value: "disk": must be a standard resource type or fully qualified
+            spec.limits[4].defaultRequest[disk]: Invalid value: "disk": must be a standard resource for containers"#]]
+        .assert_eq(&invalid(
+            kind("", "limitranges"),
+            "{spec: {limits: [{type: Pod, min: {cpu: 2}, max: {cpu: 1}, default: {cpu: 1}}, {type: Pod},
+              {type: PersistentVolumeClaim}, {type: Node}, {type: Container, max: {disk: 1}}]}}",
+        ));
+    }
+
+    #[test]
+    fn the_row_shows_the_creation_time() {
+        let range = "{metadata: {name: r, creationTimestamp: '2026-01-01T00:00:00Z'}}";
+        assert_eq!(row(kind("", "limitranges"), range), "r | 2026-01-01T00:00:00Z");
+    }
+}

@@ -1,0 +1,19 @@
+//! Kinds of the core group.
+
+pub mod config_map;
+pub mod endpoints;
+pub mod event_object;
+pub mod limit_range;
+pub mod namespace;
+pub mod node;
+pub mod persistent_volume;
+pub mod persistent_volume_claim;
+pub mod pod;
+pub mod pod_template;
+pub mod replication_controller;
+pub mod resource_names;
+pub mod resource_quota;
+pub mod secret;
+pub mod service;
+pub mod service_account;
+pub mod stored_template;

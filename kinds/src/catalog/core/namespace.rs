@@ -1,0 +1,178 @@
+//! Namespace: the scope of most objects.
+//!
+//! A delete only marks a namespace as Terminating. It remains until `spec.finalizers` is empty: the namespace
+//! controller deletes the content, and then removes the finalizer `kubernetes` through the `finalize` subresource.
+
+use std::borrow::Cow;
+
+use kontiki_rules::names;
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::keep_field;
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{age_cell, json_fields, name_cell};
+
+/// Namespaces that cannot be deleted.
+pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
+
+/// Label with the name of the namespace, for namespace selectors.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+static COLUMNS: [Column; 3] = [NAME_COLUMN, Column::text("Status", "The status of the namespace"), AGE_COLUMN];
+
+#[derive(Debug)]
+pub struct Namespace;
+
+impl Strategy for Namespace {
+    fn default(&self, object: &mut Value) {
+        let name = object["metadata"]["name"].clone();
+        if let Some(labels) =
+            json_fields::object_mut(object, "metadata").and_then(|m| json_fields::object_mut(m, "labels"))
+            && name.as_str().is_some_and(|n| !n.is_empty())
+        {
+            labels[NAME_LABEL] = name;
+        }
+        if let Some(status) = json_fields::object_mut(object, "status") {
+            json_fields::set_default_zero(status, "phase", "Active");
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        object["status"] = json!({"phase": "Active"});
+        if let Some(spec) = json_fields::object_mut(object, "spec") {
+            let mut finalizers = json_fields::items(spec, "/finalizers").to_vec();
+            if !finalizers.iter().any(|f| f == "kubernetes") {
+                finalizers.push("kubernetes".into());
+            }
+            spec["finalizers"] = Value::Array(finalizers);
+        }
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "spec");
+        keep_field(new, old, "status");
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        json_fields::items(object, "/spec/finalizers")
+            .iter()
+            .filter_map(|finalizer| finalizer_error("spec.finalizers", finalizer))
+            .collect()
+    }
+
+    fn validate_name(&self, name: &str) -> Option<String> {
+        names::dns1123_label(name)
+    }
+
+    fn prepare_for_delete(&self, object: &mut Value, _ctx: &Context) {
+        if let Some(metadata) = object.get_mut("metadata") {
+            json_fields::remove(metadata, "deletionGracePeriodSeconds");
+        }
+        if let Some(status) = json_fields::object_mut(object, "status") {
+            status["phase"] = "Terminating".into();
+        }
+    }
+
+    fn holds_deletion(&self, object: &Value) -> bool {
+        !json_fields::items(object, "/spec/finalizers").is_empty()
+    }
+
+    fn check_delete(&self, object: &Value) -> Result<(), ApiError> {
+        let name = json_fields::text(object, "/metadata/name");
+        if PROTECTED.contains(&name) {
+            return Err(ApiError::forbidden("", "namespaces", name, "this namespace may not be deleted"));
+        }
+        Ok(())
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), json_fields::text(object, "/status/phase").into(), age_cell(object, now)]
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        vec![("status.phase".into(), json_fields::text(object, "/status/phase").to_owned())]
+    }
+}
+
+/// The `finalize` subresource: replaces `spec.finalizers` and nothing else.
+#[must_use]
+pub fn finalize(body: &Value, old: &Value) -> Value {
+    let mut new = old.clone();
+    if let Some(spec) = json_fields::object_mut(&mut new, "spec") {
+        spec["finalizers"] = Value::Array(json_fields::items(body, "/spec/finalizers").to_vec());
+    }
+    if let Some(version) = body["metadata"].get("resourceVersion") {
+        json_fields::set(&mut new, "/metadata", "resourceVersion", version.clone());
+    }
+    new
+}
+
+fn finalizer_error(field: &str, finalizer: &Value) -> Option<FieldError> {
+    let name = finalizer.as_str().unwrap_or_default();
+    if let Some(message) = names::qualified_name(name) {
+        return Some(FieldError::invalid(field, finalizer, &message));
+    }
+    let standard = name == "kubernetes" || name.contains('/');
+    (!standard).then(|| {
+        FieldError::invalid(field, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, object, row};
+
+    #[test]
+    fn a_new_namespace_is_active_and_has_a_finalizer() {
+        expect![[r"
+            metadata:
+              name: team
+              labels:
+                kubernetes.io/metadata.name: team
+            status:
+              phase: Active
+            spec:
+              finalizers:
+              - kubernetes
+        "]]
+        .assert_eq(&created(kind("", "namespaces"), "{metadata: {name: team}, status: {phase: Lost}}"));
+    }
+
+    #[test]
+    fn the_last_finalizer_blocks_removal() {
+        let old = object("{metadata: {name: team, resourceVersion: '3'}, spec: {finalizers: [kubernetes]}}");
+        assert!(kind("", "namespaces").strategy.holds_deletion(&old));
+        let new = finalize(&object("{metadata: {name: team, labels: {a: b}}, spec: {finalizers: []}}"), &old);
+        assert!(!kind("", "namespaces").strategy.holds_deletion(&new));
+        assert_eq!(new["metadata"], old["metadata"]);
+    }
+
+    #[test]
+    fn system_namespaces_cannot_be_deleted() {
+        let error =
+            kind("", "namespaces").strategy.check_delete(&object("{metadata: {name: kube-system}}")).unwrap_err();
+        expect![[r#"namespaces "kube-system" is forbidden: this namespace may not be deleted"#]]
+            .assert_eq(&error.message);
+        assert!(kind("", "namespaces").strategy.check_delete(&object("{metadata: {name: team}}")).is_ok());
+    }
+
+    #[test]
+    fn the_row_shows_the_phase() {
+        let namespace =
+            "{metadata: {name: team, creationTimestamp: '2026-01-01T00:00:00Z'}, status: {phase: Terminating}}";
+        expect!["team | Terminating | 5m"].assert_eq(&row(kind("", "namespaces"), namespace));
+    }
+}

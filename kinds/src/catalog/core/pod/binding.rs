@@ -1,0 +1,115 @@
+//! The `binding` subresource, through which a scheduler assigns a pod to a node.
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use crate::catalog::{Context, json_fields};
+
+/// Assigns the pod to the node of the binding, merges the binding's labels and annotations, and sets the condition
+/// PodScheduled. The caller must write the result only if the stored pod is still the same, and otherwise call this
+/// again.
+pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiError> {
+    let name = json_fields::text(pod, "/metadata/name");
+    let node = json_fields::text(binding, "/target/name");
+    let errors = target_errors(binding);
+    if !errors.is_empty() {
+        return Err(ApiError::invalid("", "Binding", name, &errors));
+    }
+    let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
+    let wanted_uid = json_fields::text(binding, "/metadata/uid");
+    let uid = json_fields::text(pod, "/metadata/uid");
+    if !wanted_uid.is_empty() && wanted_uid != uid {
+        return conflict(&format!("Precondition failed: UID in precondition: {wanted_uid}, UID in object meta: {uid}"));
+    }
+    if json_fields::is_set(pod, "/metadata/deletionTimestamp") {
+        return conflict(&format!("pod {name} is being deleted, cannot be assigned to a host"));
+    }
+    let assigned = json_fields::text(pod, "/spec/nodeName");
+    if !assigned.is_empty() {
+        return conflict(&format!("pod {name} is already assigned to node {assigned:?}"));
+    }
+    if json_fields::is_set(pod, "/spec/schedulingGates") {
+        return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
+    }
+    let mut bound = pod.clone();
+    json_fields::set(&mut bound, "/spec", "nodeName", node);
+    for field in ["annotations", "labels"] {
+        merge(&mut bound["metadata"], field, &binding["metadata"][field]);
+    }
+    set_scheduled(&mut bound, &ctx.now);
+    Ok(bound)
+}
+
+fn target_errors(binding: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let kind = json_fields::text(binding, "/target/kind");
+    if !kind.is_empty() && kind != "Node" {
+        errors.push(FieldError::not_supported("target.kind", kind, &["Node", "<empty>"]));
+    }
+    if json_fields::text(binding, "/target/name").is_empty() {
+        errors.push(FieldError::required("target.name", ""));
+    }
+    errors
+}
+
+fn merge(metadata: &mut Value, field: &str, from: &Value) {
+    let Some(from) = from.as_object().filter(|map| !map.is_empty()) else { return };
+    if let Some(Value::Object(into)) = json_fields::object_mut(metadata, field) {
+        into.extend(from.clone());
+    }
+}
+
+fn set_scheduled(pod: &mut Value, now: &str) {
+    let condition = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": now});
+    let Some(status) = json_fields::object_mut(pod, "status") else { return };
+    json_fields::set_default(status, "conditions", Value::Array(Vec::new()));
+    if let Some(conditions) = status["conditions"].as_array_mut() {
+        conditions.retain(|c| c["type"] != "PodScheduled");
+        conditions.push(condition);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use crate::catalog::testing::{context, object, yaml};
+
+    const BINDING: &str = "{metadata: {name: p, annotations: {a: b}}, target: {kind: Node, name: n1}}";
+
+    fn refusal(pod: &str, binding: &str) -> String {
+        let error = bind(&object(pod), &object(binding), &context()).unwrap_err();
+        format!("{} {}", error.code, error.message)
+    }
+
+    #[test]
+    fn binding_sets_the_node_and_the_condition() {
+        let pod =
+            object("{metadata: {name: p}, spec: {}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}");
+        expect![[r#"
+            metadata:
+              name: p
+              annotations:
+                a: b
+            spec:
+              nodeName: n1
+            status:
+              conditions:
+              - type: PodScheduled
+                status: "True"
+                lastTransitionTime: "2026-01-01T00:05:00Z"
+        "#]]
+        .assert_eq(&yaml(&bind(&pod, &object(BINDING), &context()).unwrap()));
+    }
+
+    #[test]
+    fn only_an_unassigned_pod_that_is_not_terminating_can_be_bound() {
+        expect![[r#"409 Operation cannot be fulfilled on pods/binding "p": pod p is already assigned to node "n2""#]]
+            .assert_eq(&refusal("{metadata: {name: p}, spec: {nodeName: n2}}", BINDING));
+        expect![[r#"409 Operation cannot be fulfilled on pods/binding "p": pod p is being deleted, cannot be assigned to a host"#]]
+            .assert_eq(&refusal("{metadata: {name: p, deletionTimestamp: x}, spec: {}}", BINDING));
+        expect![[r#"422 Binding "p" is invalid: target.name: Required value"#]]
+            .assert_eq(&refusal("{metadata: {name: p}, spec: {}}", "{target: {}}"));
+    }
+}

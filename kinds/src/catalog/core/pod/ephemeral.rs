@@ -1,0 +1,76 @@
+//! Ephemeral containers, which `kubectl debug` adds to a running pod through the subresource `ephemeralcontainers`.
+
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use super::is_mirror;
+use crate::catalog::json_fields::{items, same, text};
+
+const FIELD: &str = "spec.ephemeralContainers";
+
+/// They can be added, but not changed or removed.
+pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
+    if is_mirror(old) {
+        return vec![FieldError::forbidden("[]", "static pods do not support ephemeral containers")];
+    }
+    let list = |pod| items(pod, "/spec/ephemeralContainers");
+    let check = |before: &Value| {
+        let why = match list(new).iter().find(|after| text(after, "/name") == text(before, "/name")) {
+            Some(after) if same(after, before) => return None,
+            Some(after) => format!("changed\n{}", super::validate::difference(before, after, "")),
+            None => "removed\n".to_owned(),
+        };
+        let detail = format!("existing ephemeral containers {:?} may not be {why}", text(before, "/name"));
+        Some(FieldError::forbidden(FIELD, &detail))
+    };
+    list(old).iter().filter_map(check).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{context, object};
+    use crate::verbs::{Target, Update, update};
+
+    fn change(containers: &str) -> String {
+        let pods = kind("", "pods");
+        let pod = |containers: &str| {
+            let text = format!(
+                "{{apiVersion: v1, kind: Pod, metadata: {{name: p, namespace: n, uid: u, resourceVersion: '1'}},
+                  spec: {{containers: [{{name: a, image: b}}], ephemeralContainers: {containers}}}}}"
+            );
+            let mut pod = object(&text);
+            pods.strategy.default(&mut pod);
+            pod
+        };
+        let mut new = pod(containers);
+        new["spec"]["containers"][0]["image"] = "other".into();
+        let old = pod("[{name: old, image: b}]");
+        match update(pods, Some("n"), &old, new, Target::EphemeralContainers, &context()) {
+            Ok(Update::Write(pod)) => {
+                let spec = &pod["spec"];
+                format!("{} {}", spec["containers"][0]["image"], spec["ephemeralContainers"][1]["name"])
+            }
+            Ok(other) => format!("{other:?}"),
+            Err(error) => error.message,
+        }
+    }
+
+    #[test]
+    fn ephemeral_containers_can_only_be_added() {
+        assert_eq!(change("[{name: old, image: b}, {name: new, image: c}]"), r#""b" "new""#);
+        expect![[r#"
+            Pod "p" is invalid: spec.ephemeralContainers: Forbidden: existing ephemeral containers "old" may not be changed
+            - image: "b"
+            + image: "c"
+        "#]].assert_eq(&change("[{name: old, image: c}]"));
+        expect![[r#"
+            Pod "p" is invalid: spec.ephemeralContainers: Forbidden: existing ephemeral containers "old" may not be removed
+        "#]].assert_eq(&change("[]"));
+        expect![[r#"Pod "p" is invalid: [spec.ephemeralContainers[1].targetContainerName: Not found: "old", spec.ephemeralContainers[1].name: Duplicate value: "a", spec.ephemeralContainers[1].ports: Forbidden: cannot be set for an Ephemeral Container]"#]].assert_eq(&change(
+            "[{name: old, image: b}, {name: a, image: b, ports: [{containerPort: 1}], targetContainerName: old}]",
+        ));
+    }
+}

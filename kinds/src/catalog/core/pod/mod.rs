@@ -1,0 +1,211 @@
+//! Pod: containers that run together on one node.
+//!
+//! [`defaults`] also applies to the pod templates of other kinds, and [`binding`] is how schedulers assign pods to nodes.
+
+use std::borrow::Cow;
+
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::keep_field;
+use crate::catalog::{Column, Context, Strategy, json_fields};
+
+pub mod binding;
+pub mod defaults;
+mod ephemeral;
+pub mod label_keys;
+pub mod qos;
+mod resize;
+pub mod table;
+mod unserved;
+pub mod validate;
+pub mod warnings;
+
+/// Marks mirror pods, the API's copies of static pods that an agent runs from files.
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
+
+#[must_use]
+pub fn is_mirror(pod: &Value) -> bool {
+    pod["metadata"]["annotations"].get(MIRROR).is_some()
+}
+
+#[derive(Debug)]
+pub struct Pod;
+
+impl Strategy for Pod {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = json_fields::object_mut(object, "spec") {
+            defaults::pod_spec(spec);
+            defaults::pod_only(spec);
+        }
+        if let Some(status) = json_fields::object_mut(object, "status") {
+            json_fields::set_default_zero(status, "phase", "Pending");
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        let mut status = json!({"phase": "Pending", "qosClass": qos::class(&object["spec"])});
+        if json_fields::is_set(object, "/spec/schedulingGates") {
+            status["conditions"] = json!([{
+                "type": "PodScheduled",
+                "lastTransitionTime": ctx.now,
+                "status": "False",
+                "reason": "SchedulingGated",
+                "message": "Scheduling is blocked due to non-empty scheduling gates",
+            }]);
+        }
+        object["status"] = status;
+        label_keys::resolve(object);
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "spec");
+        if let Some(metadata) = new.get_mut("metadata") {
+            for field in ["ownerReferences", "deletionTimestamp", "deletionGracePeriodSeconds"] {
+                keep_field(metadata, &old["metadata"], field);
+            }
+        }
+        if let Some(status) = json_fields::object_mut(new, "status") {
+            json_fields::set_default_zero(status, "qosClass", json_fields::text(old, "/status/qosClass"));
+        }
+    }
+
+    fn prepare_for_subresource_update(&self, new: &mut Value, old: &Value, subresource: &str, _ctx: &Context) {
+        let sent = std::mem::replace(new, old.clone());
+        // Records who has changed what.
+        keep_field(&mut new["metadata"], &sent["metadata"], "managedFields");
+        match subresource {
+            "ephemeralcontainers" => keep_field(&mut new["spec"], &sent["spec"], "ephemeralContainers"),
+            "resize" => resize::replace(&mut new["spec"], &sent["spec"]),
+            _ => {}
+        }
+    }
+
+    /// A binding is no change of what the user asked for.
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        new["spec"] != old["spec"] && new["spec"]["nodeName"] == old["spec"]["nodeName"]
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        validate::pod(object)
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        validate::pod_create(object)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate::pod_update(new, old)
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, subresource: &str) -> Vec<FieldError> {
+        match subresource {
+            "ephemeralcontainers" => ephemeral::validate_change(new, old),
+            "resize" => resize::validate_change(new, old),
+            _ => validate::pod_status(&new["status"]),
+        }
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        warnings::pod_spec(&object["spec"], "spec")
+    }
+
+    fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
+        let finished = matches!(json_fields::text(object, "/status/phase"), "Succeeded" | "Failed");
+        if finished || json_fields::text(object, "/spec/nodeName").is_empty() {
+            return 0;
+        }
+        let period =
+            requested.or_else(|| json_fields::integer(object, "/spec/terminationGracePeriodSeconds")).unwrap_or(0);
+        if period < 0 { 1 } else { period }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &table::COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        table::cells(object, now)
+    }
+
+    fn row_conditions(&self, object: &Value) -> Vec<Value> {
+        let (reason, message) = match json_fields::text(object, "/status/phase") {
+            "Succeeded" => ("Succeeded", "The pod has completed successfully."),
+            "Failed" => ("Failed", "The pod failed."),
+            _ => return Vec::new(),
+        };
+        vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        let text = |pointer| json_fields::text(object, pointer).to_owned();
+        let ips: Vec<&str> =
+            json_fields::items(object, "/status/podIPs").iter().map(|ip| json_fields::text(ip, "/ip")).collect();
+        vec![
+            ("spec.nodeName".into(), text("/spec/nodeName")),
+            ("spec.restartPolicy".into(), text("/spec/restartPolicy")),
+            ("spec.schedulerName".into(), text("/spec/schedulerName")),
+            ("spec.serviceAccountName".into(), text("/spec/serviceAccountName")),
+            ("spec.hostNetwork".into(), json_fields::flag(object, "/spec/hostNetwork").to_string()),
+            ("status.phase".into(), text("/status/phase")),
+            ("status.podIP".into(), text("/status/podIP")),
+            ("status.podIPs".into(), ips.join(",")),
+            ("status.nominatedNodeName".into(), text("/status/nominatedNodeName")),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::catalog::kind;
+    use crate::catalog::testing::{context, invalid_status_update, object};
+
+    #[test]
+    fn the_grace_period_is_requested_or_from_the_spec() {
+        let table = [
+            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", None, 30),
+            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", Some(5), 5),
+            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}}", Some(0), 0),
+            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: -3}}", None, 1),
+            ("{spec: {terminationGracePeriodSeconds: 30}}", None, 0),
+            ("{spec: {nodeName: node-1, terminationGracePeriodSeconds: 30}, status: {phase: Failed}}", Some(9), 0),
+        ];
+        for (pod, requested, expected) in table {
+            assert_eq!(
+                kind("", "pods").strategy.grace_period_s(&object(pod), requested),
+                expected,
+                "{pod} {requested:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_status_update_cannot_change_spec_owners_or_qos_class() {
+        let old = object(
+            "{metadata: {name: p, ownerReferences: [{uid: u}]}, spec: {nodeName: node-1}, status: {qosClass: Burstable}}",
+        );
+        let mut new = object("{metadata: {name: p, labels: {a: b}}, spec: {}, status: {phase: Running}}");
+        kind("", "pods").strategy.prepare_for_status_update(&mut new, &old, &context());
+        assert_eq!(
+            new,
+            object(
+                "{metadata: {name: p, labels: {a: b}, ownerReferences: [{uid: u}]}, spec: {nodeName: node-1},
+                  status: {phase: Running, qosClass: Burstable}}"
+            )
+        );
+    }
+
+    #[test]
+    fn the_status_has_one_valid_address_for_each_family() {
+        let table = [
+            ("{podIP: 10.1.0.9, podIPs: [{ip: 10.1.0.9}, {ip: 'fd00::9'}]}", ""),
+            ("{podIPs: [{ip: 10.1.0.9}, {ip: 10.1.0.8}]}", "status.podIPs"),
+            ("{podIP: here, podIPs: [{ip: 10.1.0.9}]}", "status.podIPs[0]"),
+            ("{conditions: [{type: -a}]}", "status.conditions[0].Type"),
+        ];
+        for (status, field) in table {
+            let errors = invalid_status_update(kind("", "pods"), &format!("{{status: {status}}}"), "{}");
+            assert_eq!(errors.split(": ").next(), Some(field), "{status}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Fields of pods that are stored, but that no controller or agent acts on yet. `docs/pods.md` lists them, with all others.
+
+use kontiki_schema::table::{Element, Field, Message, Table};
+use serde_json::Value;
+
+use crate::catalog::json_fields::is_set;
+use crate::limits;
+
+const NO_VOLUME: &str = "volumes of this type are not mounted, and the pod does not start";
+const NO_OWNER: &str = "the files belong to root";
+const NO_SELINUX: &str = "labels are not set";
+
+/// Message, field, and what is missing.
+const UNSERVED: &[(&str, &str, &str)] = &[
+    ("PodSpec", "evictionResponders", "nothing asks them"),
+    ("PodSpec", "resourceClaims", "no device is allocated"),
+    ("PodSpec", "resources", "only the resources of containers are enforced"),
+    ("PodSpec", "runtimeClassName", "the handler is ignored"),
+    ("PodSpec", "schedulingGroup", "each pod is scheduled by itself"),
+    ("Container", "volumeDevices", "block devices are not supported"),
+    ("EphemeralContainer", "volumeDevices", "block devices are not supported"),
+    ("PodSecurityContext", "appArmorProfile", "profiles are not applied"),
+    ("PodSecurityContext", "seLinuxChangePolicy", NO_SELINUX),
+    ("PodSecurityContext", "seLinuxOptions", NO_SELINUX),
+    ("SecurityContext", "appArmorProfile", "profiles are not applied"),
+    ("SecurityContext", "seLinuxOptions", NO_SELINUX),
+    ("SeccompProfile", "localhostProfile", "profiles of the node are not read, and the container does not start"),
+    ("EnvVarSource", "fileKeyRef", "the variable is empty"),
+    ("VolumeMount", "bindMountOptions", "volumes are always mounted with nodev and nosuid"),
+    ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),
+    ("GRPCAction", "mode", "probes do not use TLS"),
+    ("EmptyDirVolumeSource", "mode", "the mode is 0777"),
+    ("VolumeProjection", "clusterTrustBundle", "no file is written"),
+    ("VolumeProjection", "podCertificate", "no certificate is requested"),
+    ("ConfigMapVolumeSource", "defaultUser", NO_OWNER),
+    ("DownwardAPIVolumeSource", "defaultUser", NO_OWNER),
+    ("ProjectedVolumeSource", "defaultUser", NO_OWNER),
+    ("SecretVolumeSource", "defaultUser", NO_OWNER),
+    ("KeyToPath", "user", NO_OWNER),
+    ("DownwardAPIVolumeFile", "user", NO_OWNER),
+    ("ServiceAccountTokenProjection", "user", NO_OWNER),
+    ("Volume", "awsElasticBlockStore", NO_VOLUME),
+    ("Volume", "azureDisk", NO_VOLUME),
+    ("Volume", "azureFile", NO_VOLUME),
+    ("Volume", "cephfs", NO_VOLUME),
+    ("Volume", "cinder", NO_VOLUME),
+    ("Volume", "csi", NO_VOLUME),
+    ("Volume", "fc", NO_VOLUME),
+    ("Volume", "flexVolume", NO_VOLUME),
+    ("Volume", "flocker", NO_VOLUME),
+    ("Volume", "gcePersistentDisk", NO_VOLUME),
+    ("Volume", "gitRepo", NO_VOLUME),
+    ("Volume", "glusterfs", NO_VOLUME),
+    ("Volume", "image", NO_VOLUME),
+    ("Volume", "iscsi", NO_VOLUME),
+    ("Volume", "nfs", NO_VOLUME),
+    ("Volume", "photonPersistentDisk", NO_VOLUME),
+    ("Volume", "portworxVolume", NO_VOLUME),
+    ("Volume", "quobyte", NO_VOLUME),
+    ("Volume", "rbd", NO_VOLUME),
+    ("Volume", "scaleIO", NO_VOLUME),
+    ("Volume", "storageos", NO_VOLUME),
+    ("Volume", "vsphereVolume", NO_VOLUME),
+];
+
+/// Adds a warning for each of these fields that is set in the pod spec at `path`.
+pub fn warn(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+    let message = Table::get().named("core.v1.PodSpec").expect("invariant: the schema has pods");
+    in_message(message, spec, path, warnings);
+}
+
+fn in_message(message: &Message, object: &Value, path: &str, warnings: &mut Vec<String>) {
+    for (name, value) in object.as_object().into_iter().flatten().filter(|(_, value)| is_set(value, "")) {
+        // A hostile pod has thousands of such fields.
+        if warnings.len() >= limits::WARNINGS_MAX {
+            return;
+        }
+        let Some(field) = message.field(name) else { continue };
+        if let Some(missing) = missing(message, field) {
+            warnings.push(format!("{path}.{name} has no effect yet: {missing}"));
+            continue;
+        }
+        let Element::Message(inner) = field.element else { continue };
+        let inner = Table::get().message(inner);
+        match value {
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    in_message(inner, item, &format!("{path}.{name}[{index}]"), warnings);
+                }
+            }
+            value => in_message(inner, value, &format!("{path}.{name}"), warnings),
+        }
+    }
+}
+
+fn missing(message: &Message, field: &Field) -> Option<&'static str> {
+    let found = UNSERVED.iter().find(|(of, name, _)| *of == message.short_name() && *name == field.name);
+    found.map(|(.., missing)| *missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    const DOCUMENT: &str = include_str!("../../../../../docs/pods.md");
+
+    /// The rows below each heading that names a message in backticks: field and text.
+    fn rows() -> BTreeMap<&'static str, Vec<(&'static str, &'static str)>> {
+        let mut sections = BTreeMap::new();
+        for section in DOCUMENT.split("\n## ").skip(1) {
+            let Some(message) = section.lines().next().and_then(|heading| heading.split('`').nth(1)) else { continue };
+            let row = |line: &'static str| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once("` | ");
+            sections.insert(message, section.lines().filter_map(row).collect::<Vec<_>>());
+        }
+        sections
+    }
+
+    #[test]
+    fn the_documentation_lists_every_field_of_a_pod() {
+        let sections = rows();
+        assert!(sections.len() > 8, "{:?}", sections.keys());
+        for (message, rows) in &sections {
+            let schema = Table::get().named(&format!("core.v1.{message}")).expect("a message of the schema");
+            let mut documented: Vec<&str> = rows.iter().map(|(field, _)| *field).collect();
+            documented.sort_unstable();
+            let fields: Vec<&str> = schema.fields().iter().map(|field| field.name).collect();
+            assert_eq!(documented, fields, "docs/pods.md, {message}");
+            for (name, text) in rows {
+                let expected = missing(schema, schema.field(name).expect("compared above"));
+                let found = text.split_once("No effect yet: ").map(|(_, missing)| missing);
+                assert_eq!(found, expected, "docs/pods.md, {message}.{name}");
+            }
+        }
+        for (message, field, missing) in UNSERVED.iter().filter(|(message, ..)| !sections.contains_key(message)) {
+            if *message != "EphemeralContainer" {
+                let row = format!("| `{message}.{field}` | No effect yet: {missing} |");
+                assert!(DOCUMENT.contains(&row), "docs/pods.md lacks {row}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_entry_is_a_field_of_the_schema() {
+        for (message, field, _) in UNSERVED {
+            let schema = Table::get().named(&format!("core.v1.{message}"));
+            assert!(schema.is_some_and(|schema| schema.field(field).is_some()), "{message}.{field}");
+        }
+    }
+}

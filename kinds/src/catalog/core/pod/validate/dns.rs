@@ -1,0 +1,87 @@
+//! Validation of how a pod resolves names: `dnsConfig` and `hostAliases`.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::field_rules::IP_RULE;
+use crate::catalog::json_fields::{is_set, items, text};
+use crate::catalog::{addresses, checks};
+
+const NAMESERVERS_MAX: usize = 3;
+const SEARCHES_MAX: usize = 32;
+const SEARCHES_SIZE_MAX: usize = 2048;
+
+/// Validates the fields of the pod spec at `path`.
+pub(super) fn resolution(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    config(spec, &format!("{path}.dnsConfig"), errors);
+    for (index, alias) in items(spec, "/hostAliases").iter().enumerate() {
+        let path = format!("{path}.hostAliases[{index}]");
+        address(text(alias, "/ip"), format!("{path}.ip"), errors);
+        for (index, name) in checks::strings(alias, "/hostnames").into_iter().enumerate() {
+            checks::named(names::dns1123_subdomain, name, format!("{path}.hostnames[{index}]"), errors);
+        }
+    }
+}
+
+fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (servers, searches) =
+        (checks::strings(spec, "/dnsConfig/nameservers"), checks::strings(spec, "/dnsConfig/searches"));
+    if text(spec, "/dnsPolicy") == "None" && servers.is_empty() {
+        let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
+        errors.push(FieldError::required(format!("{path}.nameservers"), detail));
+    }
+    if servers.len() > NAMESERVERS_MAX {
+        let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
+        errors.push(FieldError::invalid(format!("{path}.nameservers"), &json!(servers), &detail));
+    }
+    for (index, server) in servers.into_iter().enumerate() {
+        address(server, format!("{path}.nameservers[{index}]"), errors);
+    }
+    let size = searches.join(" ").len();
+    if searches.len() > SEARCHES_MAX {
+        let detail = format!("must not have more than {SEARCHES_MAX} search paths");
+        errors.push(FieldError::invalid(format!("{path}.searches"), &json!(searches), &detail));
+    } else if size > SEARCHES_SIZE_MAX {
+        let detail =
+            format!("must not have more than {SEARCHES_SIZE_MAX} characters (including spaces) in the search list");
+        errors.push(FieldError::invalid(format!("{path}.searches"), &json!(searches), &detail));
+    }
+    for (index, search) in searches.into_iter().enumerate().filter(|(_, search)| *search != ".") {
+        let domain = search.strip_suffix('.').unwrap_or(search);
+        checks::named(names::search_domain, domain, format!("{path}.searches[{index}]"), errors);
+    }
+    for (index, option) in items(spec, "/dnsConfig/options").iter().enumerate() {
+        if !is_set(option, "/name") {
+            errors.push(FieldError::required(format!("{path}.options[{index}]"), "must not be empty"));
+        }
+    }
+}
+
+fn address(address: &str, path: String, errors: &mut Vec<FieldError>) {
+    if addresses::address_error(address) == Some(IP_RULE) {
+        errors.push(FieldError::invalid(path, &json!(address), IP_RULE));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::invalid;
+
+    #[test]
+    fn addresses_and_domains_are_validated() {
+        expect![[r#"
+            spec.dnsConfig.nameservers[1]: Invalid value: "x": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
+            spec.dnsConfig.searches[3]: Invalid value: "-d": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')
+            spec.dnsConfig.options[1]: Required value: must not be empty
+            spec.hostAliases[0].ip: Invalid value: "x": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
+            spec.hostAliases[0].hostnames[1]: Invalid value: "A": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {containers: [{name: a, image: b}], dnsPolicy: None, hostAliases: [{ip: x, hostnames: [a, A]}],
+              dnsConfig: {nameservers: [1.1.1.1, x], searches: [a., _b.c, ., -d], options: [{name: ndots}, {value: a}]}}}",
+        ));
+    }
+}

@@ -1,0 +1,177 @@
+//! Validation of environment variables.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::field_rules::required;
+use crate::catalog::{checks, json_fields};
+
+/// Fields of a pod that can be referred to at all, besides those of [`VARIABLE_FIELDS`].
+const OTHER_FIELDS: [&str; 5] =
+    ["metadata.annotations", "metadata.labels", "spec.restartPolicy", "spec.schedulerName", "status.phase"];
+/// Fields of a pod that files can have.
+pub(super) const FILE_FIELDS: [&str; 5] =
+    ["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
+/// Fields of a pod that variables can have.
+const VARIABLE_FIELDS: [&str; 9] = [
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+    "spec.nodeName",
+    "spec.serviceAccountName",
+    "status.hostIP",
+    "status.hostIPs",
+    "status.podIP",
+    "status.podIPs",
+];
+
+const RESOURCES: [&str; 6] = [
+    "limits.cpu",
+    "limits.ephemeral-storage",
+    "limits.memory",
+    "requests.cpu",
+    "requests.ephemeral-storage",
+    "requests.memory",
+];
+
+/// Validates `env`.
+pub(super) fn variables(variables: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    for (index, variable) in variables.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        let name = json_fields::text(variable, "/name");
+        if name.is_empty() {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+        } else if let Some(message) = names::env_name(name) {
+            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+        }
+        if variable["valueFrom"].is_object() {
+            value_from(variable, &format!("{path}.valueFrom"), errors);
+        }
+    }
+}
+
+fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let source = &variable["valueFrom"];
+    let mut count = 0;
+    for (kind, check) in [
+        ("fieldRef", variable_field as fn(&Value, &str, &mut Vec<FieldError>)),
+        ("resourceFieldRef", resource_ref),
+        ("configMapKeyRef", key_ref),
+        ("secretKeyRef", key_ref),
+    ] {
+        if source[kind].is_object() {
+            count += 1;
+            check(&source[kind], &format!("{path}.{kind}"), errors);
+        }
+    }
+    let message = if count == 0 {
+        "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`"
+    } else if json_fields::is_set(variable, "/value") {
+        "may not be specified when `value` is not empty"
+    } else if count > 1 {
+        "may not have more than one field specified at a time"
+    } else {
+        return;
+    };
+    errors.push(FieldError::invalid(path, &json!(""), message));
+}
+
+fn variable_field(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    field_ref(source, &VARIABLE_FIELDS, path, errors);
+}
+
+/// Validates a reference to one of the `supported` fields of the pod.
+pub(super) fn field_ref(source: &Value, supported: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+    required(source, "fieldPath", path, errors);
+    let field_path = json_fields::text(source, "/fieldPath");
+    let subscripted = ["metadata.labels['", "metadata.annotations['"]
+        .iter()
+        .any(|start| field_path.strip_prefix(start).is_some_and(|rest| rest.ends_with("']")));
+    if field_path.is_empty() || subscripted || supported.contains(&field_path) {
+        return;
+    }
+    let path = format!("{path}.fieldPath");
+    errors.push(if OTHER_FIELDS.contains(&field_path) || VARIABLE_FIELDS.contains(&field_path) {
+        FieldError::not_supported(path, field_path, supported)
+    } else {
+        let detail = format!("error converting fieldPath: field label not supported: {field_path}");
+        FieldError::invalid(path, &json!(field_path), &detail)
+    });
+}
+
+pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    required(source, "resource", path, errors);
+    let resource = json_fields::text(source, "/resource");
+    let known = RESOURCES.contains(&resource) || resource.contains(".hugepages-");
+    if !resource.is_empty() && !known {
+        errors.push(FieldError::not_supported(format!("{path}.resource"), resource, &RESOURCES));
+    }
+}
+
+fn key_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    checks::required_name(names::dns1123_subdomain, json_fields::text(source, "/name"), format!("{path}.name"), errors);
+    let key = json_fields::text(source, "/key");
+    if key.is_empty() {
+        errors.push(FieldError::required(format!("{path}.key"), ""));
+    } else if let Some(message) = names::config_key(key) {
+        errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
+    }
+}
+
+/// Validates `envFrom`.
+pub(super) fn sources(sources: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    for (index, source) in sources.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        let prefix = json_fields::text(source, "/prefix");
+        if let Some(message) = Some(prefix).filter(|p| !p.is_empty()).and_then(names::env_name) {
+            errors.push(FieldError::invalid(format!("{path}.prefix"), &json!(prefix), &message));
+        }
+        let given: Vec<&str> =
+            ["configMapRef", "secretRef"].into_iter().filter(|kind| source[*kind].is_object()).collect();
+        for kind in &given {
+            let name = json_fields::text(&source[*kind], "/name");
+            checks::required_name(names::dns1123_subdomain, name, format!("{path}.{kind}.name"), errors);
+        }
+        match given.len() {
+            1 => {}
+            0 => {
+                let detail = "must specify one of: `configMapRef` or `secretRef`";
+                errors.push(FieldError::invalid(path, &json!(""), detail));
+            }
+            _ => {
+                let detail = "may not have more than one field specified at a time";
+                errors.push(FieldError::invalid(path, &json!(""), detail));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::invalid;
+
+    #[test]
+    fn variables_are_validated() {
+        expect![[r#"
+            spec.containers[0].env[0].name: Required value
+            spec.containers[0].env[1].name: Invalid value: "A=B": a valid environment variable name must consist only of printable ASCII characters other than '='
+            spec.containers[0].env[2].valueFrom: Invalid value: "": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`
+            spec.containers[0].env[3].valueFrom: Invalid value: "": may not be specified when `value` is not empty
+            spec.containers[0].env[4].valueFrom.fieldRef.fieldPath: Invalid value: "spec.containers": error converting fieldPath: field label not supported: spec.containers
+            spec.containers[0].env[5].valueFrom.secretKeyRef.key: Invalid value: "a/b": a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')
+            spec.containers[0].envFrom[0]: Invalid value: "": must specify one of: `configMapRef` or `secretRef`
+            spec.containers[0].envFrom[1].configMapRef.name: Required value"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {containers: [{name: a, image: b, env: [{name: '', value: x}, {name: A=B}, {name: C, valueFrom: {}},
+              {name: D, value: x, valueFrom: {fieldRef: {fieldPath: metadata.name}}},
+              {name: E, valueFrom: {fieldRef: {fieldPath: spec.containers}}},
+              {name: F, valueFrom: {secretKeyRef: {name: s, key: a/b}}},
+              {name: G, valueFrom: {fieldRef: {fieldPath: \"metadata.labels['app']\"}}}],
+              envFrom: [{}, {configMapRef: {}}]}]}}",
+        ));
+    }
+}

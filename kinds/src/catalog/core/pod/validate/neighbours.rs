@@ -1,0 +1,163 @@
+//! Validation of rules that place pods relative to other pods: affinity and spreading.
+
+use std::collections::{HashMap, HashSet};
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{entries, integer, items, text};
+use crate::catalog::label_selector;
+
+/// Validates `podAffinity` or `podAntiAffinity`, which is at `path`.
+pub(super) fn pod_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let field = "requiredDuringSchedulingIgnoredDuringExecution";
+    for (index, item) in items(affinity, &format!("/{field}")).iter().enumerate() {
+        term(item, &format!("{path}.{field}[{index}]"), errors);
+    }
+    let field = "preferredDuringSchedulingIgnoredDuringExecution";
+    for (index, item) in items(affinity, &format!("/{field}")).iter().enumerate() {
+        let path = format!("{path}.{field}[{index}]");
+        let weight = integer(item, "/weight").unwrap_or(0);
+        if !(1..=100).contains(&weight) {
+            errors.push(FieldError::invalid(format!("{path}.weight"), &weight.into(), "must be in the range 1-100"));
+        }
+        term(&item["podAffinityTerm"], &format!("{path}.podAffinityTerm"), errors);
+    }
+}
+
+fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for selector in ["labelSelector", "namespaceSelector"] {
+        errors.extend(label_selector::errors(&term[selector], &format!("{path}.{selector}")));
+    }
+    for namespace in items(term, "/namespaces").iter().filter_map(Value::as_str) {
+        if let Some(message) = names::dns1123_label(namespace) {
+            errors.push(FieldError::invalid(format!("{path}.namespace"), &namespace.into(), &message));
+        }
+    }
+    label_keys(term, path, errors);
+    let (key, path) = (text(term, "/topologyKey"), format!("{path}.topologyKey"));
+    if key.is_empty() {
+        errors.push(FieldError::required(path.as_str(), "can not be empty"));
+    }
+    if let Some(message) = names::qualified_name(key) {
+        errors.push(FieldError::invalid(path, &key.into(), &message));
+    }
+}
+
+/// Validates topology spread constraints.
+pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    for (index, constraint) in constraints.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        let (key, action) = (text(constraint, "/topologyKey"), text(constraint, "/whenUnsatisfiable"));
+        let positive = |field: &str, number: i64| {
+            let detail = "must be greater than zero";
+            (number <= 0).then(|| FieldError::invalid(format!("{path}.{field}"), &number.into(), detail))
+        };
+        errors.extend(positive("maxSkew", integer(constraint, "/maxSkew").unwrap_or(0)));
+        if key.is_empty() {
+            errors.push(FieldError::required(format!("{path}.topologyKey"), "can not be empty"));
+        }
+        let actions = ["DoNotSchedule", "ScheduleAnyway"];
+        if !actions.contains(&action) {
+            errors.push(FieldError::not_supported(format!("{path}.whenUnsatisfiable"), action, &actions));
+        }
+        let same = |other: &Value| text(other, "/topologyKey") == key && text(other, "/whenUnsatisfiable") == action;
+        if constraints[index + 1..].iter().any(same) {
+            let pair = json!(format!("{{{key}, {action}}}"));
+            errors.push(FieldError::duplicate(format!("{path}.{{topologyKey, whenUnsatisfiable}}"), &pair));
+        }
+        if let Some(least) = integer(constraint, "/minDomains") {
+            errors.extend(positive("minDomains", least));
+            if action != "DoNotSchedule" {
+                let detail = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
+                errors.push(FieldError::invalid(format!("{path}.minDomains"), &least.into(), &detail));
+            }
+        }
+        for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
+            let (policy, policies) = (text(constraint, &format!("/{field}")), ["Honor", "Ignore"]);
+            if !policy.is_empty() && !policies.contains(&policy) {
+                errors.push(FieldError::not_supported(format!("{path}.{field}"), policy, &policies));
+            }
+        }
+        label_keys(constraint, &path, errors);
+        errors.extend(label_selector::errors(&constraint["labelSelector"], &format!("{path}.labelSelector")));
+    }
+}
+
+/// Keys of labels whose values are taken from the new pod. Its creation has added them to the selector's expressions, so
+/// a key may be there once, but not in the client's own requirements as well.
+fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let selector = &rule["labelSelector"];
+    for field in ["matchLabelKeys", "mismatchLabelKeys"] {
+        let (keys, path) = (items(rule, &format!("/{field}")), format!("{path}.{field}"));
+        if !keys.is_empty() && !selector.is_object() {
+            errors.push(FieldError::forbidden(path, "must not be specified when labelSelector is not set"));
+            continue;
+        }
+        for (index, key) in keys.iter().enumerate() {
+            if let Some(message) = names::qualified_name(text(key, "")) {
+                errors.push(FieldError::invalid(format!("{path}[{index}]"), key, &message));
+            }
+        }
+    }
+    let keys = items(rule, "/matchLabelKeys");
+    let positions: HashMap<&str, usize> = keys.iter().enumerate().map(|(index, key)| (text(key, ""), index)).collect();
+    let mut selected: HashSet<&str> = entries(selector, "/matchLabels").map(|(key, _)| key.as_str()).collect();
+    for requirement in items(selector, "/matchExpressions") {
+        let key = text(requirement, "/key");
+        let is_new = selected.insert(key);
+        if let Some(index) = positions.get(key).filter(|_| !is_new) {
+            let detail = "exists in both matchLabelKeys and labelSelector";
+            errors.push(FieldError::invalid(format!("{path}[{index}]"), &key.into(), detail));
+        }
+    }
+    let mismatched: HashSet<&str> = items(rule, "/mismatchLabelKeys").iter().map(|key| text(key, "")).collect();
+    for (index, key) in keys.iter().enumerate().filter(|(_, key)| mismatched.contains(text(key, ""))) {
+        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+        errors.push(FieldError::invalid(format!("{path}.matchLabelKeys[{index}]"), key, detail));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::invalid;
+
+    #[test]
+    fn affinity_to_pods_needs_a_topology() {
+        let term = "labelSelector: {matchLabels: {a: b}}, topologyKey: kubernetes.io/hostname";
+        let pod = |affinity: &str| {
+            let spec = format!("{{spec: {{containers: [{{name: a, image: b}}], affinity: {affinity}}}}}");
+            invalid(kind("", "pods"), &spec)
+        };
+        let required = "requiredDuringSchedulingIgnoredDuringExecution";
+        let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
+        assert_eq!(pod(&format!("{{podAntiAffinity: {{{required}: [{{{term}}}]}}}}")), "");
+        expect![[r#"
+            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight: Invalid value: 0: must be in the range 1-100
+            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Required value: can not be empty
+            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Invalid value: "": name part must be non-empty"#]]
+        .assert_eq(&pod(&format!("{{podAffinity: {{{preferred}: [{{}}]}}}}")));
+    }
+
+    #[test]
+    fn spread_constraints_are_validated() {
+        expect![[r#"
+            spec.topologySpreadConstraints[0].maxSkew: Invalid value: 0: must be greater than zero
+            spec.topologySpreadConstraints[0].topologyKey: Required value: can not be empty
+            spec.topologySpreadConstraints[0].whenUnsatisfiable: Unsupported value: "": supported values: "DoNotSchedule", "ScheduleAnyway"
+            spec.topologySpreadConstraints[1].{topologyKey, whenUnsatisfiable}: Duplicate value: "{zone, ScheduleAnyway}"
+            spec.topologySpreadConstraints[2].minDomains: Invalid value: 2: can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway
+            spec.topologySpreadConstraints[2][0]: Invalid value: "a": exists in both matchLabelKeys and labelSelector"#]]
+        .assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {containers: [{name: a, image: b}], topologySpreadConstraints: [{},
+              {maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway},
+              {maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway, minDomains: 2, matchLabelKeys: [a],
+               labelSelector: {matchLabels: {a: b}, matchExpressions: [{key: a, operator: In, values: [b]}]}}]}}",
+        ));
+    }
+}

@@ -1,0 +1,144 @@
+//! Validation of requests and limits.
+
+use std::collections::HashSet;
+
+use kontiki_rules::names;
+use kontiki_rules::quantity::Quantity;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::core::resource_names;
+use crate::catalog::json_fields;
+
+/// Validates the `resources` of a container.
+pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for list in ["limits", "requests"] {
+        for (name, value) in json_fields::entries(resources, &format!("/{list}")) {
+            let path = format!("{path}.{list}[{name}]");
+            resource_names::container(name, &path, errors);
+            resource_names::amount(name, value, &path, errors);
+        }
+    }
+    for (name, value) in json_fields::entries(resources, "/requests") {
+        let limit = resources.pointer("/limits").and_then(|limits| limits.get(name));
+        // Devices cannot be shared.
+        let is_native = !name.contains('/') || name.contains("kubernetes.io/");
+        if limit.is_none() && (!is_native || name.starts_with("hugepages-")) {
+            let detail = "Limit must be set for non overcommitable resources";
+            errors.push(FieldError::required(format!("{path}.limits"), detail));
+        }
+        let (Ok(request), Some(Ok(limit))) = (Quantity::from_json(value), limit.map(Quantity::from_json)) else {
+            continue;
+        };
+        if request.nanos > limit.nanos {
+            let detail = format!("must be less than or equal to {name} limit of {limit}");
+            errors.push(FieldError::invalid(format!("{path}.requests"), &json!(request.to_string()), &detail));
+        }
+    }
+}
+
+/// Validates what a resize of a container does.
+pub(super) fn resize_policies(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (path, never_restarts) = (format!("{path}.resizePolicy"), spec["restartPolicy"] == "Never");
+    let mut seen = HashSet::new();
+    for (index, policy) in json_fields::items(container, "/resizePolicy").iter().enumerate() {
+        let resource = json_fields::text(policy, "/resourceName");
+        if !seen.insert(resource) {
+            errors.push(FieldError::duplicate(format!("{path}[{index}]"), &json!(resource)));
+        }
+        let restart = json_fields::text(policy, "/restartPolicy");
+        for (value, known) in [(resource, ["cpu", "memory"]), (restart, ["NotRequired", "RestartContainer"])] {
+            if value.is_empty() {
+                errors.push(FieldError::required(path.as_str(), ""));
+            } else if !known.contains(&value) {
+                errors.push(FieldError::not_supported(path.as_str(), value, &known));
+            }
+        }
+        if never_restarts && restart != "NotRequired" {
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
+            errors.push(FieldError::invalid(path.as_str(), &json!(restart), detail));
+        }
+    }
+}
+
+/// Validates which ResourceClaims the pod uses.
+pub(super) fn claims(claims: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    let mut seen = HashSet::new();
+    for (index, claim) in claims.iter().enumerate() {
+        let (name, path) = (json_fields::text(claim, "/name"), format!("{path}[{index}]"));
+        if name.is_empty() {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+        } else if !seen.insert(name) {
+            errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
+        } else if let Some(message) = names::dns1123_label(name) {
+            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+        }
+        let sources = ["resourceClaimName", "resourceClaimTemplateName"];
+        let detail = match sources.iter().filter(|field| claim[**field].is_string()).count() {
+            0 => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
+            1 => "",
+            _ => "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
+        };
+        if !detail.is_empty() {
+            errors.push(FieldError::invalid(path.as_str(), claim, detail));
+        }
+        for field in sources {
+            if let Some(message) = claim[field].as_str().and_then(names::dns1123_subdomain) {
+                errors.push(FieldError::invalid(format!("{path}.{field}"), &claim[field], &message));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::invalid;
+
+    #[test]
+    fn requests_and_limits_are_validated() {
+        expect![[r#"
+            spec.containers[0].resources.limits[memory]: Invalid value: "-1Gi": must be greater than or equal to 0
+            spec.containers[0].resources.limits[example.com/gpu]: Invalid value: "500m": must be an integer
+            spec.containers[0].resources.requests[memory]: Invalid value: "lots": quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'
+            spec.containers[0].resources.requests[example.com/gpu]: Invalid value: "500m": must be an integer
+            spec.containers[0].resources.requests: Invalid value: "1500m": must be less than or equal to cpu limit of 1"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {containers: [{name: a, image: b, resources: {limits: {cpu: 1, memory: -1Gi, example.com/gpu: 0.5},
+              requests: {cpu: 1500m, memory: lots}}}]}}",
+        ));
+    }
+
+    #[test]
+    fn resize_policies_are_validated() {
+        expect![[r#"
+            spec.containers[0].resizePolicy: Required value
+            spec.containers[0].resizePolicy: Required value
+            spec.containers[0].resizePolicy: Invalid value: "": must be 'NotRequired' when pod `restartPolicy` is 'Never'
+            spec.containers[0].resizePolicy[2]: Duplicate value: "cpu"
+            spec.containers[0].resizePolicy: Invalid value: "RestartContainer": must be 'NotRequired' when pod `restartPolicy` is 'Never'
+            spec.containers[0].resizePolicy: Unsupported value: "storage": supported values: "cpu", "memory"
+            spec.containers[0].resizePolicy: Unsupported value: "Sometimes": supported values: "NotRequired", "RestartContainer"
+            spec.containers[0].resizePolicy: Invalid value: "Sometimes": must be 'NotRequired' when pod `restartPolicy` is 'Never'"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {restartPolicy: Never, containers: [{name: a, image: b, resizePolicy: [{},
+              {resourceName: cpu, restartPolicy: NotRequired}, {resourceName: cpu, restartPolicy: RestartContainer},
+              {resourceName: storage, restartPolicy: Sometimes}]}]}}",
+        ));
+    }
+
+    #[test]
+    fn resource_claims_are_validated() {
+        expect![[r#"
+            spec.resourceClaims[0].name: Required value
+            spec.resourceClaims[0]: Invalid value: {}: must specify one of: `resourceClaimName`, `resourceClaimTemplateName`
+            spec.resourceClaims[2].name: Duplicate value: "a""#]]
+        .assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {containers: [{name: a, image: b}], resourceClaims: [{}, {name: a, resourceClaimName: x},
+              {name: a, resourceClaimTemplateName: x}]}}",
+        ));
+    }
+}

@@ -1,0 +1,217 @@
+//! Validation of security contexts.
+
+use std::collections::HashSet;
+
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::field_rules::required;
+use crate::catalog::{checks, json_fields};
+
+const SYSCTL_NAME_MAX: usize = 253;
+
+/// Validates the security context of a pod, which is at `path`.
+pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let context = &spec["securityContext"];
+    ids(context, &["runAsUser", "runAsGroup", "fsGroup"], path, errors);
+    for (index, group) in json_fields::items(context, "/supplementalGroups").iter().enumerate() {
+        errors.extend(id(group, format!("{path}.supplementalGroups[{index}]")));
+    }
+    for (field, policies) in
+        [("fsGroupChangePolicy", ["Always", "OnRootMismatch"]), ("supplementalGroupsPolicy", ["Merge", "Strict"])]
+    {
+        checks::optional_one_of(context, field, &policies, path, errors);
+    }
+    profiles(context, path, errors);
+    shared_with_node(spec, path.trim_end_matches(".securityContext"), errors);
+    let mut seen = HashSet::new();
+    for (index, sysctl) in json_fields::items(context, "/sysctls").iter().enumerate() {
+        let path = format!("{path}.sysctls[{index}]");
+        required(sysctl, "name", &path, errors);
+        let name = json_fields::text(sysctl, "/name");
+        if name.is_empty() {
+            continue;
+        }
+        if !is_sysctl_name(name) {
+            let rule = r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
+            let detail = format!("must have at most {SYSCTL_NAME_MAX} characters and match regex {rule}");
+            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &detail));
+        } else if !seen.insert(name) {
+            errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
+        }
+        if let Some(field) = shared_namespace(spec, name) {
+            let detail = format!("may not be specified when '{field}' is true");
+            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &detail));
+        }
+    }
+}
+
+/// Validates the security context of a container.
+pub(super) fn container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    ids(context, &["runAsUser", "runAsGroup"], path, errors);
+    profiles(context, path, errors);
+    if context["allowPrivilegeEscalation"] == false {
+        let detail = "cannot set `allowPrivilegeEscalation` to false and ";
+        if json_fields::flag(context, "/privileged") {
+            errors.push(FieldError::invalid(path, context, &format!("{detail}`privileged` to true")));
+        }
+        if json_fields::items(context, "/capabilities/add").iter().any(|name| name == "CAP_SYS_ADMIN") {
+            errors.push(FieldError::invalid(path, context, &format!("{detail}`capabilities.Add` CAP_SYS_ADMIN")));
+        }
+    }
+}
+
+/// Without the masks on `/proc`, root in a container can set the program that the kernel runs on the node after a
+/// crash. Root in a user namespace cannot.
+pub(super) fn proc_mount(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    const KINDS: [&str; 2] = ["Default", "Unmasked"];
+    let (field, value) = (format!("{path}.securityContext.procMount"), &container["securityContext"]["procMount"]);
+    match value.as_str() {
+        None | Some("Default") => {}
+        Some("Unmasked") if spec["hostUsers"] == false => {}
+        Some("Unmasked") => {
+            errors.push(FieldError::invalid(field, value, "`hostUsers` must be false to use `Unmasked`"));
+        }
+        Some(other) => errors.push(FieldError::not_supported(field, other, &KINDS)),
+    }
+}
+
+/// User and group ids must be valid on Linux.
+fn ids(context: &Value, names: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+    errors.extend(names.iter().filter_map(|field| id(context.get(*field)?, format!("{path}.{field}"))));
+}
+
+fn id(id: &Value, path: String) -> Option<FieldError> {
+    let detail = "must be between 0 and 2147483647, inclusive";
+    id.as_i64().filter(|id| !(0..=i64::from(i32::MAX)).contains(id)).map(|_| FieldError::invalid(path, id, detail))
+}
+
+/// Validates the seccomp and AppArmor profiles of a security context.
+fn profiles(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for (field, word) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
+        let (profile, path) = (&context[field], format!("{path}.{field}"));
+        if !profile.is_object() {
+            continue;
+        }
+        let (kind, has_file) = (json_fields::text(profile, "/type"), profile["localhostProfile"].is_string());
+        match kind {
+            "" => errors
+                .push(FieldError::required(format!("{path}.type"), &format!("type is required when {field} is set"))),
+            kind => {
+                checks::one_of(kind, &["Localhost", "RuntimeDefault", "Unconfined"], format!("{path}.type"), errors)
+            }
+        }
+        let path = format!("{path}.localhostProfile");
+        if kind == "Localhost" && !has_file {
+            errors.push(FieldError::required(path, &format!("must be set when {word} type is Localhost")));
+        } else if kind != "Localhost" && has_file {
+            let detail = format!("can only be set when {word} type is Localhost");
+            errors.push(FieldError::invalid(path, &profile["localhostProfile"], &detail));
+        }
+    }
+}
+
+/// A pod with its own users must not share the node's other linux namespaces, which belong to the node's users.
+fn shared_with_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| spec[*field] == true);
+    if spec["hostUsers"] == false {
+        errors
+            .extend(shared.map(|field| FieldError::forbidden(format!("{path}.{field}"), "when `hostUsers` is false")));
+    }
+}
+
+/// A sysctl of a linux namespace that the pod shares with the node would change the node. Returns the field that shares
+/// it.
+fn shared_namespace(spec: &Value, name: &str) -> Option<&'static str> {
+    let name = name.replace('/', ".");
+    let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+    if is_in(&["net."]) && json_fields::flag(spec, "/hostNetwork") {
+        return Some("hostNetwork");
+    }
+    let is_ipc = is_in(&["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."]);
+    (is_ipc && json_fields::flag(spec, "/hostIPC")).then_some("hostIPC")
+}
+
+fn is_sysctl_name(name: &str) -> bool {
+    let is_valid = |part: &str| {
+        let inner = part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_');
+        let ends = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        inner && part.starts_with(ends) && part.ends_with(ends)
+    };
+    name.len() <= SYSCTL_NAME_MAX && name.split(['.', '/']).all(is_valid)
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::invalid;
+
+    #[test]
+    fn security_contexts_are_validated() {
+        expect![[r#"
+            spec.containers[0].securityContext.runAsGroup: Invalid value: -2: must be between 0 and 2147483647, inclusive
+            spec.containers[0].securityContext: Invalid value: {"runAsGroup":-2,"privileged":true,"allowPrivilegeEscalation":false}: cannot set `allowPrivilegeEscalation` to false and `privileged` to true
+            spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive
+            spec.securityContext.sysctls[1].name: Duplicate value: "net.core.somaxconn"
+            spec.securityContext.sysctls[2].name: Invalid value: "Net": must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$
+            spec.securityContext.sysctls[3].name: Required value"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {securityContext: {runAsUser: -1, sysctls: [{name: net.core.somaxconn}, {name: net.core.somaxconn},
+              {name: Net}, {}]}, containers: [{name: a, image: b, securityContext: {runAsGroup: -2, privileged: true,
+              allowPrivilegeEscalation: false}}]}}",
+        ));
+    }
+
+    #[test]
+    fn sysctls_of_shared_namespaces_are_rejected() {
+        let spec = |shared: &str| {
+            format!(
+                "{{spec: {{{shared} securityContext: {{sysctls: [{{name: net.core.somaxconn}}, {{name: net/ipv4/ip_forward}},
+                  {{name: kernel.shmmax}}, {{name: kernel.sem}}, {{name: fs.mqueue.msg_max}}]}}, containers: [{{name: a, image: b}}]}}}}"
+            )
+        };
+        expect![[r#"
+            spec.securityContext.sysctls[0].name: Invalid value: "net.core.somaxconn": may not be specified when 'hostNetwork' is true
+            spec.securityContext.sysctls[1].name: Invalid value: "net/ipv4/ip_forward": may not be specified when 'hostNetwork' is true"#]]
+        .assert_eq(&invalid(kind("", "pods"), &spec("hostNetwork: true,")));
+        expect![[r#"
+            spec.securityContext.sysctls[2].name: Invalid value: "kernel.shmmax": may not be specified when 'hostIPC' is true
+            spec.securityContext.sysctls[3].name: Invalid value: "kernel.sem": may not be specified when 'hostIPC' is true
+            spec.securityContext.sysctls[4].name: Invalid value: "fs.mqueue.msg_max": may not be specified when 'hostIPC' is true"#]]
+        .assert_eq(&invalid(kind("", "pods"), &spec("hostIPC: true,")));
+    }
+
+    #[test]
+    fn unmasked_proc_requires_a_user_namespace() {
+        let spec = |host_users: &str| {
+            format!(
+                "{{spec: {{{host_users} containers: [{{name: a, image: b, securityContext: {{procMount: Unmasked}}}},
+                  {{name: c, image: b, securityContext: {{procMount: Open}}}}]}}}}"
+            )
+        };
+        let unsupported = r#"spec.containers[1].securityContext.procMount: Unsupported value: "Open": supported values: "Default", "Unmasked""#;
+        assert_eq!(invalid(kind("", "pods"), &spec("hostUsers: false,")), unsupported);
+        let refused = r#"spec.containers[0].securityContext.procMount: Invalid value: "Unmasked": `hostUsers` must be false to use `Unmasked`"#;
+        assert_eq!(invalid(kind("", "pods"), &spec("")), format!("{refused}\n{unsupported}"));
+    }
+
+    #[test]
+    fn profiles_groups_and_shared_namespaces_are_validated() {
+        expect![[r#"
+            spec.containers[0].securityContext.seccompProfile.localhostProfile: Invalid value: "p": can only be set when seccomp type is Localhost
+            spec.securityContext.supplementalGroups[1]: Invalid value: -1: must be between 0 and 2147483647, inclusive
+            spec.securityContext.fsGroupChangePolicy: Unsupported value: "Never": supported values: "Always", "OnRootMismatch"
+            spec.securityContext.seccompProfile.localhostProfile: Required value: must be set when seccomp type is Localhost
+            spec.securityContext.appArmorProfile.type: Unsupported value: "Own": supported values: "Localhost", "RuntimeDefault", "Unconfined"
+            spec.hostNetwork: Forbidden: when `hostUsers` is false
+            spec.hostPID: Forbidden: when `hostUsers` is false"#]].assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {hostUsers: false, hostNetwork: true, hostPID: true, containers: [{name: a, image: b,
+              securityContext: {seccompProfile: {type: RuntimeDefault, localhostProfile: p}}}],
+              securityContext: {supplementalGroups: [1, -1], fsGroupChangePolicy: Never, supplementalGroupsPolicy: Strict,
+              seccompProfile: {type: Localhost}, appArmorProfile: {type: Own}}}}",
+        ));
+    }
+}

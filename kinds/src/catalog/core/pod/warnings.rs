@@ -1,0 +1,156 @@
+//! What authors of pods should know: parts of a pod spec that are allowed, but have no effect or a surprising one.
+
+use std::collections::{HashMap, HashSet};
+
+use serde_json::Value;
+
+use super::unserved;
+use crate::catalog::json_fields::{integer, items, text};
+use crate::limits;
+
+/// Returns the warnings about the pod spec at `path`, in upstream's words.
+#[must_use]
+pub fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    selectors(spec, path, &mut warnings);
+    let aliases = items(spec, "/hostAliases");
+    let mut seen = HashSet::new();
+    for (index, alias) in aliases.iter().enumerate() {
+        if !seen.insert(text(alias, "/ip")) {
+            warnings.push(format!("{path}.hostAliases[{index}].ip: duplicate ip {:?}", text(alias, "/ip")));
+        }
+    }
+    let secrets = items(spec, "/imagePullSecrets");
+    let mut seen = HashSet::new();
+    for (index, secret) in secrets.iter().enumerate() {
+        let (field, name) = (format!("{path}.imagePullSecrets[{index}].name"), text(secret, "/name"));
+        if name.is_empty() {
+            warnings.push(format!("{field}: invalid empty name \"\""));
+        } else if !seen.insert(name) {
+            warnings.push(format!("{field}: duplicate name {name:?}"));
+        }
+    }
+    let mut ports = HashMap::new();
+    for list in ["initContainers", "containers"] {
+        for (index, container) in items(spec, &format!("/{list}")).iter().enumerate() {
+            let path = format!("{path}.{list}[{index}]");
+            variables(items(container, "/env"), &path, &mut warnings);
+            self::ports(items(container, "/ports"), &path, &mut ports, &mut warnings);
+        }
+    }
+    unserved::warn(spec, path, &mut warnings);
+    if integer(spec, "/terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+        let why = "must be >= 0; negative values are invalid and will be treated as 1";
+        warnings.push(format!("{path}.terminationGracePeriodSeconds: {why}"));
+    }
+    warnings
+}
+
+/// Rules without a selector are about no pod.
+fn selectors(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+    let mut check = |rule: &Value, path: String| {
+        if rule["labelSelector"].is_null() {
+            warnings.push(format!("{path}.labelSelector: a null labelSelector results in matching no pod"));
+        }
+    };
+    for (index, rule) in items(spec, "/topologySpreadConstraints").iter().enumerate() {
+        check(rule, format!("{path}.topologySpreadConstraints[{index}]"));
+    }
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        let field = "requiredDuringSchedulingIgnoredDuringExecution";
+        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}")).iter().enumerate() {
+            check(rule, format!("{path}.affinity.{kind}.{field}[{index}]"));
+        }
+        let field = "preferredDuringSchedulingIgnoredDuringExecution";
+        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}")).iter().enumerate() {
+            check(&rule["podAffinityTerm"], format!("{path}.affinity.{kind}.{field}[{index}].podAffinityTerm"));
+        }
+    }
+}
+
+/// A variable may extend an earlier one of the same name, but not just replace it.
+fn variables(variables: &[Value], path: &str, warnings: &mut Vec<String>) {
+    let mut seen = HashSet::new();
+    for (index, variable) in variables.iter().enumerate() {
+        let name = text(variable, "/name");
+        let extends = text(variable, "/value").contains(&format!("$({name})"));
+        let is_new = seen.insert(name);
+        if !extends && !is_new {
+            let why = format!("hides previous definition of {name:?}, which may be dropped when using apply");
+            warnings.push(format!("{path}.env[{index}]: {why}"));
+        }
+    }
+}
+
+/// `known` has the ports of the containers before, by number and protocol, with their paths.
+fn ports<'a>(
+    ports: &'a [Value],
+    path: &str,
+    known: &mut HashMap<(i64, &'a str), Vec<(&'a Value, String)>>,
+    warnings: &mut Vec<String>,
+) {
+    for (index, port) in ports.iter().enumerate() {
+        // A hostile pod has thousands of ports, all alike.
+        if warnings.len() >= limits::WARNINGS_MAX {
+            return;
+        }
+        let path = format!("{path}.ports[{index}]");
+        let number = integer(port, "/containerPort").unwrap_or(0);
+        let others = known.entry((number, text(port, "/protocol"))).or_default();
+        for (other, other_path) in others.iter() {
+            let host = |port: &Value| (integer(port, "/hostPort").unwrap_or(0), text(port, "/hostIP").to_owned());
+            let (mine, theirs) = (host(port), host(other));
+            let what = if mine == theirs {
+                "duplicate"
+            } else if mine.0 == 0 || theirs.0 == 0 {
+                "overlapping"
+            } else if mine.0 == theirs.0 && (mine.1.is_empty() || theirs.1.is_empty()) {
+                "dangerously ambiguous"
+            } else {
+                continue;
+            };
+            warnings.push(format!("{path}: {what} port definition with {other_path}"));
+        }
+        if others.len() < limits::WARNINGS_MAX {
+            others.push((port, path));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::object;
+
+    #[test]
+    fn thousands_of_equal_ports_take_no_time() {
+        let port = |number: i32| serde_json::json!({"containerPort": 80, "hostPort": number, "hostIP": "10.0.0.1"});
+        for ports in [vec![port(0); 100_000], (1..60_000).map(port).collect()] {
+            let pod = serde_json::json!({"spec": {"containers": [{"ports": ports}]}});
+            assert!(kind("", "pods").strategy.warnings(&pod).len() <= 2 * crate::limits::WARNINGS_MAX);
+        }
+    }
+
+    #[test]
+    fn parts_without_effect_are_reported() {
+        let pod = object(
+            "{spec: {resources: {requests: {cpu: 1}}, hostAliases: [{ip: 1.1.1.1}, {ip: 1.1.1.1}], imagePullSecrets: [{name: a}, {name: a}, {}],
+              topologySpreadConstraints: [{topologyKey: zone}], volumes: [{name: a, nfs: {server: a}}, {name: b, emptyDir: {}}], containers: [
+              {env: [{name: A, value: a}, {name: A, value: $(A)b}, {name: A, value: c}], ports: [{containerPort: 1}, {containerPort: 2}]},
+              {ports: [{containerPort: 1}, {containerPort: 2, hostPort: 3}]}]}}",
+        );
+        expect![[r#"
+            spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod
+            spec.hostAliases[1].ip: duplicate ip "1.1.1.1"
+            spec.imagePullSecrets[1].name: duplicate name "a"
+            spec.imagePullSecrets[2].name: invalid empty name ""
+            spec.containers[0].env[2]: hides previous definition of "A", which may be dropped when using apply
+            spec.containers[1].ports[0]: duplicate port definition with spec.containers[0].ports[0]
+            spec.containers[1].ports[1]: overlapping port definition with spec.containers[0].ports[1]
+            spec.resources has no effect yet: only the resources of containers are enforced
+            spec.volumes[0].nfs has no effect yet: volumes of this type are not mounted, and the pod does not start"#]]
+        .assert_eq(&kind("", "pods").strategy.warnings(&pod).join("\n"));
+    }
+}

@@ -1,0 +1,101 @@
+//! The pod template of kinds that create pods: defaults, validation and table cells.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::core::pod;
+use crate::catalog::json_fields::{entries, is_set, items, object_mut, text};
+use crate::catalog::{Column, field_rules};
+
+pub const CONTAINERS_COLUMN: Column = Column::wide("Containers", "Names of each container in the template.");
+pub const IMAGES_COLUMN: Column = Column::wide("Images", "Images referenced by each container in the template.");
+
+/// Defaults the pod spec of `owner.template`.
+pub fn default(owner: &mut Value) {
+    if let Some(spec) = object_mut(owner, "template").and_then(|template| object_mut(template, "spec")) {
+        pod::defaults::pod_spec(spec);
+    }
+}
+
+/// Copies the labels of the template to an object without labels.
+pub fn default_labels(object: &mut Value) {
+    let labels = object.pointer("/spec/template/metadata/labels").cloned().unwrap_or(Value::Null);
+    if labels.is_object()
+        && !is_set(object, "/metadata/labels")
+        && let Some(metadata) = object_mut(object, "metadata")
+    {
+        metadata["labels"] = labels;
+    }
+}
+
+/// Validates the template at `path`.
+pub fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    field_rules::labels(template.pointer("/metadata/labels"), &format!("{path}.labels"), errors);
+    for (key, _) in entries(template, "/metadata/annotations") {
+        if let Some(message) = names::qualified_name(&key.to_lowercase()) {
+            errors.push(FieldError::invalid(format!("{path}.annotations"), &Value::from(key.as_str()), &message));
+        }
+    }
+    pod::validate::pod_spec(&template["spec"], &format!("{path}.spec"), errors);
+    if is_set(template, "/spec/ephemeralContainers") {
+        let detail = "ephemeral containers not allowed in pod template";
+        errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), detail));
+    }
+}
+
+/// Controllers keep their pods running, so the pods must restart and must not have a deadline.
+pub fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldError>) {
+    let policy = text(template, "/spec/restartPolicy");
+    if policy != "Always" {
+        errors.push(FieldError::not_supported("spec.template.spec.restartPolicy", policy, &["Always"]));
+    }
+    if is_set(template, "/spec/activeDeadlineSeconds") {
+        let detail = format!("activeDeadlineSeconds in {controller} is not Supported");
+        errors.push(FieldError::forbidden("spec.template.spec.activeDeadlineSeconds", &detail));
+    }
+}
+
+/// The error of a selector that does not select the pods of the template.
+#[must_use]
+pub fn not_selected(template: &Value) -> FieldError {
+    let mut labels = template.pointer("/metadata/labels").cloned().unwrap_or(Value::Null);
+    if let Value::Object(labels) = &mut labels {
+        labels.sort_keys();
+    }
+    let detail = "`selector` does not match template `labels`";
+    FieldError::invalid("spec.template.metadata.labels", &labels, detail)
+}
+
+/// Returns the warnings about the template at `path`.
+#[must_use]
+pub fn warnings(template: &Value, path: &str) -> Vec<String> {
+    pod::warnings::pod_spec(&template["spec"], &format!("{path}.spec"))
+}
+
+/// Pods are named after the object, and their names are also host names.
+#[must_use]
+pub fn name_warning(object: &Value) -> Option<String> {
+    let message = names::dns1123_label(text(object, "/metadata/name"))?;
+    Some(format!(
+        "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
+         recommended: [{message}]"
+    ))
+}
+
+/// Names of the containers: `a,b`.
+#[must_use]
+pub fn containers_cell(template: &Value) -> Value {
+    joined(template, "/name")
+}
+
+/// Images of the containers: `debian,busybox`.
+#[must_use]
+pub fn images_cell(template: &Value) -> Value {
+    joined(template, "/image")
+}
+
+fn joined(template: &Value, pointer: &str) -> Value {
+    let containers = items(template, "/spec/containers");
+    containers.iter().map(|container| text(container, pointer)).collect::<Vec<_>>().join(",").into()
+}

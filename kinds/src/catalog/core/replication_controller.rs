@@ -1,0 +1,224 @@
+//! ReplicationController: keeps a given number of identical pods running.
+
+use std::borrow::Cow;
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::{Value, json};
+
+use crate::catalog::apps::workload::{available_are_ready, replica_counts};
+use crate::catalog::core::pod_template;
+use crate::catalog::json_fields::{entries, integer, is_set, text};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{age_cell, field_rules, json_fields, name_cell, scale};
+
+static COLUMNS: [Column; 8] = [
+    NAME_COLUMN,
+    Column::number("Desired", "The number of desired replicas."),
+    Column::number("Current", "The most recently observed number of replicas."),
+    Column::number("Ready", "The number of ready replicas for this replication controller."),
+    AGE_COLUMN,
+    pod_template::CONTAINERS_COLUMN,
+    pod_template::IMAGES_COLUMN,
+    Column::wide("Selector", "A label query over pods that should match the replicas count."),
+];
+
+#[derive(Debug)]
+pub struct ReplicationController;
+
+impl Strategy for ReplicationController {
+    fn default(&self, object: &mut Value) {
+        let labels = object.pointer("/spec/template/metadata/labels").cloned();
+        pod_template::default_labels(object);
+        let Some(spec) = json_fields::object_mut(object, "spec") else { return };
+        if spec["template"].is_object() {
+            pod_template::default(spec);
+        }
+        json_fields::set_default(spec, "replicas", 1);
+        if !is_set(spec, "/selector")
+            && let Some(labels) = labels
+        {
+            spec["selector"] = labels;
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        object["status"] = json!({"replicas": 0});
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        field_rules::not_negative(object, "minReadySeconds", &mut errors);
+        field_rules::not_negative(object, "replicas", &mut errors);
+        if !is_set(object, "/spec/selector") {
+            errors.push(FieldError::required("spec.selector", ""));
+        }
+        let template = &object["spec"]["template"];
+        if !template.is_object() {
+            errors.push(FieldError::required("spec.template", ""));
+            return errors;
+        }
+        let labels = &template["metadata"]["labels"];
+        if entries(object, "/spec/selector").any(|(key, value)| labels.get(key) != Some(value)) {
+            errors.push(pod_template::not_selected(template));
+        }
+        pod_template::validate(template, "spec.template", &mut errors);
+        pod_template::runs_forever(template, "ReplicationController", &mut errors);
+        errors
+    }
+
+    fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+        let status = &new["status"];
+        let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
+        let counters = ["replicas", parts[0], parts[1], parts[2], "observedGeneration"];
+        let mut errors = replica_counts(status, &counters, &parts);
+        available_are_ready(status, "readyReplicas", &mut errors);
+        errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        pod_template::warnings(&object["spec"]["template"], "spec.template")
+    }
+
+    fn default_propagation(&self) -> &'static str {
+        "Orphan"
+    }
+
+    fn scale(&self, object: &Value) -> Option<Value> {
+        let selector = entries(object, "/spec/selector").map(|(key, value)| format!("{key}={}", text(value, "")));
+        let mut selector: Vec<String> = selector.collect();
+        selector.sort();
+        Some(scale::of(object, &selector.join(",")))
+    }
+
+    fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
+        scale::apply(object, scale)
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let count = |pointer: &str| Value::from(integer(object, pointer).unwrap_or(0));
+        vec![
+            name_cell(object),
+            count("/spec/replicas"),
+            count("/status/replicas"),
+            count("/status/readyReplicas"),
+            age_cell(object, now),
+            pod_template::containers_cell(&object["spec"]["template"]),
+            pod_template::images_cell(&object["spec"]["template"]),
+            json_fields::labels_text(object.pointer("/spec/selector")).into(),
+        ]
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        vec![("status.replicas".into(), integer(object, "/status/replicas").unwrap_or(0).to_string())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, created_value, invalid, row, yaml};
+
+    const THREE: &str = "{metadata: {name: web, namespace: d, resourceVersion: '7'}, spec: {replicas: 3, template: {
+        metadata: {labels: {app: web}}, spec: {containers: [{name: a, image: 'b:1'}]}}}}";
+
+    #[test]
+    fn selector_and_labels_default_to_those_of_the_template() {
+        expect![[r#"
+            metadata:
+              name: web
+              namespace: d
+              resourceVersion: "7"
+              labels:
+                app: web
+            spec:
+              replicas: 3
+              template:
+                metadata:
+                  labels:
+                    app: web
+                spec:
+                  containers:
+                  - name: a
+                    image: b:1
+                    imagePullPolicy: IfNotPresent
+                    terminationMessagePath: /dev/termination-log
+                    terminationMessagePolicy: File
+                    resources: {}
+                  restartPolicy: Always
+                  terminationGracePeriodSeconds: 30
+                  dnsPolicy: ClusterFirst
+                  securityContext: {}
+                  schedulerName: default-scheduler
+              selector:
+                app: web
+            status:
+              replicas: 0
+        "#]]
+        .assert_eq(&created(kind("", "replicationcontrollers"), THREE));
+    }
+
+    #[test]
+    fn the_selector_must_match_the_template() {
+        assert_eq!(invalid(kind("", "replicationcontrollers"), THREE), "");
+        assert_eq!(
+            invalid(kind("", "replicationcontrollers"), "{spec: {}}"),
+            "spec.selector: Required value\nspec.template: Required value"
+        );
+        expect![[r#"
+            spec.replicas: Invalid value: -1: must be greater than or equal to 0
+            spec.template.metadata.labels: Invalid value: {"app":"web"}: `selector` does not match template `labels`
+            spec.template.spec.containers[0].image: Required value
+            spec.template.spec.restartPolicy: Unsupported value: "Never": supported values: "Always""#]]
+        .assert_eq(&invalid(
+            kind("", "replicationcontrollers"),
+            "{spec: {replicas: -1, selector: {app: api}, template: {metadata: {labels: {app: web}}, spec: {
+              restartPolicy: Never, containers: [{name: a}]}}}}",
+        ));
+    }
+
+    #[test]
+    fn the_scale_subresource_reads_and_writes_replicas() {
+        let mut controller = created_value(kind("", "replicationcontrollers"), THREE);
+        expect![[r#"
+            kind: Scale
+            apiVersion: autoscaling/v1
+            metadata:
+              name: web
+              namespace: d
+              resourceVersion: "7"
+            spec:
+              replicas: 3
+            status:
+              replicas: 0
+              selector: app=web
+        "#]]
+        .assert_eq(&yaml(&kind("", "replicationcontrollers").strategy.scale(&controller).unwrap()));
+        kind("", "replicationcontrollers")
+            .strategy
+            .apply_scale(&mut controller, &json!({"spec": {"replicas": 5}}))
+            .unwrap();
+        assert_eq!(controller["spec"]["replicas"], 5);
+        let error = kind("", "replicationcontrollers")
+            .strategy
+            .apply_scale(&mut controller, &json!({"spec": {"replicas": -5}}))
+            .unwrap_err();
+        expect![[r#"Scale.autoscaling "web" is invalid: spec.replicas: Invalid value: -5: must be greater than or equal to 0"#]].assert_eq(&error.message);
+    }
+
+    #[test]
+    fn the_row_counts_pods() {
+        let controller = "{metadata: {name: web}, spec: {replicas: 3, selector: {app: web}, template: {spec: {
+            containers: [{name: a, image: b}, {name: c, image: d}]}}}, status: {replicas: 2, readyReplicas: 1}}";
+        assert_eq!(
+            row(kind("", "replicationcontrollers"), controller),
+            "web | 3 | 2 | 1 | <unknown> | a,c | b,d | app=web"
+        );
+    }
+}

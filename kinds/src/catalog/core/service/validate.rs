@@ -1,0 +1,322 @@
+//! Validation of Services and their updates.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::{needs_cluster_ip, needs_node_port};
+use crate::catalog::core::node::{CIDR_RULE, is_cidr};
+use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
+use crate::catalog::json_fields::{integer, is_set, items, text};
+use crate::catalog::{checks, json_fields};
+
+const AFFINITY_S_MAX: i64 = 86_400;
+
+pub(super) fn service(service: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    let spec = &service["spec"];
+    let kind = text(spec, "/type");
+    let headless = text(spec, "/clusterIP") == "None";
+    if items(spec, "/ports").is_empty() && !headless && kind != "ExternalName" {
+        errors.push(FieldError::required("spec.ports", ""));
+    }
+    if headless && needs_node_port(spec) {
+        let detail = format!("may not be set to 'None' for {kind} services");
+        errors.push(FieldError::invalid("spec.clusterIPs[0]", &json!("None"), &detail));
+    }
+    if kind == "ExternalName" {
+        external_name(spec, &mut errors);
+    }
+    ports(spec, &mut errors);
+    labels(spec.get("selector"), "spec.selector", &mut errors);
+    enumerated(spec, "spec", "sessionAffinity", &["ClientIP", "None"], &mut errors);
+    enumerated(spec, "spec", "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], &mut errors);
+    cluster_ips(spec, &mut errors);
+    families(spec, &mut errors);
+    load_balancer(spec, &mut errors);
+    affinity(spec, &mut errors);
+    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    checks::optional_one_of(spec, "trafficDistribution", &distributions, "spec", &mut errors);
+    for (index, address) in items(spec, "/externalIPs").iter().enumerate() {
+        if address.as_str().is_none_or(|text| text.parse::<IpAddr>().is_err()) {
+            errors.push(FieldError::invalid(format!("spec.externalIPs[{index}]"), address, IP_RULE));
+        }
+    }
+    for (field, allowed) in [("externalTrafficPolicy", needs_node_port(spec)), ("internalTrafficPolicy", true)] {
+        let value = &spec[field];
+        if allowed {
+            checks::optional_one_of(spec, field, &["Cluster", "Local"], "spec", &mut errors);
+        } else if is_set(value, "") {
+            let detail = "may only be set for externally-accessible services";
+            errors.push(FieldError::invalid(format!("spec.{field}"), value, detail));
+        }
+    }
+    errors
+}
+
+/// Services only have IPv4 addresses.
+fn families(spec: &Value, errors: &mut Vec<FieldError>) {
+    let families = checks::strings(spec, "/ipFamilies");
+    let mut seen = HashSet::new();
+    for (index, family) in families.iter().enumerate() {
+        let path = format!("spec.ipFamilies[{index}]");
+        if !seen.insert(family) {
+            errors.push(FieldError::duplicate(path, &json!(family)));
+        } else if *family == "IPv6" {
+            errors.push(FieldError::invalid(path, &json!(family), "not configured on this cluster"));
+        } else {
+            checks::one_of(family, &["IPv4", "IPv6"], path, errors);
+        }
+    }
+    let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
+    checks::optional_one_of(spec, "ipFamilyPolicy", &policies, "spec", errors);
+    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid("spec.ipFamilyPolicy", &spec["ipFamilyPolicy"], detail));
+    }
+}
+
+/// Validates what only load balancers have.
+fn load_balancer(spec: &Value, errors: &mut Vec<FieldError>) {
+    let (is_balanced, detail) =
+        (text(spec, "/type") == "LoadBalancer", "may only be used when `type` is 'LoadBalancer'");
+    let ranges = checks::strings(spec, "/loadBalancerSourceRanges");
+    if !is_balanced && !ranges.is_empty() {
+        errors.push(FieldError::forbidden("spec.LoadBalancerSourceRanges", detail));
+    }
+    for (index, range) in ranges.iter().enumerate().filter(|_| is_balanced) {
+        if !is_cidr(range.trim()) {
+            let path = format!("spec.LoadBalancerSourceRanges[{index}]");
+            errors.push(FieldError::invalid(path, &json!(range), CIDR_RULE));
+        }
+    }
+    for field in ["loadBalancerClass", "allocateLoadBalancerNodePorts"] {
+        if !is_balanced && !spec[field].is_null() {
+            errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
+        }
+    }
+    let (port, is_local) = (&spec["healthCheckNodePort"], spec["externalTrafficPolicy"] == "Local");
+    if port.as_i64().is_some_and(|port| port != 0) && !(is_balanced && is_local) {
+        let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+        errors.push(FieldError::invalid("spec.healthCheckNodePort", port, detail));
+    }
+}
+
+fn affinity(spec: &Value, errors: &mut Vec<FieldError>) {
+    if let Some(seconds) = integer(spec, "/sessionAffinityConfig/clientIP/timeoutSeconds")
+        && spec["sessionAffinity"] == "ClientIP"
+        && !(1..=AFFINITY_S_MAX).contains(&seconds)
+    {
+        let detail = format!("must be greater than 0 and less than {AFFINITY_S_MAX}");
+        errors.push(FieldError::invalid(
+            "spec.sessionAffinityConfig.clientIP.timeoutSeconds",
+            &json!(seconds),
+            &detail,
+        ));
+    }
+}
+
+/// Validates a change of the status.
+pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
+    let points = items(service, "/status/loadBalancer/ingress");
+    if !points.is_empty() && text(service, "/spec/type") != "LoadBalancer" {
+        let detail = "may only be used when `spec.type` is 'LoadBalancer'";
+        return vec![FieldError::forbidden("status.loadBalancer.ingress", detail)];
+    }
+    let mut errors = Vec::new();
+    for (index, point) in points.iter().enumerate() {
+        let (path, address, name) =
+            (format!("status.loadBalancer.ingress[{index}]"), text(point, "/ip"), text(point, "/hostname"));
+        if !address.is_empty() && address.parse::<IpAddr>().is_err() {
+            errors.push(FieldError::invalid(format!("{path}.ip"), &json!(address), IP_RULE));
+        }
+        if !name.is_empty() {
+            checks::named(names::dns1123_subdomain, name, format!("{path}.hostname"), &mut errors);
+        }
+    }
+    errors
+}
+
+pub(super) fn warnings(service: &Value) -> Vec<String> {
+    let (spec, mut warnings) = (&service["spec"], Vec::new());
+    if is_set(spec, "/externalIPs") {
+        warnings.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".to_owned());
+    }
+    if spec["trafficDistribution"] == "PreferClose" {
+        warnings.push(r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#.to_owned());
+    }
+    warnings
+}
+
+fn external_name(spec: &Value, errors: &mut Vec<FieldError>) {
+    if json_fields::is_set(spec, "/clusterIPs") || json_fields::is_set(spec, "/clusterIP") {
+        errors.push(FieldError::forbidden("spec.clusterIPs", "may not be set for ExternalName services"));
+    }
+    // The trailing dot of a fully qualified name is allowed.
+    let name = text(spec, "/externalName").trim_end_matches('.');
+    if name.is_empty() {
+        errors.push(FieldError::required("spec.externalName", ""));
+    } else if let Some(message) = names::dns1123_subdomain(name) {
+        errors.push(FieldError::invalid("spec.externalName", &json!(name), &message));
+    }
+}
+
+fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
+    let ports = items(spec, "/ports");
+    let (mut seen_names, mut seen_ports, mut seen_node_ports) = (HashSet::new(), HashSet::new(), HashSet::new());
+    for (index, port) in ports.iter().enumerate() {
+        let path = format!("spec.ports[{index}]");
+        let name = text(port, "/name");
+        if name.is_empty() && ports.len() > 1 {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+        } else if !name.is_empty() {
+            if let Some(message) = names::dns1123_label(name) {
+                errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+            } else if !seen_names.insert(name) {
+                errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
+            }
+        }
+        let number = integer(port, "/port").unwrap_or(0);
+        errors.extend(port_error(&format!("{path}.port"), number));
+        enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
+        if let Some(protocol) = port["appProtocol"].as_str() {
+            checks::named(names::qualified_name, protocol, format!("{path}.appProtocol"), errors);
+        }
+        target_port(port, &path, errors);
+        if !seen_ports.insert((text(port, "/protocol"), number)) {
+            let key = json!({"port": number, "protocol": text(port, "/protocol")});
+            errors.push(FieldError::duplicate(path.clone(), &key));
+        }
+        let node_port = integer(port, "/nodePort").unwrap_or(0);
+        if node_port == 0 {
+            continue;
+        }
+        if !needs_node_port(spec) {
+            let detail = format!("may not be used when `type` is '{}'", text(spec, "/type"));
+            errors.push(FieldError::forbidden(format!("{path}.nodePort"), &detail));
+        } else if !seen_node_ports.insert((text(port, "/protocol"), node_port)) {
+            errors.push(FieldError::duplicate(format!("{path}.nodePort"), &json!(node_port)));
+        }
+    }
+}
+
+fn target_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let path = format!("{path}.targetPort");
+    match &port["targetPort"] {
+        Value::String(name) => {
+            if let Some(message) = names::port_name(name) {
+                errors.push(FieldError::invalid(path, &json!(name), &message));
+            }
+        }
+        number => errors.extend(port_error(&path, number.as_i64().unwrap_or(0))),
+    }
+}
+
+fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
+    let first = items(spec, "/clusterIPs").first().and_then(Value::as_str).unwrap_or_default();
+    let address = text(spec, "/clusterIP");
+    if first != address {
+        errors.push(FieldError::invalid("spec.clusterIPs", &spec["clusterIPs"], "first value must match `clusterIP`"));
+    }
+    let is_invalid = |address: &str| !address.is_empty() && address != "None" && address.parse::<IpAddr>().is_err();
+    if needs_cluster_ip(spec) && is_invalid(address) {
+        errors.push(FieldError::invalid("spec.clusterIPs[0]", &json!(address), IP_RULE));
+    }
+}
+
+/// The cluster IP is immutable while the type needs one.
+pub(super) fn service_update(new: &Value, old: &Value) -> Vec<FieldError> {
+    let (new, old) = (&new["spec"], &old["spec"]);
+    let (new_ip, old_ip) = (text(new, "/clusterIP"), text(old, "/clusterIP"));
+    if needs_cluster_ip(new) && needs_cluster_ip(old) && !old_ip.is_empty() && new_ip != old_ip {
+        return vec![FieldError::invalid("spec.clusterIPs[0]", &json!([new_ip]), "may not change once set")];
+    }
+    Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, invalid_status_update, invalid_update};
+
+    #[test]
+    fn ports_are_validated() {
+        assert_eq!(invalid(kind("", "services"), "{spec: {selector: {a: b}}}"), "spec.ports: Required value");
+        assert_eq!(invalid(kind("", "services"), "{spec: {clusterIP: None}}"), "");
+        expect![[r#"
+            spec.ports[0].name: Required value
+            spec.ports[1]: Duplicate value: {"port":80,"protocol":"TCP"}
+            spec.ports[2].name: Duplicate value: "a"
+            spec.ports[2].port: Invalid value: 0: must be between 1 and 65535, inclusive
+            spec.ports[2].protocol: Unsupported value: "ICMP": supported values: "SCTP", "TCP", "UDP"
+            spec.ports[2].targetPort: Invalid value: 0: must be between 1 and 65535, inclusive
+            spec.ports[3].targetPort: Invalid value: "a--b": must not contain consecutive hyphens
+            spec.ports[3].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'"#]].assert_eq(&invalid(
+            kind("", "services"),
+            "{spec: {ports: [{port: 80}, {name: a, port: 80}, {name: a, port: 0, protocol: ICMP}, {name: b, port: 9, nodePort: 30000, targetPort: a--b}]}}",
+        ));
+    }
+
+    #[test]
+    fn types_and_addresses_are_validated() {
+        expect![[r#"spec.type: Unsupported value: "Magic": supported values: "ClusterIP", "ExternalName", "LoadBalancer", "NodePort""#]].assert_eq(&invalid(kind("", "services"), "{spec: {type: Magic, clusterIP: here, ports: [{port: 1}]}}"));
+        expect![[r#"
+            spec.clusterIPs: Forbidden: may not be set for ExternalName services
+            spec.externalName: Required value"#]]
+        .assert_eq(&invalid(kind("", "services"), "{spec: {type: ExternalName, clusterIP: 10.96.0.9}}"));
+        expect![[r#"spec.clusterIPs[0]: Invalid value: "None": may not be set to 'None' for NodePort services"#]]
+            .assert_eq(&invalid(kind("", "services"), "{spec: {type: NodePort, clusterIP: None, ports: [{port: 1}]}}"));
+    }
+
+    #[test]
+    fn the_cluster_ip_is_immutable() {
+        let old = "{spec: {clusterIP: 10.96.0.9, ports: [{port: 1}]}}";
+        expect![[r#"spec.clusterIPs[0]: Invalid value: ["10.96.0.8"]: may not change once set"#]].assert_eq(
+            &invalid_update(kind("", "services"), "{spec: {clusterIP: 10.96.0.8, ports: [{port: 1}]}}", old),
+        );
+        assert_eq!(invalid_update(kind("", "services"), "{spec: {type: ExternalName, externalName: a}}", old), "");
+    }
+
+    #[test]
+    fn families_and_load_balancers_are_validated() {
+        expect![[r#"
+            spec.ports[0].appProtocol: Invalid value: "-a": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')
+            spec.ipFamilies[1]: Duplicate value: "IPv4"
+            spec.ipFamilies[2]: Invalid value: "IPv6": not configured on this cluster
+            spec.ipFamilies[3]: Unsupported value: "IPX": supported values: "IPv4", "IPv6"
+            spec.ipFamilyPolicy: Invalid value: "RequireDualStack": this cluster is not configured for dual-stack services
+            spec.LoadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'
+            spec.loadBalancerClass: Forbidden: may only be used when `type` is 'LoadBalancer'
+            spec.allocateLoadBalancerNodePorts: Forbidden: may only be used when `type` is 'LoadBalancer'
+            spec.healthCheckNodePort: Invalid value: 30000: may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'
+            spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 86401: must be greater than 0 and less than 86400
+            spec.trafficDistribution: Unsupported value: "Anywhere": supported values: "PreferClose", "PreferSameZone", "PreferSameNode""#]].assert_eq(&invalid(
+            kind("", "services"),
+            "{spec: {ports: [{port: 1, appProtocol: -a}], ipFamilies: [IPv4, IPv4, IPv6, IPX], ipFamilyPolicy: RequireDualStack,
+              loadBalancerSourceRanges: [10.0.0.0/8], loadBalancerClass: c, allocateLoadBalancerNodePorts: true, healthCheckNodePort: 30000,
+              trafficDistribution: Anywhere, sessionAffinity: ClientIP, sessionAffinityConfig: {clientIP: {timeoutSeconds: 86401}}}}",
+        ));
+        expect![[r#"spec.LoadBalancerSourceRanges[2]: Invalid value: "10.0.0.0": must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"#]].assert_eq(&invalid(
+            kind("", "services"),
+            "{spec: {type: LoadBalancer, externalTrafficPolicy: Local, healthCheckNodePort: 30000, loadBalancerClass: c,
+              ports: [{port: 1}], loadBalancerSourceRanges: [10.0.0.0/8, 10.0.0.1/8, 10.0.0.0]}}",
+        ));
+    }
+
+    #[test]
+    fn only_load_balancers_have_addresses_in_their_status() {
+        let errors = |kind_of: &str| {
+            let service =
+                format!("{{spec: {{type: {kind_of}}}, status: {{loadBalancer: {{ingress: [{{ip: here}}]}}}}}}");
+            invalid_status_update(kind("", "services"), &service, "{}")
+        };
+        expect![[r#"
+            status.loadBalancer.ingress[0].ip: Invalid value: "here": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
+            status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'"#]].assert_eq(&[errors("LoadBalancer"), errors("ClusterIP")].join("\n"));
+    }
+}

@@ -1,0 +1,70 @@
+//! PodTemplate: a pod template on its own, for controllers outside of this program.
+
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::core::pod_template;
+use crate::catalog::json_fields::{labels_text, same};
+use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, name_cell};
+
+static COLUMNS: [Column; 4] = [
+    NAME_COLUMN,
+    Column::text("Containers", "Names of each container in the template."),
+    Column::text("Images", "Images referenced by each container in the template."),
+    Column::text("Pod Labels", "The labels for the pod template."),
+];
+
+#[derive(Debug)]
+pub struct PodTemplate;
+
+impl Strategy for PodTemplate {
+    fn default(&self, object: &mut Value) {
+        pod_template::default(object);
+    }
+
+    fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}
+
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        !same(&new["template"], &old["template"])
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        pod_template::validate(&object["template"], "template", &mut errors);
+        errors
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        pod_template::warnings(&object["template"], "template")
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        &COLUMNS
+    }
+
+    fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
+        let template = &object["template"];
+        vec![
+            name_cell(object),
+            pod_template::containers_cell(template),
+            pod_template::images_cell(template),
+            labels_text(template.pointer("/metadata/labels")).into(),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, row, yaml};
+
+    #[test]
+    fn the_template_is_defaulted_and_validated() {
+        let web = "{metadata: {name: web}, template: {metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: i}]}}}";
+        let made = created_value(kind("", "podtemplates"), web);
+        assert_eq!(made["template"]["spec"]["restartPolicy"], "Always");
+        assert_eq!(invalid(kind("", "podtemplates"), web), "");
+        assert_eq!(invalid(kind("", "podtemplates"), "{}"), "template.spec.containers: Required value");
+        assert_eq!(row(kind("", "podtemplates"), &yaml(&made)), "web | c | i | a=b");
+    }
+}

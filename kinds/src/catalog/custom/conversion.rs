@@ -1,0 +1,215 @@
+//! Conversion between the versions of a custom resource by a webhook: `ConversionReview` requests, and the checks of its
+//! answers. The API server sends them.
+
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{items, text};
+use crate::verbs::{meta, metadata, set_meta};
+
+/// A definition's `spec.conversion.webhook`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ConversionWebhook {
+    /// URL or Service, and the CA of its certificate.
+    pub client_config: Value,
+    /// `v1` or `v1beta1`, which the definition prefers.
+    review_version: &'static str,
+}
+
+impl ConversionWebhook {
+    /// `None` if the definition converts without a webhook.
+    pub(super) fn of(definition: &Value) -> Option<Self> {
+        let conversion = &definition["spec"]["conversion"];
+        let known = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
+        let review_version = items(conversion, "/webhook/conversionReviewVersions").iter().find_map(known)?;
+        let client_config = conversion["webhook"]["clientConfig"].clone();
+        (conversion["strategy"] == "Webhook").then_some(Self { client_config, review_version })
+    }
+
+    /// The body of a request.
+    #[must_use]
+    pub fn review(&self, uid: &str, api_version: &str, objects: &[&Value]) -> Value {
+        json!({
+            "apiVersion": self.group_version(),
+            "kind": "ConversionReview",
+            "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects},
+        })
+    }
+
+    /// Reads the converted objects from the answer to [`Self::review`].
+    ///
+    /// # Errors
+    /// What is wrong with the answer, or why the webhook refuses.
+    pub fn converted(
+        &self,
+        uid: &str,
+        api_version: &str,
+        objects: &[&Value],
+        answer: Value,
+    ) -> Result<Vec<Value>, String> {
+        let mut response = self.successful(uid, answer).map_err(|why| format!("failed: {why}"))?;
+        let converted = response["convertedObjects"].as_array_mut().map(std::mem::take).unwrap_or_default();
+        if converted.len() != objects.len() {
+            return Err(format!("returned {} objects, expected {}", converted.len(), objects.len()));
+        }
+        let checked = converted.into_iter().zip(objects).enumerate().map(|(at, (new, old))| {
+            check(&new, old, api_version)
+                .and_then(|()| with_metadata(new, old))
+                .map_err(|why| format!("returned invalid converted object at index {at}: {why}"))
+        });
+        checked.collect()
+    }
+
+    fn group_version(&self) -> String {
+        format!("apiextensions.k8s.io/{}", self.review_version)
+    }
+
+    fn successful(&self, uid: &str, mut review: Value) -> Result<Value, String> {
+        let expected = (self.group_version(), "ConversionReview");
+        let found = (text(&review, "/apiVersion"), text(&review, "/kind"));
+        // Webhooks of v1beta1 were never held to this.
+        let is_strict = self.review_version == "v1";
+        if is_strict && found != (expected.0.as_str(), expected.1) {
+            let (expected, kind) = expected;
+            return Err(format!(
+                "expected webhook response of {expected}, Kind={kind}, got {}, Kind={}",
+                found.0, found.1
+            ));
+        }
+        let response = review["response"].take();
+        if !response.is_object() {
+            return Err("no response provided".to_owned());
+        }
+        if is_strict && text(&response, "/uid") != uid {
+            return Err(format!("expected response.uid={uid:?}, got {:?}", text(&response, "/uid")));
+        }
+        match (text(&response, "/result/status"), text(&response, "/result/message")) {
+            ("Success", _) => Ok(response),
+            (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
+            (_, message) => Err(message.to_owned()),
+        }
+    }
+}
+
+fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), String> {
+    let found = text(new, "/apiVersion");
+    if found != api_version {
+        return Err(format!("invalid groupVersion (expected {api_version}, received {found})"));
+    }
+    if new["kind"] != old["kind"] {
+        let (expected, found) = (text(old, "/kind"), text(new, "/kind"));
+        return Err(format!("invalid kind (expected {expected}, received {found})"));
+    }
+    for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
+        let (before, after) = (meta(old, field), meta(new, field));
+        if before != after {
+            return Err(format!("must have the same {name}: {before} != {after}"));
+        }
+    }
+    Ok(())
+}
+
+/// A webhook may change labels and annotations, but no other metadata.
+fn with_metadata(mut new: Value, old: &Value) -> Result<Value, String> {
+    let changed = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
+    for field in ["labels", "annotations"] {
+        set_meta(&mut new, field, changed.get(field).filter(|value| !value.is_null()).cloned());
+    }
+    let errors = metadata::validate_texts(&new["metadata"]);
+    let error = errors.first().map(|error| format!("{}: {}", error.field, error.message));
+    error.map_or(Ok(new), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    fn webhook(version: &str) -> ConversionWebhook {
+        let webhook = json!({"clientConfig": {"url": "https://hook"}, "conversionReviewVersions": ["v2", version]});
+        ConversionWebhook::of(&json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}})).unwrap()
+    }
+
+    fn old() -> Value {
+        let metadata = json!({"name": "w", "namespace": "a", "uid": "1", "labels": {"a": "1"}, "generation": 3});
+        json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": metadata, "spec": {"size": 1}})
+    }
+
+    fn answer(object: &Value) -> Value {
+        let response = json!({"uid": "u", "result": {"status": "Success"}, "convertedObjects": [object]});
+        json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response})
+    }
+
+    fn converted(answer: Value) -> String {
+        match webhook("v1").converted("u", "test.io/v2", &[&old()], answer) {
+            Ok(objects) => objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n"),
+            Err(why) => why,
+        }
+    }
+
+    fn with(path: &str, value: Value) -> Value {
+        let mut object = old();
+        object["apiVersion"] = "test.io/v2".into();
+        *object.pointer_mut(path).unwrap() = value;
+        object
+    }
+
+    #[test]
+    fn only_labels_and_annotations_of_the_metadata_are_taken_over() {
+        let metadata = json!({
+            "name": "w", "namespace": "a", "uid": "1", "annotations": {"b": "2"}, "generation": 9, "finalizers": ["x/y"],
+        });
+        let expected = json!({
+            "apiVersion": "test.io/v2", "kind": "Widget",
+            "metadata": {"name": "w", "namespace": "a", "uid": "1", "generation": 3, "annotations": {"b": "2"}},
+            "spec": {"size": 1},
+        });
+        let result = webhook("v1").converted("u", "test.io/v2", &[&old()], answer(&with("/metadata", metadata)));
+        assert_eq!(result, Ok(vec![expected]));
+    }
+
+    #[test]
+    fn answers_are_checked() {
+        let refused = |result: Value| {
+            let mut answer = answer(&old());
+            answer["response"]["result"] = result;
+            answer
+        };
+        let mut other_uid = answer(&old());
+        other_uid["response"]["uid"] = "x".into();
+        let mut empty = answer(&old());
+        empty["response"]["convertedObjects"] = json!([]);
+        let results = [
+            json!({"kind": "Other"}),
+            other_uid,
+            refused(json!({"status": "Failure", "message": "unknown size"})),
+            refused(json!({"status": "Failure"})),
+            empty,
+            answer(&old()),
+            answer(&with("/kind", json!("Gadget"))),
+            answer(&with("/metadata/name", json!("x"))),
+            answer(&with("/metadata/labels", json!({"a": 1}))),
+        ];
+        expect![[r#"
+            failed: expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got , Kind=Other
+            failed: expected response.uid="u", got "x"
+            failed: unknown size
+            failed: response.result.status was 'Failure', not 'Success'
+            returned 0 objects, expected 1
+            returned invalid converted object at index 0: invalid groupVersion (expected test.io/v2, received test.io/v1)
+            returned invalid converted object at index 0: invalid kind (expected Widget, received Gadget)
+            returned invalid converted object at index 0: must have the same name: w != x
+            returned invalid converted object at index 0: metadata.labels.a: Invalid value: must be a string"#]]
+        .assert_eq(&results.map(converted).join("\n"));
+        let label = converted(answer(&with("/metadata/labels", json!({"a": "not valid"}))));
+        assert!(label.contains("metadata.labels: Invalid value: \"not valid\""), "{label}");
+    }
+
+    #[test]
+    fn old_webhooks_answer_in_their_own_version() {
+        let webhook = webhook("v1beta1");
+        assert_eq!(webhook.review("u", "test.io/v2", &[])["apiVersion"], "apiextensions.k8s.io/v1beta1");
+        let response = json!({"result": {"status": "Success"}, "convertedObjects": []});
+        assert_eq!(webhook.converted("u", "test.io/v2", &[], json!({"response": response})), Ok(Vec::new()));
+    }
+}

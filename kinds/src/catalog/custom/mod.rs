@@ -1,0 +1,19 @@
+//! Kinds that CustomResourceDefinitions describe.
+//!
+//! [`Registry`] follows the definitions and knows the kinds that are served. [`CustomResource`] is their behaviour, from
+//! the schema of one version. [`names`] decides which names a definition gets, and [`conditions`] writes down the outcome.
+
+pub mod conditions;
+mod conversion;
+mod definition;
+pub mod names;
+mod registry;
+mod resource;
+mod version;
+
+pub use conversion::ConversionWebhook;
+pub use registry::Registry;
+pub use resource::CustomResource;
+
+/// Finalizer of deleted definitions, until all their objects are gone.
+pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";

@@ -1,0 +1,95 @@
+//! Which names a definition gets: each only once per group, first come, first served.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value};
+
+use super::conditions::{self, is_true};
+use crate::catalog::json_fields::{items, text};
+
+/// The names in use in a group.
+#[derive(Debug, Default)]
+pub struct UsedNames {
+    resources: BTreeSet<String>,
+    kinds: BTreeSet<String>,
+}
+
+impl UsedNames {
+    /// `accepted` are the `acceptedNames` of the group's definitions.
+    #[must_use]
+    pub fn of<'a>(accepted: impl Iterator<Item = &'a Value>) -> Self {
+        let mut used = Self::default();
+        for names in accepted {
+            used.resources.extend([text(names, "/plural"), text(names, "/singular")].map(str::to_owned));
+            used.resources.extend(items(names, "/shortNames").iter().filter_map(Value::as_str).map(str::to_owned));
+            used.kinds.extend([text(names, "/kind"), text(names, "/listKind")].map(str::to_owned));
+        }
+        used
+    }
+}
+
+/// Whether a definition has all the names that it requests, and is served.
+#[must_use]
+pub fn is_settled(definition: &Value) -> bool {
+    definition["spec"]["names"] == definition["status"]["acceptedNames"]
+        && is_true(definition, "NamesAccepted")
+        && is_true(definition, "Established")
+}
+
+/// Accepts the requested names that are free, and sets the conditions `NamesAccepted` and `Established`.
+pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
+    let requested = definition["spec"]["names"].clone();
+    let accepted = definition["status"]["acceptedNames"].clone();
+    let mut names: Map<String, Value> = accepted.as_object().cloned().unwrap_or_default();
+    let mut conflict = None;
+    let checks = [
+        ("plural", "PluralConflict", &used.resources),
+        ("singular", "SingularConflict", &used.resources),
+        ("shortNames", "ShortNamesConflict", &used.resources),
+        ("kind", "KindConflict", &used.kinds),
+        ("listKind", "ListKindConflict", &used.kinds),
+    ];
+    for (field, reason, used) in checks {
+        match in_use(&requested[field], &accepted[field], used) {
+            Some(message) => conflict = Some((reason, message)),
+            None => copy(&requested, field, &mut names),
+        }
+    }
+    copy(&requested, "categories", &mut names);
+    definition["status"]["acceptedNames"] = Value::Object(names);
+    let Some((reason, message)) = conflict else {
+        conditions::set(definition, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now);
+        if !is_true(definition, "Established") {
+            let message = "the initial names have been accepted";
+            conditions::set(definition, "Established", "True", "InitialNamesAccepted", message, now);
+        }
+        return;
+    };
+    conditions::set(definition, "NamesAccepted", "False", reason, &message, now);
+    if conditions::find(definition, "Established").is_none() {
+        conditions::set(definition, "Established", "False", "NotAccepted", "not all names are accepted", now);
+    }
+}
+
+fn copy(from: &Value, field: &str, to: &mut Map<String, Value>) {
+    match from.get(field) {
+        Some(value) => to.insert(field.to_owned(), value.clone()),
+        None => to.shift_remove(field),
+    };
+}
+
+/// Says which of the requested names others have. One's own names are free.
+fn in_use(requested: &Value, accepted: &Value, used: &BTreeSet<String>) -> Option<String> {
+    if requested == accepted {
+        return None;
+    }
+    let is_own = |name: &str| accepted.as_array().is_some_and(|own| own.iter().any(|own| own == name));
+    let names = requested.as_array().map_or(std::slice::from_ref(requested), Vec::as_slice);
+    let taken = names.iter().filter_map(Value::as_str).filter(|name| !is_own(name) && used.contains(*name));
+    let messages: Vec<String> = taken.map(|name| format!("{name:?} is already in use")).collect();
+    match messages.as_slice() {
+        [] => None,
+        [one] => Some(one.clone()),
+        several => Some(format!("[{}]", several.join(", "))),
+    }
+}

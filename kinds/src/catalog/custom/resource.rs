@@ -1,0 +1,262 @@
+//! The behaviour of custom resources in one version, which follows from its schema.
+
+use std::borrow::Cow;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::structural::{self, Columns, Origin, Rules, ScalePaths, Schema};
+use serde_json::Value;
+
+use super::ConversionWebhook;
+use crate::catalog::json_fields::{drop_status, flag, items, keep_field, text};
+use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, age, name_cell};
+use crate::verbs::{Target, group_version};
+
+/// A version of a custom resource. The schema is compiled when it is first needed, because many are never used.
+#[derive(Debug)]
+pub struct CustomResource {
+    /// `test.io/v1`.
+    api_version: String,
+    /// That of stored objects.
+    stored_api_version: String,
+    version: String,
+    /// UID and generation of the definition.
+    identity: String,
+    /// Converts from and to other versions.
+    webhook: Option<ConversionWebhook>,
+    /// The CustomResourceDefinition as JSON.
+    definition: Bytes,
+    compiled: OnceLock<Compiled>,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    schema: Schema,
+    rules: Rules,
+    has_status: bool,
+    scale: Option<ScalePaths>,
+    columns: Vec<Column>,
+    cells: Columns,
+    /// Paths of the selectable fields: `.spec.color`.
+    selectable: Vec<String>,
+    /// Of a deprecated version; empty for the usual warning.
+    deprecation: Option<String>,
+}
+
+impl CustomResource {
+    pub(super) fn new(
+        group: &str,
+        version: &str,
+        storage: &str,
+        identity: String,
+        webhook: Option<ConversionWebhook>,
+        definition: Bytes,
+    ) -> Self {
+        Self {
+            api_version: group_version(group, version),
+            stored_api_version: group_version(group, storage),
+            version: version.to_owned(),
+            identity,
+            webhook,
+            definition,
+            compiled: OnceLock::new(),
+        }
+    }
+
+    /// Brings the body of a request into the form of the schema. Returns its strict decoding errors.
+    ///
+    /// # Errors
+    /// The message for malformed metadata.
+    pub fn decode(&self, object: &mut Value) -> Result<Vec<String>, String> {
+        structural::decode(object, &self.compiled().schema, Origin::Request)
+    }
+
+    /// Changes with the definition.
+    #[must_use]
+    pub fn identity(&self) -> &str {
+        &self.identity
+    }
+
+    /// What converts objects between versions, unless they only differ in their `apiVersion`.
+    #[must_use]
+    pub fn webhook(&self) -> Option<&ConversionWebhook> {
+        self.webhook.as_ref()
+    }
+
+    /// API version of new objects in the store.
+    #[must_use]
+    pub fn stored_api_version(&self) -> &str {
+        &self.stored_api_version
+    }
+
+    #[must_use]
+    pub fn schema(&self) -> &Schema {
+        &self.compiled().schema
+    }
+
+    /// The entry of this version in `spec.versions`.
+    #[must_use]
+    pub fn version(&self) -> Value {
+        let definition: Value = serde_json::from_slice(&self.definition).expect("definitions are JSON");
+        let versions = items(&definition, "/spec/versions");
+        versions.iter().find(|version| version["name"] == self.version.as_str()).cloned().unwrap_or_default()
+    }
+
+    /// Warning for each request to a deprecated version.
+    #[must_use]
+    pub fn deprecation(&self, kind: &str) -> Option<String> {
+        match self.compiled().deprecation.as_deref()? {
+            "" => Some(format!("{} {kind} is deprecated", self.api_version)),
+            warning => Some(warning.to_owned()),
+        }
+    }
+
+    fn compiled(&self) -> &Compiled {
+        self.compiled.get_or_init(|| Compiled::new(&self.version()))
+    }
+
+    fn validate_all(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let Compiled { schema, rules, scale, .. } = self.compiled();
+        let mut errors = scale.as_ref().map(|scale| scale.validate(object)).unwrap_or_default();
+        errors.extend(structural::validate_object(object, schema, rules, old));
+        errors
+    }
+}
+
+impl Compiled {
+    fn new(version: &Value) -> Self {
+        // Checked when the definition was written.
+        let schema = Schema::parse(&version["schema"]["openAPIV3Schema"]).unwrap_or_default();
+        let cells = Columns::new(version);
+        let columns = cells.definitions().map(column);
+        Self {
+            rules: Rules::compile(&schema),
+            has_status: version["subresources"]["status"].is_object(),
+            scale: ScalePaths::new(version),
+            columns: std::iter::once(NAME_COLUMN).chain(columns).collect(),
+            cells,
+            selectable: items(version, "/selectableFields").iter().map(|f| text(f, "/jsonPath").to_owned()).collect(),
+            deprecation: flag(version, "/deprecated").then(|| text(version, "/deprecationWarning").to_owned()),
+            schema,
+        }
+    }
+}
+
+fn column(definition: &Value) -> Column {
+    let text = |pointer| Cow::Owned(text(definition, pointer).to_owned());
+    Column {
+        name: text("/name"),
+        kind: text("/type"),
+        format: text("/format"),
+        description: text("/description"),
+        priority: definition["priority"].as_i64().and_then(|priority| priority.try_into().ok()).unwrap_or_default(),
+    }
+}
+
+impl Strategy for CustomResource {
+    fn custom(&self) -> Option<&CustomResource> {
+        Some(self)
+    }
+
+    fn default(&self, object: &mut Value) {
+        structural::apply_defaults(object, &self.compiled().schema);
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        if self.compiled().has_status {
+            drop_status(object);
+        }
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        if self.compiled().has_status {
+            keep_field(new, old, "status");
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        let managed_fields = new["metadata"].get("managedFields").cloned();
+        let status = std::mem::replace(new, old.clone()).get_mut("status").map(Value::take);
+        crate::verbs::set_meta(new, "managedFields", managed_fields);
+        match (status, new.as_object_mut()) {
+            (Some(status), Some(new)) => new.insert("status".to_owned(), status),
+            (None, Some(new)) => new.shift_remove("status"),
+            (_, None) => None,
+        };
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        self.validate_all(object, None)
+    }
+
+    fn validate_change(&self, new: &Value, old: &Value, _target: Target) -> Vec<FieldError> {
+        self.validate_all(new, Some(old))
+    }
+
+    /// Any change outside the metadata counts. The status has been restored before, if it has its own endpoint.
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        let parts = |object: &Value| {
+            let mut parts = object.as_object().cloned().unwrap_or_default();
+            parts.shift_remove("metadata");
+            parts
+        };
+        parts(new) != parts(old)
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn convert_from_storage(&self, object: &mut Value) {
+        object["apiVersion"] = self.api_version.as_str().into();
+        let schema = &self.compiled().schema;
+        // What is malformed in the store is dropped, so there is no error to report.
+        let _ = structural::decode(object, schema, Origin::Store);
+        structural::apply_defaults(object, schema);
+    }
+
+    fn convert_to_storage(&self, object: &mut Value) {
+        object["apiVersion"] = self.stored_api_version.as_str().into();
+    }
+
+    fn scale(&self, object: &Value) -> Option<Value> {
+        self.compiled().scale.as_ref()?.read(object).ok()
+    }
+
+    fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
+        let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
+        if replicas < 0 {
+            let error = FieldError::invalid("spec.replicas", &replicas.into(), "must be greater than or equal to 0");
+            return Err(ApiError::invalid("autoscaling", "Scale", text(object, "/metadata/name"), &[error]));
+        }
+        if let Some(scale) = &self.compiled().scale {
+            scale.write(object, replicas);
+        }
+        Ok(())
+    }
+
+    fn columns(&self) -> &[Column] {
+        &self.compiled().columns
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let mut cells = vec![name_cell(object)];
+        cells.extend(self.compiled().cells.cells(object, |then| age::since(then, now)));
+        cells
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        let field = |path: &String| {
+            let name = path.trim_start_matches('.');
+            let value = name.split('.').try_fold(object, |value, name| value.get(name));
+            let shown = match value {
+                None | Some(Value::Null) => String::new(),
+                Some(Value::String(text)) => text.clone(),
+                Some(other) => other.to_string(),
+            };
+            (Cow::Owned(name.to_owned()), shown)
+        };
+        self.compiled().selectable.iter().map(field).collect()
+    }
+}

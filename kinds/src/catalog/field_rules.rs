@@ -1,0 +1,112 @@
+//! Validation rules that several kinds share, with upstream's messages.
+
+use kontiki_rules::names;
+use kontiki_rules::quantity::Quantity;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::json_fields;
+
+pub const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+
+/// The field must be a non-empty string.
+pub fn required(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
+    if object.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
+        errors.push(FieldError::required(format!("{path}.{field}"), ""));
+    }
+}
+
+/// The field must have one of the `supported` values.
+pub fn enumerated(object: &Value, path: &str, field: &str, supported: &[&str], errors: &mut Vec<FieldError>) {
+    match object.get(field).and_then(Value::as_str).unwrap_or_default() {
+        "" => errors.push(FieldError::required(format!("{path}.{field}"), "")),
+        value if supported.contains(&value) => {}
+        value => errors.push(FieldError::not_supported(format!("{path}.{field}"), value, supported)),
+    }
+}
+
+/// Validates the keys and values of a label map.
+pub fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) {
+    for (key, value) in labels.and_then(Value::as_object).into_iter().flatten() {
+        if let Some(message) = names::qualified_name(key) {
+            errors.push(FieldError::invalid(path, &json!(key), &message));
+        }
+        if let Some(message) = value.as_str().and_then(names::label_value) {
+            errors.push(FieldError::invalid(path, value, &message));
+        }
+    }
+}
+
+/// Validates a port number.
+pub fn port_error(field: &str, number: i64) -> Option<FieldError> {
+    let detail = "must be between 1 and 65535, inclusive";
+    (!(1..=65_535).contains(&number)).then(|| FieldError::invalid(field, &json!(number), detail))
+}
+
+/// The field of `spec` must not be negative.
+pub fn not_negative(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
+    not_negative_at(&object["spec"], "spec", field, errors);
+}
+
+/// The field of the object at `path` must not be negative.
+pub fn not_negative_at(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
+    if let Some(number) = object.get(field).and_then(Value::as_i64)
+        && number < 0
+    {
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid(format!("{path}.{field}"), &number.into(), detail));
+    }
+}
+
+/// The fields of `spec` must not change.
+#[must_use]
+pub fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
+    let (new, old) = (&new["spec"], &old["spec"]);
+    let changed = fields.iter().filter(|field| !json_fields::same(&new[**field], &old[**field]));
+    changed.map(|field| FieldError::invalid(format!("spec.{field}"), &new[*field], "field is immutable")).collect()
+}
+
+/// Validates a quantity of a resource: a request, a limit, or a node's capacity.
+pub fn resource_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    if let Some(message) = names::qualified_name(name) {
+        errors.push(FieldError::invalid(path, &json!(name), &message));
+    }
+    match Quantity::from_json(value) {
+        Err(error) => errors.push(FieldError::invalid(path, value, &error.to_string())),
+        Ok(quantity) if quantity.nanos < 0 => {
+            errors.push(FieldError::invalid(path, value, "must be greater than or equal to 0"));
+        }
+        Ok(quantity) => {
+            let whole_only = name == "pods" || name.starts_with("hugepages-") || name.contains('/');
+            if whole_only && quantity.nanos % 1_000_000_000 != 0 {
+                errors.push(FieldError::invalid(path, value, "must be an integer"));
+            }
+        }
+    }
+}
+
+/// Addresses shown in a row; the rest is only counted.
+const SHOWN_MAX: usize = 3;
+
+/// Shortens a list for a table cell: `a,b,c + 4 more...`.
+pub(super) fn first_few(mut all: Vec<String>) -> String {
+    let more = all.len().saturating_sub(SHOWN_MAX);
+    all.truncate(SHOWN_MAX);
+    let shown = all.join(",");
+    if more == 0 { shown } else { format!("{shown} + {more} more...") }
+}
+
+/// An unsupported value that is not a string, such as a strategy.
+pub(super) fn unsupported(path: &str, value: &Value, supported: &[&str]) -> FieldError {
+    let list = supported.iter().map(|each| format!("{each:?}")).collect::<Vec<_>>().join(", ");
+    let mut error = FieldError::invalid(path, value, &format!("supported values: {list}"));
+    error.reason = "FieldValueNotSupported";
+    error.message = error.message.replacen("Invalid", "Unsupported", 1);
+    error
+}
+
+/// An invalid object that the message does not repeat.
+pub(super) fn invalid_whole(path: impl Into<String>, detail: &str) -> FieldError {
+    let message = format!("Invalid value: {detail}");
+    FieldError { reason: "FieldValueInvalid", field: path.into(), message }
+}

@@ -1,0 +1,205 @@
+//! FlowSchema: assigns requests to a priority level.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{flag, integer, items, object_mut, or_none, set_default_zero, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+
+const PRECEDENCE_MAX: i64 = 10_000;
+const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
+/// Kinds of subjects, and the field that describes each.
+const SUBJECTS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
+
+#[derive(Debug)]
+pub struct FlowSchema;
+
+impl Strategy for FlowSchema {
+    fn default(&self, object: &mut Value) {
+        if let Some(spec) = object_mut(object, "spec") {
+            set_default_zero(spec, "matchingPrecedence", 1000);
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let precedence = integer(spec, "/matchingPrecedence").unwrap_or(0);
+        let mut invalid = |detail: &str| {
+            errors.push(FieldError::invalid("spec.matchingPrecedence", &json!(precedence), detail));
+        };
+        match precedence {
+            ..=0 => invalid("must be a positive value"),
+            1 if text(object, "/metadata/name") != "exempt" => {
+                invalid("only the schema named 'exempt' may have matchingPrecedence 1");
+            }
+            1..=PRECEDENCE_MAX => {}
+            _ => invalid(&format!("must not be greater than {PRECEDENCE_MAX}")),
+        }
+        if let Some(method) = spec.get("distinguisherMethod").filter(|method| method.is_object()) {
+            let path = "spec.distinguisherMethod.type";
+            checks::one_of(text(method, "/type"), &["ByNamespace", "ByUser"], path, &mut errors);
+        }
+        let path = "spec.priorityLevelConfiguration.name";
+        match text(spec, "/priorityLevelConfiguration/name") {
+            "" => errors.push(FieldError::required(path, "must reference a priority level")),
+            name => checks::named(names::dns1123_subdomain, name, path, &mut errors),
+        }
+        for (index, rule) in items(spec, "/rules").iter().enumerate() {
+            self::rule(rule, &format!("spec.rules[{index}]"), &mut errors);
+        }
+        super::conditions(object, &mut errors);
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("FlowSchema")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let mut conditions = items(object, "/status/conditions").iter();
+        let dangling = conditions.find(|condition| text(condition, "/type") == "Dangling");
+        vec![
+            name_cell(object),
+            text(object, "/spec/priorityLevelConfiguration/name").into(),
+            integer(object, "/spec/matchingPrecedence").unwrap_or(0).into(),
+            or_none(text(object, "/spec/distinguisherMethod/type")).into(),
+            age_cell(object, now),
+            dangling.map_or("?", |condition| text(condition, "/status")).into(),
+        ]
+    }
+}
+
+fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let subjects = items(rule, "/subjects");
+    if subjects.is_empty() {
+        errors.push(FieldError::required(format!("{path}.subjects"), "subjects must contain at least one value"));
+    }
+    for (index, subject) in subjects.iter().enumerate() {
+        self::subject(subject, &format!("{path}.subjects[{index}]"), errors);
+    }
+    let (resource_rules, other_rules) = (items(rule, "/resourceRules"), items(rule, "/nonResourceRules"));
+    if resource_rules.is_empty() && other_rules.is_empty() {
+        let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
+        errors.push(FieldError::required(path, detail));
+    }
+    for (index, rule) in resource_rules.iter().enumerate() {
+        let path = format!("{path}.resourceRules[{index}]");
+        verbs(rule, &path, errors);
+        list(rule, "apiGroups", "resource rules must supply at least one api group", "api groups", &path, errors);
+        list(rule, "resources", "resource rules must supply at least one resource", "resources", &path, errors);
+        if !flag(rule, "/clusterScope") || !items(rule, "/namespaces").is_empty() {
+            let missing = "resource rules that are not cluster scoped must supply at least one namespace";
+            list(rule, "namespaces", missing, "namespaces", &path, errors);
+            for (index, namespace) in checks::strings(rule, "/namespaces").into_iter().enumerate() {
+                if let Some(why) = names::dns1123_label(namespace).filter(|_| namespace != "*") {
+                    let detail = format!("each member of this list must be '*' or a DNS-1123 label; {why}");
+                    errors.push(FieldError::invalid(format!("{path}.namespaces[{index}]"), &json!(namespace), &detail));
+                }
+            }
+        }
+    }
+    for (index, rule) in other_rules.iter().enumerate() {
+        let path = format!("{path}.nonResourceRules[{index}]");
+        verbs(rule, &path, errors);
+        let missing = "nonResourceURLs must contain at least one value";
+        list(rule, "nonResourceURLs", missing, "non-resource URLs", &path, errors);
+        for (index, url) in checks::strings(rule, "/nonResourceURLs").into_iter().enumerate() {
+            let detail = match url {
+                "" => "must not be empty",
+                url if url != "*" && !url.starts_with('/') => "must start with slash",
+                _ => continue,
+            };
+            errors.push(FieldError::invalid(format!("{path}.nonResourceURLs[{index}]"), &json!(url), detail));
+        }
+    }
+}
+
+fn verbs(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    list(rule, "verbs", "verbs must contain at least one value", "verbs", path, errors);
+    let verbs = checks::strings(rule, "/verbs");
+    for verb in verbs.into_iter().filter(|verb| *verb != "*") {
+        checks::one_of(verb, &VERBS, format!("{path}.verbs"), errors);
+    }
+}
+
+/// The list must not be empty, and `*` must be its only item.
+fn list(rule: &Value, field: &str, missing: &str, what: &str, path: &str, errors: &mut Vec<FieldError>) {
+    let values = checks::strings(rule, &format!("/{field}"));
+    if values.is_empty() {
+        errors.push(FieldError::required(format!("{path}.{field}"), missing));
+    } else if values.len() > 1 && values.contains(&"*") {
+        let detail = format!("if '*' is present, must not specify other {what}");
+        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(values), &detail));
+    }
+}
+
+fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let kind = text(subject, "/kind");
+    if !SUBJECTS.iter().any(|(name, _)| *name == kind) {
+        let kinds = SUBJECTS.map(|(name, _)| name);
+        errors.push(FieldError::not_supported(format!("{path}.kind"), kind, &kinds));
+        return;
+    }
+    for (name, field) in SUBJECTS {
+        let path = format!("{path}.{field}");
+        match subject.get(field) {
+            None if name == kind => {
+                let detail = format!("{field} is required when subject kind is '{name}'");
+                errors.push(FieldError::required(path, &detail));
+            }
+            Some(_) if name != kind => {
+                let detail = format!("{field} is forbidden when subject kind is not '{name}'");
+                errors.push(FieldError::forbidden(path, &detail));
+            }
+            Some(details) => {
+                let account = text(details, "/name");
+                if account.is_empty() {
+                    errors.push(FieldError::required(format!("{path}.name"), ""));
+                } else if name == "ServiceAccount" && account != "*" {
+                    checks::named(names::dns1123_subdomain, account, format!("{path}.name"), errors);
+                }
+                let namespace = text(details, "/namespace");
+                if name == "ServiceAccount" && namespace.is_empty() {
+                    let detail = "must specify namespace for service account";
+                    errors.push(FieldError::required(format!("{path}.namespace"), detail));
+                } else if name == "ServiceAccount" {
+                    checks::named(names::dns1123_label, namespace, format!("{path}.namespace"), errors);
+                }
+            }
+            None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, row};
+
+    #[test]
+    fn schemas_are_validated() {
+        let kind = kind("flowcontrol.apiserver.k8s.io", "flowschemas");
+        let valid = "{metadata: {name: a}, spec: {priorityLevelConfiguration: {name: p}, rules: [{subjects: [{kind: User, user: {name: u}}],
+                      resourceRules: [{verbs: [get], apiGroups: ['*'], resources: ['*'], namespaces: ['*']}]}]}}";
+        assert_eq!(invalid(kind, valid), "");
+        assert_eq!(row(kind, valid), "a | p | 0 | <none> | <unknown> | ?");
+        expect![[r#"
+            spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have matchingPrecedence 1
+            spec.priorityLevelConfiguration.name: Required value: must reference a priority level
+            spec.rules[0].subjects[0].group: Required value: group is required when subject kind is 'Group'
+            spec.rules[0].subjects[0].user: Forbidden: user is forbidden when subject kind is not 'User'
+            spec.rules[0]: Required value: at least one of resourceRules and nonResourceRules has to be non-empty"#]]
+        .assert_eq(&invalid(
+            kind,
+            "{spec: {matchingPrecedence: 1, rules: [{subjects: [{kind: Group, user: {name: u}}]}]}}",
+        ));
+    }
+}

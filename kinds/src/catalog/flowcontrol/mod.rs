@@ -1,0 +1,26 @@
+//! Kinds of `flowcontrol.apiserver.k8s.io`: which requests the API server serves first.
+
+use std::collections::HashSet;
+
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::json_fields::{items, text};
+
+pub mod flow_schema;
+pub mod priority_level_configuration;
+
+/// The types of conditions must be unique.
+fn conditions(object: &Value, errors: &mut Vec<FieldError>) {
+    let conditions = items(object, "/status/conditions");
+    let mut seen = HashSet::new();
+    for (index, condition) in conditions.iter().enumerate() {
+        let (path, name) = (format!("status.conditions[{index}].type"), text(condition, "/type"));
+        if !seen.insert(name) {
+            errors.push(FieldError::duplicate(path.as_str(), &json!(name)));
+        }
+        if name.is_empty() {
+            errors.push(FieldError::required(path, ""));
+        }
+    }
+}

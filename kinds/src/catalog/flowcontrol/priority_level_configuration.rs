@@ -1,0 +1,166 @@
+//! PriorityLevelConfiguration: how many requests of a priority level run at the same time, and how the others wait.
+
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::json_fields::{integer, set_default, set_default_zero, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+
+const QUEUES_MAX: i64 = 10_000_000;
+
+#[derive(Debug)]
+pub struct PriorityLevelConfiguration;
+
+impl Strategy for PriorityLevelConfiguration {
+    fn default(&self, object: &mut Value) {
+        for (part, shares) in [("exempt", 0), ("limited", 30)] {
+            if let Some(part) = object.pointer_mut(&format!("/spec/{part}")) {
+                set_default(part, "nominalConcurrencyShares", shares);
+                set_default(part, "lendablePercent", 0);
+            }
+        }
+        if let Some(queuing) = object.pointer_mut("/spec/limited/limitResponse/queuing") {
+            for (field, default) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
+                set_default_zero(queuing, field, default);
+            }
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let kind = text(spec, "/type");
+        if (text(object, "/metadata/name") == "exempt") != (kind == "Exempt") {
+            let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
+            errors.push(FieldError::invalid("spec.type", &json!(kind), detail));
+        }
+        match (kind, spec.get("limited"), spec.get("exempt")) {
+            ("", ..) => errors.push(FieldError::required("spec.type", "")),
+            ("Exempt", Some(_), _) => {
+                errors.push(FieldError::forbidden("spec.limited", "must be nil if the type is not Limited"));
+            }
+            ("Limited", _, Some(_)) => {
+                errors.push(FieldError::forbidden("spec.exempt", "must be nil if the type is Limited"));
+            }
+            ("Limited", None, _) => {
+                errors.push(FieldError::required("spec.limited", ""));
+            }
+            ("Limited", Some(limited), _) => {
+                shares(limited, "spec.limited", &mut errors);
+                response(&limited["limitResponse"], &mut errors);
+            }
+            ("Exempt", None, exempt) => {
+                if let Some(exempt) = exempt {
+                    shares(exempt, "spec.exempt", &mut errors);
+                }
+            }
+            (other, ..) => errors.push(FieldError::not_supported("spec.type", other, &["Exempt", "Limited"])),
+        }
+        super::conditions(object, &mut errors);
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("PriorityLevelConfiguration")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let number = |pointer: &str| integer(object, pointer).map_or_else(|| "<none>".into(), Value::from);
+        let queuing = |field: &str| number(&format!("/spec/limited/limitResponse/queuing/{field}"));
+        vec![
+            name_cell(object),
+            text(object, "/spec/type").into(),
+            number("/spec/limited/nominalConcurrencyShares"),
+            queuing("queues"),
+            queuing("handSize"),
+            queuing("queueLengthLimit"),
+            age_cell(object, now),
+        ]
+    }
+}
+
+fn shares(part: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let rules = [
+        ("nominalConcurrencyShares", i64::MAX, "must be a non-negative integer"),
+        ("lendablePercent", 100, "must be between 0 and 100, inclusive"),
+        ("borrowingLimitPercent", i64::MAX, "if specified, must be a non-negative integer"),
+    ];
+    for (field, max, detail) in rules {
+        if let Some(number) = integer(part, &format!("/{field}")).filter(|number| !(0..=max).contains(number)) {
+            errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(number), detail));
+        }
+    }
+}
+
+fn response(response: &Value, errors: &mut Vec<FieldError>) {
+    let path = "spec.limited.limitResponse";
+    match (text(response, "/type"), response.get("queuing")) {
+        ("Reject", Some(_)) => {
+            let detail = "must be nil if limited.limitResponse.type is not Limited";
+            errors.push(FieldError::forbidden(format!("{path}.queuing"), detail));
+        }
+        ("Queue", None) => {
+            let detail = "must not be empty if limited.limitResponse.type is Limited";
+            errors.push(FieldError::required(format!("{path}.queuing"), detail));
+        }
+        ("Queue", Some(queuing)) => self::queuing(queuing, &format!("{path}.queuing"), errors),
+        ("", _) => errors.push(FieldError::required(format!("{path}.type"), "")),
+        (kind, _) => checks::one_of(kind, &["Queue", "Reject"], format!("{path}.type"), errors),
+    }
+}
+
+fn queuing(queuing: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let number = |field: &str| integer(queuing, &format!("/{field}")).unwrap_or(0);
+    let (queues, hand_size) = (number("queues"), number("handSize"));
+    let mut invalid = |field: &str, detail: &str| {
+        errors.push(FieldError::invalid(format!("{path}.{field}"), &json!(number(field)), detail));
+    };
+    for field in ["queueLengthLimit", "queues", "handSize"] {
+        if number(field) <= 0 {
+            invalid(field, "must be positive");
+        }
+    }
+    if queues > QUEUES_MAX {
+        invalid("queues", &format!("must not be greater than {QUEUES_MAX}"));
+    }
+    if hand_size > queues {
+        invalid("handSize", &format!("should not be greater than queues ({queues})"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, row};
+
+    #[test]
+    fn queues_have_defaults() {
+        let kind = kind("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
+        let level =
+            "{metadata: {name: a}, spec: {type: Limited, limited: {limitResponse: {type: Queue, queuing: {}}}}}";
+        assert_eq!(invalid(kind, level), "");
+        let created = created_value(kind, level).to_string();
+        assert_eq!(row(kind, &created), "a | Limited | 30 | 64 | 8 | 50 | <unknown>");
+    }
+
+    #[test]
+    fn levels_are_validated() {
+        let kind = kind("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
+        expect![[r#"
+            spec.type: Invalid value: "Exempt": must be 'Exempt' if and only if `name` is 'exempt'"#]]
+        .assert_eq(&invalid(kind, "{metadata: {name: a}, spec: {type: Exempt}}"));
+        expect![[r#"
+            spec.limited.lendablePercent: Invalid value: 101: must be between 0 and 100, inclusive
+            spec.limited.limitResponse.queuing.handSize: Invalid value: 9: should not be greater than queues (2)"#]]
+        .assert_eq(&invalid(
+            kind,
+            "{metadata: {name: a}, spec: {type: Limited, limited: {lendablePercent: 101, limitResponse: {type: Queue, queuing: {queues: 2, handSize: 9}}}}}",
+        ));
+    }
+}

@@ -1,0 +1,150 @@
+//! LabelSelectors: validation, matching, and selector syntax.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use super::json_fields::{entries, items, or_none, text};
+use super::{checks, field_rules};
+
+/// Validates a selector; absent ones are valid.
+pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    field_rules::labels(selector.get("matchLabels"), &format!("{path}.matchLabels"), errors);
+    for (index, requirement) in items(selector, "/matchExpressions").iter().enumerate() {
+        let path = format!("{path}.matchExpressions[{index}]");
+        let values = checks::strings(requirement, "/values");
+        match text(requirement, "/operator") {
+            "In" | "NotIn" if values.is_empty() => {
+                let detail = "must be specified when `operator` is 'In' or 'NotIn'";
+                errors.push(FieldError::required(format!("{path}.values"), detail));
+            }
+            "Exists" | "DoesNotExist" if !values.is_empty() => {
+                let detail = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+                errors.push(FieldError::forbidden(format!("{path}.values"), detail));
+            }
+            "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
+            other => {
+                let detail = "not a valid selector operator";
+                errors.push(FieldError::invalid(format!("{path}.operator"), &other.into(), detail));
+            }
+        }
+        checks::named(names::qualified_name, text(requirement, "/key"), format!("{path}.key"), errors);
+        for (index, value) in values.into_iter().enumerate() {
+            checks::named(names::label_value, value, format!("{path}.values[{index}]"), errors);
+        }
+    }
+}
+
+/// The errors of [`validate`]. A selector without errors can be evaluated.
+#[must_use]
+pub fn errors(selector: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = Vec::new();
+    validate(selector, path, &mut errors);
+    errors
+}
+
+/// Whether a valid selector selects the labels. An empty one selects everything, an absent one nothing.
+#[must_use]
+pub fn matches(selector: &Value, labels: &Value) -> bool {
+    if !selector.is_object() {
+        return false;
+    }
+    let equal = entries(selector, "/matchLabels").all(|(key, value)| labels.get(key) == Some(value));
+    equal
+        && items(selector, "/matchExpressions").iter().all(|requirement| {
+            let label = labels.get(text(requirement, "/key"));
+            let listed = || label.is_some_and(|label| items(requirement, "/values").contains(label));
+            match text(requirement, "/operator") {
+                "In" => listed(),
+                "NotIn" => !listed(),
+                "Exists" => label.is_some(),
+                "DoesNotExist" => label.is_none(),
+                _ => false,
+            }
+        })
+}
+
+/// Whether the selector has no requirement at all.
+#[must_use]
+pub fn is_empty(selector: &Value) -> bool {
+    entries(selector, "/matchLabels").next().is_none() && items(selector, "/matchExpressions").is_empty()
+}
+
+/// [`syntax`] for table cells: `<none>` if the selector is empty.
+#[must_use]
+pub fn shown(selector: &Value) -> String {
+    or_none(&syntax(selector)).to_owned()
+}
+
+/// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
+#[must_use]
+pub fn syntax(selector: &Value) -> String {
+    let equal =
+        entries(selector, "/matchLabels").map(|(key, value)| (key.as_str(), format!("{key}={}", text(value, ""))));
+    let listed = items(selector, "/matchExpressions").iter().map(|requirement| {
+        let key = text(requirement, "/key");
+        let mut values: Vec<&str> = items(requirement, "/values").iter().filter_map(Value::as_str).collect();
+        values.sort_unstable();
+        let values = values.join(",");
+        let shown = match text(requirement, "/operator") {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "DoesNotExist" => format!("!{key}"),
+            _ => key.to_owned(),
+        };
+        (key, shown)
+    });
+    let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
+    parts.sort_by_key(|(key, _)| *key);
+    parts.into_iter().map(|(_, shown)| shown).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+    use serde_json::json;
+
+    use super::*;
+    use crate::catalog::testing::{lines, object};
+
+    #[test]
+    fn operators_need_the_right_number_of_values() {
+        let mut errors = Vec::new();
+        let selector =
+            "{matchLabels: {a: b}, matchExpressions: [{key: a, operator: In}, {key: a, operator: Exists, values: [b]},
+                         {key: a, operator: Like}, {key: a, operator: In, values: [b, 'c d']}]}";
+        validate(&object(selector), "spec.selector", &mut errors);
+        expect![[r#"
+            spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'
+            spec.selector.matchExpressions[1].values: Forbidden: may not be specified when `operator` is 'Exists' or 'DoesNotExist'
+            spec.selector.matchExpressions[2].operator: Invalid value: "Like": not a valid selector operator
+            spec.selector.matchExpressions[3].values[1]: Invalid value: "c d": a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')"#]]
+        .assert_eq(&lines(&errors));
+    }
+
+    #[test]
+    fn selectors_are_shown_in_selector_syntax() {
+        let selector = "{matchLabels: {d: '1', a: '2'}, matchExpressions: [{key: c, operator: In, values: [w, v]},
+                         {key: b, operator: DoesNotExist}, {key: e, operator: Exists}]}";
+        assert_eq!(syntax(&object(selector)), "a=2,!b,c in (v,w),d=1,e");
+        assert_eq!(syntax(&Value::Null), "");
+    }
+
+    #[test]
+    fn selectors_match_labels() {
+        let labels = json!({"app": "web", "tier": "front"});
+        for (selector, expected) in [
+            ("{}", true),
+            ("{matchLabels: {app: web}}", true),
+            ("{matchLabels: {app: api}}", false),
+            ("{matchExpressions: [{key: app, operator: In, values: [api, web]}]}", true),
+            ("{matchExpressions: [{key: app, operator: NotIn, values: [api, web]}]}", false),
+            ("{matchExpressions: [{key: zone, operator: NotIn, values: [a]}]}", true),
+            ("{matchExpressions: [{key: zone, operator: Exists}]}", false),
+            ("{matchExpressions: [{key: zone, operator: DoesNotExist}]}", true),
+        ] {
+            assert_eq!(matches(&object(selector), &labels), expected, "{selector}");
+        }
+        assert!(!matches(&Value::Null, &labels));
+    }
+}

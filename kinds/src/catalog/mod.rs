@@ -1,0 +1,102 @@
+//! The served kinds: names, scope, defaults, validation, update rules, table columns and selectable fields.
+//!
+//! A kind is data ([`Kind`], for built-in ones from `kinds.txt`) and behaviour ([`Strategy`], one file per kind in the
+//! folder of its API group). A [`Catalog`] is a snapshot of all kinds; requests hold one. Everything here is pure: no
+//! clock, no store.
+
+mod builtin;
+#[expect(clippy::module_inception, reason = "a catalog is what this module is about")]
+mod catalog;
+mod columns;
+mod definition;
+mod strategy;
+
+// One folder per API group.
+pub mod admissionregistration;
+pub mod apiextensions;
+pub mod apiregistration;
+pub mod apps;
+pub mod autoscaling;
+pub mod batch;
+pub mod certificates;
+pub mod coordination;
+pub mod core;
+pub mod custom;
+pub mod discovery;
+pub mod events;
+pub mod flowcontrol;
+pub mod metrics;
+pub mod networking;
+pub mod node;
+pub mod policy;
+pub mod rbac;
+pub mod resource;
+pub mod scheduling;
+pub mod storage;
+pub mod storagemigration;
+
+// Shared by several kinds.
+mod addresses;
+pub mod age;
+pub(crate) mod checks;
+mod expressions;
+mod field_rules;
+mod int_or_percent;
+pub mod json_fields;
+pub mod label_selector;
+mod pod_network;
+mod scale;
+
+#[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use builtin::{kind, kinds};
+pub use catalog::Catalog;
+pub use columns::{
+    AGE_COLUMN, CREATED_AT_COLUMNS, Column, DEFAULT_COLUMNS, NAME_COLUMN, age_cell, created_at_cells, name_cell,
+    published,
+};
+pub use definition::{Kind, Subresource};
+pub use pod_network::PodNetwork;
+pub use strategy::Strategy;
+
+/// What a verb needs to know about a request besides the object. The HTTP edge supplies time and random values.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// RFC 3339 UTC with seconds: `2026-01-31T12:00:00Z`.
+    pub now: String,
+    /// Uid for the object, if the request creates one.
+    pub uid: String,
+    /// Random suffix for `generateName`, five characters.
+    pub name_suffix: String,
+    pub user: User,
+}
+
+/// An authenticated identity.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct User {
+    pub name: String,
+    pub groups: Vec<String>,
+}
+
+/// Ranges that addresses and ports are allocated from.
+#[derive(Clone, Debug)]
+pub struct Ranges {
+    /// Base address and prefix length of the cluster IPs.
+    pub service_cidr: (std::net::Ipv4Addr, u8),
+    pub node_ports: std::ops::RangeInclusive<u16>,
+    /// Where nodes get the ranges of their pods from. Without it, another program assigns them.
+    pub pods: Option<PodNetwork>,
+}
+
+impl Default for Ranges {
+    fn default() -> Self {
+        Self {
+            service_cidr: (std::net::Ipv4Addr::new(10, 96, 0, 0), 16),
+            node_ports: 30_000..=32_767,
+            pods: Some(PodNetwork::default()),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! NetworkPolicy: which peers the selected pods may talk to.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::addresses::Block;
+use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, set_default, text};
+use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published};
+
+const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
+const TYPES: [&str; 2] = ["Ingress", "Egress"];
+
+#[derive(Debug)]
+pub struct NetworkPolicy;
+
+impl Strategy for NetworkPolicy {
+    fn default(&self, object: &mut Value) {
+        let Some(spec) = object_mut(object, "spec") else { return };
+        set_default(spec, "podSelector", json!({}));
+        for direction in ["ingress", "egress"] {
+            for rule in items_mut(spec, direction) {
+                for port in items_mut(rule, "ports") {
+                    set_default(port, "protocol", "TCP");
+                }
+            }
+        }
+        if !is_set(spec, "/policyTypes") {
+            let types = if is_set(spec, "/egress") { &TYPES[..] } else { &TYPES[..1] };
+            spec["policyTypes"] = json!(types);
+        }
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        errors.extend(label_selector::errors(&spec["podSelector"], "spec.podSelector"));
+        for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+            for (index, rule) in items(spec, &format!("/{direction}")).iter().enumerate() {
+                let path = format!("spec.{direction}[{index}]");
+                for (index, item) in items(rule, "/ports").iter().enumerate() {
+                    port(item, &format!("{path}.ports[{index}]"), &mut errors);
+                }
+                for (index, item) in items(rule, &format!("/{peers}")).iter().enumerate() {
+                    peer(item, &format!("{path}.{peers}[{index}]"), &mut errors);
+                }
+            }
+        }
+        let types = checks::strings(spec, "/policyTypes");
+        if types.len() > TYPES.len() {
+            let detail = "may not specify more than two policyTypes";
+            errors.push(FieldError::invalid("spec.policyTypes", &json!(types), detail));
+            return errors;
+        }
+        for (index, name) in types.into_iter().enumerate() {
+            checks::one_of(name, &TYPES, format!("spec.policyTypes[{index}]"), &mut errors);
+        }
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("NetworkPolicy")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), label_selector::shown(&object["spec"]["podSelector"]).into(), age_cell(object, now)]
+    }
+}
+
+fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    checks::optional_one_of(port, "protocol", &PROTOCOLS, path, errors);
+    let end = port.get("endPort").and_then(Value::as_i64);
+    let mut invalid_end = |end: i64, detail: &str| {
+        errors.push(FieldError::invalid(format!("{path}.endPort"), &json!(end), detail));
+    };
+    match (port.get("port"), end) {
+        (Some(Value::Number(number)), end) => {
+            let number = number.as_i64().unwrap_or(0);
+            if let Some(end) = end.filter(|end| *end < number) {
+                invalid_end(end, "must be greater than or equal to `port`");
+            }
+            errors.extend(field_rules::port_error(&format!("{path}.port"), number));
+            errors.extend(end.and_then(|end| field_rules::port_error(&format!("{path}.endPort"), end)));
+        }
+        (Some(Value::String(name)), end) => {
+            if let Some(end) = end {
+                invalid_end(end, "may not be specified when `port` is non-numeric");
+            }
+            checks::named(names::port_name, name, format!("{path}.port"), errors);
+        }
+        (_, Some(end)) => invalid_end(end, "may not be specified when `port` is not specified"),
+        (_, None) => {}
+    }
+}
+
+fn peer(peer: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let part = |name: &str| peer.get(name).filter(|part| part.is_object());
+    let mut selectors = 0;
+    for name in ["podSelector", "namespaceSelector"] {
+        if let Some(selector) = part(name) {
+            selectors += 1;
+            errors.extend(label_selector::errors(selector, &format!("{path}.{name}")));
+        }
+    }
+    match part("ipBlock") {
+        Some(block) => {
+            ip_block(block, &format!("{path}.ipBlock"), errors);
+            if selectors > 0 {
+                errors.push(FieldError::forbidden(path, "may not specify both ipBlock and another peer"));
+            }
+        }
+        None if selectors == 0 => errors.push(FieldError::required(path, "must specify a peer")),
+        None => {}
+    }
+}
+
+fn ip_block(block: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let cidr = text(block, "/cidr");
+    if cidr.is_empty() {
+        errors.push(FieldError::required(format!("{path}.cidr"), ""));
+        return;
+    }
+    let whole = Block::parse(cidr);
+    errors.extend(whole.err().map(|why| FieldError::invalid(format!("{path}.cidr"), &json!(cidr), why)));
+    for (index, except) in checks::strings(block, "/except").into_iter().enumerate() {
+        let why = match (whole, Block::parse(except)) {
+            (_, Err(why)) => why,
+            (Ok(whole), Ok(except)) if !whole.strictly_contains(except) => "must be a strict subset of `cidr`",
+            _ => continue,
+        };
+        errors.push(FieldError::invalid(format!("{path}.except[{index}]"), &json!(except), why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created, invalid, row};
+
+    const GROUP: &str = "networking.k8s.io";
+
+    #[test]
+    fn the_types_follow_from_the_rules() {
+        expect![[r#"
+            metadata:
+              name: a
+            spec:
+              egress:
+              - ports:
+                - port: 53
+                  protocol: TCP
+              podSelector: {}
+              policyTypes:
+              - Ingress
+              - Egress
+        "#]]
+        .assert_eq(&created(
+            kind(GROUP, "networkpolicies"),
+            "{metadata: {name: a}, spec: {egress: [{ports: [{port: 53}]}]}}",
+        ));
+    }
+
+    #[test]
+    fn ports_and_peers_are_validated() {
+        expect![[r#"
+            spec.ingress[0].ports[0].endPort: Invalid value: 70: must be greater than or equal to `port`
+            spec.ingress[0].ports[1].port: Invalid value: "a_b": must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)
+            spec.ingress[0].ports[2].endPort: Invalid value: 1: may not be specified when `port` is not specified
+            spec.ingress[0].from[0]: Required value: must specify a peer
+            spec.ingress[0].from[1].ipBlock.except[1]: Invalid value: "11.0.0.0/16": must be a strict subset of `cidr`
+            spec.ingress[0].from[1]: Forbidden: may not specify both ipBlock and another peer
+            spec.ingress[0].from[2].ipBlock.cidr: Invalid value: "10.0.0.1/8": must not have bits set beyond the prefix length
+            spec.policyTypes[0]: Unsupported value: "Sideways": supported values: "Ingress", "Egress""#]].assert_eq(&invalid(
+            kind(GROUP, "networkpolicies"),
+            "{spec: {policyTypes: [Sideways], ingress: [{ports: [{port: 80, endPort: 70}, {port: a_b}, {endPort: 1}], from: [{},
+              {ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.0/16, 11.0.0.0/16]}, podSelector: {}}, {ipBlock: {cidr: 10.0.0.1/8}}]}]}}",
+        ));
+    }
+
+    #[test]
+    fn the_row_shows_the_selector() {
+        let policy = "{metadata: {name: a}, spec: {podSelector: {matchLabels: {a: b}}}}";
+        assert_eq!(row(kind(GROUP, "networkpolicies"), policy), "a | a=b | <unknown>");
+    }
+}

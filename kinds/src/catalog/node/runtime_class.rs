@@ -1,0 +1,80 @@
+//! RuntimeClass: selects the container runtime of a pod, and adds its overhead.
+
+use std::collections::HashSet;
+
+use kontiki_rules::names;
+use kontiki_rules::quantity;
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::core::pod;
+use crate::catalog::json_fields::{entries, items, text};
+use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, name_cell, published};
+
+#[derive(Debug)]
+pub struct RuntimeClass;
+
+impl Strategy for RuntimeClass {
+    fn default(&self, object: &mut Value) {
+        quantity::canonicalise_list(object.pointer_mut("/overhead/podFixed"));
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_create_on_update(&self) -> bool {
+        true
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        checks::required_name(names::dns1123_label, text(object, "/handler"), "handler", &mut errors);
+        for (name, amount) in entries(object, "/overhead/podFixed") {
+            field_rules::resource_amount(name, amount, &format!("overhead.limits[{name}]"), &mut errors);
+        }
+        field_rules::labels(object["scheduling"].get("nodeSelector"), "scheduling.nodeSelector", &mut errors);
+        let tolerations = items(object, "/scheduling/tolerations");
+        pod::validate::tolerations(tolerations, "scheduling.tolerations", &mut errors);
+        let mut seen = HashSet::new();
+        for (index, toleration) in tolerations.iter().enumerate() {
+            if !seen.insert(toleration) {
+                errors.push(FieldError::duplicate(format!("scheduling.tolerations[{index}]"), toleration));
+            }
+        }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::immutable(new, old, &["handler"])
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("RuntimeClass")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), text(object, "/handler").into(), age_cell(object, now)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, invalid_update, row};
+
+    #[test]
+    fn the_handler_is_mandatory_and_fixed() {
+        let kind = kind("node.k8s.io", "runtimeclasses");
+        assert_eq!(invalid(kind, "{}"), "handler: Required value");
+        assert_eq!(
+            invalid_update(kind, "{handler: a}", "{handler: b}"),
+            "handler: Invalid value: \"a\": field is immutable"
+        );
+        assert_eq!(row(kind, "{metadata: {name: a}, handler: runc}"), "a | runc | <unknown>");
+    }
+}

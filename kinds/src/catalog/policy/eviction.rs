@@ -1,0 +1,210 @@
+//! Evictions: deletions of pods that respect PodDisruptionBudgets.
+
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use crate::catalog::Context;
+use crate::catalog::json_fields::{integer, text};
+use crate::verbs::meta;
+use crate::verbs::selector::LabelSelector;
+
+/// Pending evictions of one budget; further ones are refused until the controller has confirmed some.
+const DISRUPTED_PODS_MAX: usize = 2000;
+
+/// How a pod may be evicted.
+#[derive(Debug, PartialEq)]
+pub enum Eviction<'a> {
+    /// Without a budget.
+    Free,
+    /// Without a budget, as long as the pod does not change.
+    IfUnchanged { budget: Option<&'a Value> },
+    /// [`spend`] has to accept it.
+    Budgeted(&'a Value),
+}
+
+/// Decides by the pod's state and the budgets of its namespace.
+///
+/// # Errors
+/// 500 if several budgets cover the pod.
+pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, ApiError> {
+    let is_terminating = !pod["metadata"]["deletionTimestamp"].is_null();
+    match text(pod, "/status/phase") {
+        _ if is_terminating => return Ok(Eviction::Free),
+        "Succeeded" | "Failed" => return Ok(Eviction::Free),
+        "Pending" => return Ok(Eviction::IfUnchanged { budget: None }),
+        _ => {}
+    }
+    let mut covering = budgets.iter().filter(|budget| covers(budget, pod));
+    let Some(budget) = covering.next() else { return Ok(Eviction::Free) };
+    if covering.next().is_some() {
+        let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+        return Err(ApiError::new(500, "", why));
+    }
+    let (current, desired) = (integer(budget, "/status/currentHealthy"), integer(budget, "/status/desiredHealthy"));
+    let is_unprotected = text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow"
+        || (current >= desired && desired.unwrap_or(0) > 0);
+    match !is_ready(pod) && is_unprotected {
+        true => Ok(Eviction::IfUnchanged { budget: Some(budget) }),
+        false => Ok(Eviction::Budgeted(budget)),
+    }
+}
+
+fn covers(budget: &Value, pod: &Value) -> bool {
+    let selector = &budget["spec"]["selector"];
+    meta(budget, "namespace") == meta(pod, "namespace")
+        && !selector.is_null()
+        && LabelSelector::of_object(selector)
+            .is_some_and(|selector| selector.matches(|key| pod["metadata"]["labels"][key].as_str()))
+}
+
+fn is_ready(pod: &Value) -> bool {
+    let conditions = pod["status"]["conditions"].as_array();
+    conditions.into_iter().flatten().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+/// The budget after the eviction of a pod.
+///
+/// # Errors
+/// 429 if the budget is exhausted, 403 if it is in a bad state.
+pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError> {
+    let name = meta(budget, "name");
+    let status = &budget["status"];
+    let number = |field: &str| status[field].as_i64().unwrap_or(0);
+    if number("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
+        return Err(try_again(name));
+    }
+    let refused = |why: &str, detail: &str| {
+        let error = ApiError::forbidden("policy", "poddisruptionbudget", name, why);
+        caused(error, &format!("The disruption budget {name} does not allow evicting pods currently: {detail}"))
+    };
+    if number("disruptionsAllowed") < 0 {
+        let why = "pdb disruptions allowed is negative";
+        return Err(refused(why, why));
+    }
+    if status["disruptedPods"].as_object().is_some_and(|pods| pods.len() > DISRUPTED_PODS_MAX) {
+        let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+        return Err(refused(why, "too many pending evictions not confirmed by PDB controller"));
+    }
+    if number("disruptionsAllowed") == 0 {
+        return Err(caused(violated(0), &explanation(budget)));
+    }
+    let mut budget = budget.clone();
+    let allowed = number("disruptionsAllowed") - 1;
+    budget["status"]["disruptionsAllowed"] = allowed.into();
+    budget["status"]["disruptedPods"][pod] = ctx.now.clone().into();
+    if allowed == 0 {
+        let generation = budget["metadata"]["generation"].clone();
+        budget["status"]["conditions"] = json!([{
+            "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
+            "observedGeneration": generation, "lastTransitionTime": ctx.now,
+        }]);
+    }
+    Ok(budget)
+}
+
+fn explanation(budget: &Value) -> String {
+    let (name, status) = (meta(budget, "name"), &budget["status"]);
+    let conditions = status["conditions"].as_array();
+    let condition = conditions.into_iter().flatten().find(|condition| condition["type"] == "DisruptionAllowed");
+    let (reason, message) = match condition.filter(|condition| condition["status"] == "False") {
+        Some(condition) => (text(condition, "/reason"), text(condition, "/message")),
+        None => ("", ""),
+    };
+    let number = |field: &str| status[field].as_i64().unwrap_or(0);
+    let (current, desired) = (number("currentHealthy"), number("desiredHealthy"));
+    let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
+    match (reason, message) {
+        ("SyncFailed", message) if !message.is_empty() => format!("{refusal} because it failed sync: {message}"),
+        _ if current <= desired => {
+            format!("The disruption budget {name} needs {desired} healthy pods and has {current} currently")
+        }
+        (_, "") => refusal,
+        (reason, message) => format!("{refusal} ({reason}): {message}"),
+    }
+}
+
+/// The controller has not caught up with the budget, or the pod has changed meanwhile.
+#[must_use]
+pub fn try_again(budget: &str) -> ApiError {
+    caused(violated(10), &format!("The disruption budget {budget} is still being processed by the server."))
+}
+
+fn violated(retry_after_s: u32) -> ApiError {
+    let message = "Cannot evict pod as it would violate the pod's disruption budget.";
+    let details = if retry_after_s > 0 { json!({"retryAfterSeconds": retry_after_s}) } else { json!({}) };
+    ApiError { details: Some(details), ..ApiError::new(429, "TooManyRequests", message) }
+}
+
+fn caused(mut error: ApiError, message: &str) -> ApiError {
+    let details = error.details.get_or_insert_with(|| json!({}));
+    details["causes"] = json!([{"reason": "DisruptionBudget", "message": message}]);
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget(status: &Value) -> Value {
+        json!({
+            "metadata": {"name": "web", "namespace": "a", "generation": 2},
+            "spec": {"selector": {"matchLabels": {"app": "web"}}},
+            "status": status,
+        })
+    }
+
+    fn pod(phase: &str, ready: &str) -> Value {
+        let conditions = json!([{"type": "Ready", "status": ready}]);
+        json!({
+            "metadata": {"name": "p", "namespace": "a", "labels": {"app": "web"}},
+            "status": {"phase": phase, "conditions": conditions},
+        })
+    }
+
+    #[test]
+    fn only_running_pods_need_a_budget() {
+        let exhausted = [budget(&json!({"currentHealthy": 1, "desiredHealthy": 2}))];
+        let satisfied = [budget(&json!({"currentHealthy": 2, "desiredHealthy": 2}))];
+        assert_eq!(decide(&pod("Succeeded", "False"), &exhausted), Ok(Eviction::Free));
+        assert_eq!(decide(&pod("Pending", "False"), &exhausted), Ok(Eviction::IfUnchanged { budget: None }));
+        assert_eq!(decide(&pod("Running", "True"), &[]), Ok(Eviction::Free));
+        assert_eq!(decide(&pod("Running", "True"), &satisfied), Ok(Eviction::Budgeted(&satisfied[0])));
+        assert_eq!(decide(&pod("Running", "False"), &exhausted), Ok(Eviction::Budgeted(&exhausted[0])));
+        let unready = decide(&pod("Running", "False"), &satisfied);
+        assert_eq!(unready, Ok(Eviction::IfUnchanged { budget: Some(&satisfied[0]) }));
+        let two = [exhausted[0].clone(), satisfied[0].clone()];
+        assert_eq!(decide(&pod("Running", "True"), &two).unwrap_err().code, 500);
+    }
+
+    #[test]
+    fn a_budget_is_spent_until_it_is_exhausted() {
+        let ctx = crate::catalog::testing::context();
+        let full = budget(&json!({
+            "observedGeneration": 2, "disruptionsAllowed": 1, "currentHealthy": 3, "desiredHealthy": 2,
+        }));
+        let spent = spend(&full, "p", &ctx).unwrap();
+        assert_eq!(spent["status"]["disruptedPods"], json!({"p": ctx.now}));
+        for (status, code, expected) in [
+            (
+                json!({"observedGeneration": 2, "currentHealthy": 2, "desiredHealthy": 2}),
+                429,
+                "The disruption budget web needs 2 healthy pods and has 2 currently",
+            ),
+            (
+                json!({"observedGeneration": 1}),
+                429,
+                "The disruption budget web is still being processed by the server.",
+            ),
+            (
+                json!({"observedGeneration": 2, "disruptionsAllowed": -1}),
+                403,
+                "The disruption budget web does not allow evicting pods currently: pdb disruptions allowed is negative",
+            ),
+        ] {
+            let error = spend(&budget(&status), "p", &ctx).unwrap_err();
+            let cause = &error.details.as_ref().unwrap()["causes"][0];
+            assert_eq!((error.code, &cause["reason"]), (code, &json!("DisruptionBudget")));
+            assert_eq!(cause["message"], expected);
+        }
+    }
+}

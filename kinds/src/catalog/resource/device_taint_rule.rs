@@ -1,0 +1,99 @@
+//! DeviceTaintRule: keeps pods away from devices, for instance from faulty ones.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::json_fields::{drop_status, keep_field, set, set_default, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
+
+const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
+
+#[derive(Debug)]
+pub struct DeviceTaintRule;
+
+impl Strategy for DeviceTaintRule {
+    fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        drop_status(object);
+        if let Some(taint) = object.pointer_mut("/spec/taint") {
+            set_default(taint, "timeAdded", ctx.now.as_str());
+        }
+    }
+
+    /// A new effect is a new taint.
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
+        keep_field(new, old, "status");
+        let (before, after) = (&old["spec"]["taint"], &new["spec"]["taint"]);
+        if before["effect"] != after["effect"] && before["timeAdded"] == after["timeAdded"] {
+            set(new, "/spec/taint", "timeAdded", ctx.now.as_str());
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, taint) = (Vec::new(), &object["spec"]["taint"]);
+        let selector = &object["spec"]["deviceSelector"];
+        for (field, rule) in [
+            ("driver", names::dns1123_subdomain as fn(&str) -> Option<String>),
+            ("pool", names::dns1123_subdomain),
+            ("device", names::dns1123_label),
+        ] {
+            let path = format!("spec.deviceSelector.{field}");
+            match selector[field].as_str() {
+                Some("") if field != "device" => errors.push(FieldError::required(path, "")),
+                Some(name) => checks::named(rule, name, path, &mut errors),
+                None => {}
+            }
+        }
+        checks::named(names::qualified_name, text(taint, "/key"), "spec.taint.key", &mut errors);
+        checks::named(names::label_value, text(taint, "/value"), "spec.taint.value", &mut errors);
+        match text(taint, "/effect") {
+            "" => errors.push(FieldError::required("spec.taint.effect", "")),
+            effect => checks::one_of(effect, &EFFECTS, "spec.taint.effect", &mut errors),
+        }
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("DeviceTaintRule")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let taint = &object["spec"]["taint"];
+        let since = match text(taint, "/timeAdded") {
+            "" => String::new(),
+            time => age::since(time, now),
+        };
+        vec![
+            name_cell(object),
+            text(taint, "/key").into(),
+            text(taint, "/value").into(),
+            text(taint, "/effect").into(),
+            since.into(),
+            age_cell(object, now),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, row};
+
+    #[test]
+    fn a_taint_has_a_time_and_an_effect() {
+        let kind = kind("resource.k8s.io", "devicetaintrules");
+        let rule = "{metadata: {name: a}, spec: {taint: {key: k, value: v, effect: NoSchedule}}}";
+        assert_eq!(invalid(kind, rule), "");
+        assert_eq!(row(kind, &created_value(kind, rule).to_string()), "a | k | v | NoSchedule | 0s | <unknown>");
+        assert_eq!(invalid(kind, "{spec: {taint: {key: k}}}"), "spec.taint.effect: Required value");
+    }
+}

@@ -1,0 +1,299 @@
+//! ResourceClaim and ResourceClaimTemplate: devices that a pod needs.
+
+use std::collections::HashSet;
+
+use kontiki_rules::names;
+use kontiki_schema::cel::Type;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use crate::catalog::expressions::{self, Scope};
+use crate::catalog::json_fields::{integer, is_set, items, items_mut, set_default_zero, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, DEFAULT_COLUMNS, Strategy};
+use crate::catalog::{age_cell, checks, field_rules, name_cell, published};
+
+const REQUESTS_MAX: usize = 32;
+const SELECTORS_MAX: usize = 32;
+const EXPRESSION_SIZE_MAX: usize = 10 << 10;
+
+#[derive(Debug)]
+pub struct ResourceClaim {
+    pub is_template: bool,
+}
+
+impl Strategy for ResourceClaim {
+    fn default(&self, object: &mut Value) {
+        let Some(devices) = object.pointer_mut(&format!("{}/devices", self.spec())) else { return };
+        for request in items_mut(devices, "requests") {
+            if let Some(exactly) = request.get_mut("exactly") {
+                default_count(exactly);
+            }
+            items_mut(request, "firstAvailable").for_each(default_count);
+        }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, pointer) = (Vec::new(), format!("{}/devices", self.spec()));
+        let (devices, devices_path) =
+            (object.pointer(&pointer).unwrap_or(&Value::Null), pointer[1..].replace('/', "."));
+        let (requests, path) = (items(devices, "/requests"), format!("{devices_path}.requests"));
+        if requests.len() > REQUESTS_MAX {
+            errors.push(FieldError::too_many(path.as_str(), requests.len(), REQUESTS_MAX));
+        }
+        let mut seen = HashSet::new();
+        for (index, request) in requests.iter().enumerate() {
+            self::request(request, &format!("{path}[{index}]"), &mut errors);
+            let name = text(request, "/name");
+            if !seen.insert(name) {
+                errors.push(FieldError::duplicate(format!("{path}[{index}]"), request));
+            }
+        }
+        for (index, constraint) in items(devices, "/constraints").iter().enumerate() {
+            self::constraint(constraint, requests, &format!("{devices_path}.constraints[{index}]"), &mut errors);
+        }
+        for (index, config) in items(devices, "/config").iter().enumerate() {
+            let path = format!("{devices_path}.config[{index}]");
+            request_names(config, requests, &path, &mut errors);
+            driver_config(config, &path, &mut errors);
+        }
+        if self.is_template {
+            let (labels, path) = (object.pointer("/spec/metadata/labels"), "spec.metadata.labels");
+            field_rules::labels(labels, path, &mut errors);
+        }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::immutable(new, old, &["spec"])
+    }
+
+    fn columns(&self) -> &[Column] {
+        if self.is_template { &DEFAULT_COLUMNS } else { published("ResourceClaim") }
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let mut cells = vec![name_cell(object), age_cell(object, now)];
+        if !self.is_template {
+            cells.insert(1, state(object).into());
+        }
+        cells
+    }
+}
+
+impl ResourceClaim {
+    fn spec(&self) -> &'static str {
+        if self.is_template { "/spec/spec" } else { "/spec" }
+    }
+}
+
+fn default_count(request: &mut Value) {
+    set_default_zero(request, "allocationMode", "ExactCount");
+    if text(request, "/allocationMode") == "ExactCount" {
+        set_default_zero(request, "count", 1);
+    }
+}
+
+fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    checks::named(names::dns1123_label, text(request, "/name"), format!("{path}.name"), errors);
+    let alternatives = items(request, "/firstAvailable");
+    let detail = "exactly one of `exactly` or `firstAvailable` is required";
+    match (request.get("exactly").filter(|exactly| exactly.is_object()), alternatives.is_empty()) {
+        (None, true) => errors.push(FieldError::required(path, detail)),
+        (Some(_), false) => {
+            let detail = format!("{detail}, but multiple fields are set");
+            errors.push(FieldError::invalid(path, &Value::Null, &detail));
+        }
+        (Some(exactly), true) => devices(exactly, &format!("{path}.exactly"), errors),
+        (None, false) => {
+            let mut seen = HashSet::new();
+            for (index, alternative) in alternatives.iter().enumerate() {
+                let path = format!("{path}.firstAvailable[{index}]");
+                checks::named(names::dns1123_label, text(alternative, "/name"), format!("{path}.name"), errors);
+                if !seen.insert(text(alternative, "/name")) {
+                    errors.push(FieldError::duplicate(path.as_str(), alternative));
+                }
+                devices(alternative, &path, errors);
+            }
+        }
+    }
+}
+
+/// Devices that must have an attribute in common, or must differ in it.
+fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    request_names(constraint, requests, path, errors);
+    let given: Vec<&str> =
+        ["matchAttribute", "distinctAttribute"].into_iter().filter(|field| constraint[*field].is_string()).collect();
+    if given.is_empty() {
+        errors.push(FieldError::required(path, "exactly one of `matchAttribute` or `distinctAttribute` is required"));
+    }
+    for field in given {
+        let (value, path) = (text(constraint, &format!("/{field}")), format!("{path}.{field}"));
+        let (domain, name) = value.split_once('/').unwrap_or(("", value));
+        checks::named(names::c_identifier, name, path.as_str(), errors);
+        if domain.is_empty() {
+            let detail = "a fully qualified name must be a domain and a name separated by a slash";
+            errors.push(FieldError::invalid(path, &json!(value), detail));
+        } else {
+            checks::named(names::dns1123_subdomain, domain, path, errors);
+        }
+    }
+}
+
+/// Validates which requests something applies to: `a`, or the alternative `a/b`.
+fn request_names(object: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    for (index, full_name) in checks::strings(object, "/requests").into_iter().enumerate() {
+        let path = format!("{path}.requests[{index}]");
+        let (name, alternative) =
+            full_name.split_once('/').map_or((full_name, None), |(name, rest)| (name, Some(rest)));
+        for part in [Some(name), alternative].into_iter().flatten() {
+            checks::named(names::dns1123_label, part, path.as_str(), errors);
+        }
+        let request = requests.iter().find(|request| text(request, "/name") == name);
+        let is_known = request.is_some_and(|request| match alternative {
+            None => !name.is_empty(),
+            Some(name) => items(request, "/firstAvailable").iter().any(|other| text(other, "/name") == name),
+        });
+        if !is_known {
+            let detail =
+                "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+            errors.push(FieldError::invalid(path, &json!(full_name), detail));
+        }
+    }
+}
+
+/// Validates what a driver is told.
+pub(super) fn driver_config(config: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (opaque, path) = (&config["opaque"], format!("{path}.opaque"));
+    if !opaque.is_object() {
+        errors.push(FieldError::required(path, ""));
+        return;
+    }
+    checks::required_name(names::mixed_case_subdomain, text(opaque, "/driver"), format!("{path}.driver"), errors);
+    match &opaque["parameters"] {
+        Value::Null => errors.push(FieldError::required(format!("{path}.parameters"), "")),
+        Value::Object(_) => {}
+        other => errors.push(FieldError::invalid(
+            format!("{path}.parameters"),
+            other,
+            "parameters must be a valid JSON object",
+        )),
+    }
+}
+
+fn devices(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let class = text(request, "/deviceClassName");
+    checks::required_name(names::dns1123_subdomain, class, format!("{path}.deviceClassName"), errors);
+    selectors(items(request, "/selectors"), &format!("{path}.selectors"), errors);
+    let count = integer(request, "/count").unwrap_or(0);
+    let detail = match text(request, "/allocationMode") {
+        "All" if count != 0 => "must not be specified when allocationMode is 'All'",
+        "ExactCount" if count <= 0 => "must be greater than zero",
+        "All" | "ExactCount" => return,
+        other => {
+            let path = format!("{path}.allocationMode");
+            errors.push(FieldError::not_supported(path, other, &["All", "ExactCount"]));
+            return;
+        }
+    };
+    errors.push(FieldError::invalid(format!("{path}.count"), &json!(count), detail));
+}
+
+/// CEL expressions that select devices.
+pub(super) fn selectors(selectors: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    if selectors.len() > SELECTORS_MAX {
+        errors.push(FieldError::too_many(path, selectors.len(), SELECTORS_MAX));
+    }
+    for (index, selector) in selectors.iter().enumerate() {
+        let path = format!("{path}[{index}].cel");
+        if !selector.get("cel").is_some_and(Value::is_object) {
+            errors.push(FieldError::required(path, ""));
+            continue;
+        }
+        let (expression, path) = (text(selector, "/cel/expression"), format!("{path}.expression"));
+        if expression.len() > EXPRESSION_SIZE_MAX {
+            errors.push(FieldError::too_long(path, EXPRESSION_SIZE_MAX));
+        } else {
+            expressions::compiled(expression, &Scope::device(), &[Type::Bool], path, errors);
+        }
+    }
+}
+
+fn state(claim: &Value) -> &'static str {
+    let is_deleted = is_set(claim, "/metadata/deletionTimestamp");
+    match (is_set(claim, "/status/allocation"), is_set(claim, "/status/reservedFor"), is_deleted) {
+        (false, _, false) => "pending",
+        (false, _, true) => "deleted",
+        (true, false, false) => "allocated",
+        (true, true, false) => "allocated,reserved",
+        (true, false, true) => "deleted,allocated",
+        (true, true, true) => "deleted,allocated,reserved",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{created_value, invalid, row};
+
+    #[test]
+    fn one_device_is_requested_by_default() {
+        let request = "{devices: {requests: [{name: gpu, exactly: {deviceClassName: gpu}}]}}";
+        let claim = created_value(kind("resource.k8s.io", "resourceclaims"), &format!("{{spec: {request}}}"));
+        assert_eq!(claim["spec"]["devices"]["requests"][0]["exactly"]["count"], 1);
+        let template = format!("{{spec: {{spec: {request}}}}}");
+        let template = created_value(kind("resource.k8s.io", "resourceclaimtemplates"), &template);
+        assert_eq!(template["spec"]["spec"]["devices"]["requests"][0]["exactly"]["allocationMode"], "ExactCount");
+    }
+
+    #[test]
+    fn requests_are_validated() {
+        expect![[r#"
+            spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required
+            spec.devices.requests[1].exactly.deviceClassName: Required value
+            spec.devices.requests[1].exactly.count: Invalid value: 2: must not be specified when allocationMode is 'All'
+            spec.devices.requests[1]: Duplicate value: {"name":"a","exactly":{"allocationMode":"All","count":2}}"#]]
+        .assert_eq(&invalid(
+            kind("resource.k8s.io", "resourceclaims"),
+            "{spec: {devices: {requests: [{name: a}, {name: a, exactly: {allocationMode: All, count: 2}}]}}}",
+        ));
+    }
+
+    #[test]
+    fn the_row_shows_the_state() {
+        let claim = "{metadata: {name: a}, status: {allocation: {nodeSelector: {a: b}}, reservedFor: [{name: p}]}}";
+        assert_eq!(row(kind("resource.k8s.io", "resourceclaims"), claim), "a | allocated,reserved | <unknown>");
+    }
+
+    #[test]
+    fn constraints_configuration_and_selectors_are_validated() {
+        expect![[r#"
+            spec.devices.requests[0].firstAvailable[0].selectors[0].cel.expression: Invalid value: "device.": compilation failed: ERROR: <input>:1:8: Syntax error: mismatched input '<EOF>' expecting IDENTIFIER
+             | device.
+             | .......^
+            spec.devices.requests[0].firstAvailable[0].selectors[1].cel.expression: Invalid value: "1": must evaluate to bool but got int
+            spec.devices.constraints[0].requests[1]: Invalid value: "a/c": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'
+            spec.devices.constraints[0].requests[2]: Invalid value: "d": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'
+            spec.devices.constraints[0].matchAttribute: Invalid value: "numa": a fully qualified name must be a domain and a name separated by a slash
+            spec.devices.constraints[2]: Required value: exactly one of `matchAttribute` or `distinctAttribute` is required
+            spec.devices.config[1].opaque.driver: Invalid value: "a_b": an RFC 1123 subdomain must consist of alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'Example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')
+            spec.devices.config[1].opaque.parameters: Required value
+            spec.devices.config[2].opaque: Required value"#]].assert_eq(&invalid(
+            kind("resource.k8s.io", "resourceclaims"),
+            "{spec: {devices: {requests: [{name: a, firstAvailable: [{name: b, deviceClassName: c, selectors: [{cel: {expression: device.}},
+                {cel: {expression: '1'}}, {cel: {expression: device.driver == 'd'}}]}]}],
+              constraints: [{requests: [a/b, a/c, d], matchAttribute: numa}, {matchAttribute: example.com/numa}, {}],
+              config: [{requests: [a], opaque: {driver: Example.com, parameters: {}}}, {opaque: {driver: a_b}}, {}]}}}",
+        ));
+    }
+}

@@ -1,0 +1,115 @@
+//! PriorityClass: which pods are scheduled first, and may evict others.
+
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::json_fields::{flag, integer, set_default, text};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
+
+/// The classes that every cluster has, and that only the system creates.
+pub const SYSTEM_CLASSES: [(&str, i64); 2] =
+    [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+const VALUE_MAX: i64 = 1_000_000_000;
+
+#[derive(Debug)]
+pub struct PriorityClass;
+
+impl Strategy for PriorityClass {
+    fn default(&self, object: &mut Value) {
+        set_default(object, "preemptionPolicy", "PreemptLowerPriority");
+        // Go's encoder always writes this field.
+        set_default(object, "value", 0);
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        let policies = ["PreemptLowerPriority", "Never"];
+        checks::one_of(text(object, "/preemptionPolicy"), &policies, "preemptionPolicy", &mut errors);
+        errors
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let (name, value) = (text(object, "/metadata/name"), integer(object, "/value").unwrap_or(0));
+        if name.starts_with("system-") {
+            let error = system_class_error(name, value, flag(object, "/globalDefault"));
+            let detail = |error| {
+                format!("priority class names with 'system-' prefix are reserved for system use only. error: {error}")
+            };
+            return error.map(|error| FieldError::forbidden("metadata.name", &detail(error))).into_iter().collect();
+        }
+        if value > VALUE_MAX {
+            let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
+            return vec![FieldError::forbidden("value", &detail)];
+        }
+        Vec::new()
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        if new.get("value") != old.get("value") {
+            errors.push(FieldError::forbidden("value", "may not be changed in an update."));
+        }
+        errors.extend(checks::immutable(new, old, &["preemptionPolicy"]));
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("PriorityClass")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![
+            name_cell(object),
+            integer(object, "/value").unwrap_or(0).into(),
+            flag(object, "/globalDefault").into(),
+            age_cell(object, now),
+            text(object, "/preemptionPolicy").into(),
+        ]
+    }
+}
+
+fn system_class_error(name: &str, value: i64, is_default: bool) -> Option<String> {
+    match SYSTEM_CLASSES.iter().find(|(system, _)| *system == name) {
+        None => Some(format!("{name} is not a known system priority class")),
+        Some((_, wanted)) if *wanted != value => Some(format!("value of {name} PriorityClass must be {wanted}")),
+        Some(_) if is_default => Some(format!("globalDefault of {name} PriorityClass must be false")),
+        Some(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid_update, lines, object, row};
+
+    #[test]
+    fn high_values_are_reserved_for_the_system() {
+        let table = [
+            ("{metadata: {name: a}, value: 1000000000}", ""),
+            (
+                "{metadata: {name: a}, value: 1000000001}",
+                "value: Forbidden: maximum allowed value of a user defined priority is 1000000000",
+            ),
+            ("{metadata: {name: system-node-critical}, value: 2000001000}", ""),
+            (
+                "{metadata: {name: system-a}, value: 1}",
+                "metadata.name: Forbidden: priority class names with 'system-' prefix are reserved for system use only. \
+                 error: system-a is not a known system priority class",
+            ),
+        ];
+        for (class, expected) in table {
+            let errors = kind("scheduling.k8s.io", "priorityclasses").strategy.validate_create(&object(class));
+            assert_eq!(lines(&errors), expected, "{class}");
+        }
+    }
+
+    #[test]
+    fn the_value_is_immutable() {
+        let kind = kind("scheduling.k8s.io", "priorityclasses");
+        assert_eq!(
+            invalid_update(kind, "{value: 2}", "{value: 1}"),
+            "value: Forbidden: may not be changed in an update."
+        );
+        assert_eq!(row(kind, "{metadata: {name: a}, value: 7}"), "a | 7 | false | <unknown> | ");
+    }
+}

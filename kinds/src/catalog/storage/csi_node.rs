@@ -1,0 +1,124 @@
+//! CSINode: the storage drivers that run on a node.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::{Value, json};
+
+use super::duplicates;
+use crate::catalog::json_fields::{integer, items, remove, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+
+const NODE_ID_LENGTH_MAX: usize = 256;
+
+#[derive(Debug)]
+pub struct CsiNode;
+
+impl Strategy for CsiNode {
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        let drivers = items(object, "/spec/drivers");
+        for (index, item) in drivers.iter().enumerate() {
+            driver(item, &format!("spec.drivers[{index}]"), &mut errors);
+        }
+        let all: Vec<&str> = drivers.iter().map(|driver| text(driver, "/name")).collect();
+        for (index, name) in duplicates(&all) {
+            errors.push(FieldError::duplicate(format!("spec.drivers[{index}].name"), &json!(name)));
+        }
+        errors
+    }
+
+    /// Of a registered driver, only the number of volumes may change.
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let fixed = |driver: &Value| {
+            let mut driver = driver.clone();
+            remove(&mut driver, "allocatable");
+            driver
+        };
+        let mut errors = Vec::new();
+        for before in items(old, "/spec/drivers") {
+            for after in items(new, "/spec/drivers").iter().filter(|after| after["name"] == before["name"]) {
+                if fixed(after) != fixed(before) {
+                    errors.push(FieldError::invalid("spec.drivers", &fixed(after), "field is immutable"));
+                }
+            }
+        }
+        errors
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("CSINode")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), items(object, "/spec/drivers").len().into(), age_cell(object, now)]
+    }
+}
+
+fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    super::driver_name(text(driver, "/name"), &format!("{path}.name"), errors);
+    match text(driver, "/nodeID") {
+        "" => errors.push(FieldError::required(format!("{path}.nodeID"), "")),
+        id if id.len() > NODE_ID_LENGTH_MAX => {
+            let detail = format!("must be {NODE_ID_LENGTH_MAX} characters or less");
+            errors.push(FieldError::invalid(format!("{path}.nodeID"), &json!(id), &detail));
+        }
+        _ => {}
+    }
+    if let Some(count) = integer(driver, "/allocatable/count").filter(|count| *count < 0) {
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid(format!("{path}.allocatable.count"), &json!(count), detail));
+    }
+    let keys = checks::strings(driver, "/topologyKeys");
+    for key in &keys {
+        checks::required_name(names::qualified_name, key, path, errors);
+    }
+    for (_, key) in duplicates(&keys) {
+        errors.push(FieldError::duplicate(path, &json!(key)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{invalid, invalid_update, row};
+
+    #[test]
+    fn drivers_are_validated_and_fixed() {
+        let kind = kind("storage.k8s.io", "csinodes");
+        expect![[r#"
+            spec.drivers[0].nodeID: Required value
+            spec.drivers[1].allocatable.count: Invalid value: -1: must be greater than or equal to 0
+            spec.drivers[1]: Duplicate value: "zone"
+            spec.drivers[1].name: Duplicate value: "a""#]]
+        .assert_eq(&invalid(
+            kind,
+            "{spec: {drivers: [{name: a}, {name: a, nodeID: n1, topologyKeys: [zone, zone], allocatable: {count: -1}}]}}",
+        ));
+        let with = |id: &str, count: u8| {
+            format!(
+                "{{metadata: {{name: a}}, spec: {{drivers: [{{name: d, nodeID: {id}, allocatable: {{count: {count}}}}}]}}}}"
+            )
+        };
+        assert_eq!(invalid_update(kind, &with("n1", 2), &with("n1", 1)), "");
+        assert_eq!(
+            invalid_update(kind, &with("m", 1), &with("n1", 1)),
+            r#"spec.drivers: Invalid value: {"name":"d","nodeID":"m"}: field is immutable"#
+        );
+        assert_eq!(row(kind, &with("n1", 1)), "a | 1 | <unknown>");
+    }
+}

@@ -1,0 +1,109 @@
+//! VolumeAttachment: asks a CSI driver to attach a volume to a node.
+
+use kontiki_rules::names;
+use kontiki_schema::status::FieldError;
+use serde_json::Value;
+
+use crate::catalog::json_fields::{flag, integer, text};
+use crate::catalog::strategy::keep_all_but_status;
+use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+
+const ERROR_LENGTH_MAX: usize = 1024;
+
+#[derive(Debug)]
+pub struct VolumeAttachment;
+
+impl Strategy for VolumeAttachment {
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_all_but_status(new, old);
+    }
+
+    fn has_generation(&self) -> bool {
+        false
+    }
+
+    fn allows_unconditional_update(&self) -> bool {
+        false
+    }
+
+    fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, source) = (Vec::new(), &object["spec"]["source"]);
+        super::driver_name(text(object, "/spec/attacher"), "spec.attacher", &mut errors);
+        let volume = source.get("persistentVolumeName").and_then(Value::as_str);
+        let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+        match (source.get("inlineVolumeSpec"), volume) {
+            (None, None) => errors.push(FieldError::required("spec.source", detail)),
+            (Some(_), Some(_)) => errors.push(FieldError::forbidden("spec.source", detail)),
+            (None, Some("")) => {
+                let detail = "must specify non empty persistentVolumeName";
+                errors.push(FieldError::required("spec.source.persistentVolumeName", detail));
+            }
+            (None, Some(name)) => {
+                checks::named(names::dns1123_subdomain, name, "spec.source.persistentVolumeName", &mut errors);
+            }
+            (Some(_), None) => {}
+        }
+        checks::named(names::dns1123_subdomain, text(object, "/spec/nodeName"), "spec.nodeName", &mut errors);
+        for failure in ["attachError", "detachError"] {
+            let path = format!("status.{failure}");
+            if text(object, &format!("/status/{failure}/message")).len() > ERROR_LENGTH_MAX {
+                errors.push(FieldError::too_long(format!("{path}.message"), ERROR_LENGTH_MAX));
+            }
+            if let Some(code) = integer(object, &format!("/status/{failure}/errorCode")).filter(|code| *code < 0) {
+                let detail = "must be between 0 and 2147483647, inclusive";
+                errors.push(FieldError::invalid(format!("{path}.errorCode"), &code.into(), detail));
+            }
+        }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::immutable(new, old, &["spec"])
+    }
+
+    fn columns(&self) -> &[Column] {
+        published("VolumeAttachment")
+    }
+
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![
+            name_cell(object),
+            text(object, "/spec/attacher").into(),
+            text(object, "/spec/source/persistentVolumeName").into(),
+            text(object, "/spec/nodeName").into(),
+            flag(object, "/status/attached").into(),
+            age_cell(object, now),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use crate::catalog::kind;
+    use crate::catalog::testing::{context, invalid, invalid_update, object, row};
+
+    const ATTACHMENT: &str =
+        "{metadata: {name: a, labels: {x: w}}, spec: {attacher: d, nodeName: n1, source: {persistentVolumeName: v}}}";
+
+    #[test]
+    fn exactly_one_volume_is_attached() {
+        let kind = kind("storage.k8s.io", "volumeattachments");
+        assert_eq!(invalid(kind, ATTACHMENT), "");
+        expect![[r#"
+            spec.attacher: Required value
+            spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName"#]]
+        .assert_eq(&invalid(kind, "{spec: {nodeName: n1}}"));
+        assert!(invalid_update(kind, &ATTACHMENT.replace(": v", ": w"), ATTACHMENT).ends_with("field is immutable"));
+    }
+
+    #[test]
+    fn a_status_update_keeps_labels() {
+        let kind = kind("storage.k8s.io", "volumeattachments");
+        let mut new = object("{metadata: {name: a, labels: {z: z}}, status: {attached: true}}");
+        kind.strategy.prepare_for_status_update(&mut new, &object(ATTACHMENT), &context());
+        assert_eq!(new["metadata"]["labels"], object("{x: w}"));
+        assert_eq!(row(kind, &new.to_string()), "a | d | v | n1 | true | <unknown>");
+    }
+}

@@ -1,0 +1,221 @@
+//! The behaviour of a kind in the verbs.
+
+use std::borrow::Cow;
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::Value;
+
+use super::columns::{Column, DEFAULT_COLUMNS, age_cell, name_cell};
+use super::custom::CustomResource;
+use super::json_fields::{drop_status, keep_field, remove, set};
+use super::{Context, Ranges};
+use crate::verbs::Target;
+
+/// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON in the storage
+/// version; all methods are pure.
+pub trait Strategy: Sync + Send + std::fmt::Debug {
+    /// The schema of a custom resource; `None` for built-in kinds, whose types are in the schema table.
+    fn custom(&self) -> Option<&CustomResource> {
+        None
+    }
+
+    /// Sets default values; runs after decoding, on create and update.
+    fn default(&self, _object: &mut Value) {}
+
+    /// Clears fields that clients must not set on create, such as `status`. `verbs` takes care of the metadata.
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        drop_status(object);
+    }
+
+    /// Restores fields that an update must not change, such as `status`.
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "status");
+    }
+
+    /// Restores everything that a status update must not change: all but `status` and some of the metadata.
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        let status = new.get("status").cloned();
+        let metadata = new.get("metadata").cloned();
+        *new = old.clone();
+        match status {
+            Some(status) => set(new, "", "status", status),
+            None => drop_status(new),
+        }
+        if let Some(metadata) = metadata {
+            new["metadata"] = metadata;
+        }
+    }
+
+    /// Restores everything that an update through `subresource` must not change. Only CertificateSigningRequests and Pods
+    /// have such subresources, besides `status`.
+    fn prepare_for_subresource_update(&self, _new: &mut Value, _old: &Value, _subresource: &str, _ctx: &Context) {}
+
+    /// Validates an object; `verbs` validates the common metadata.
+    fn validate(&self, _object: &Value) -> Vec<FieldError> {
+        Vec::new()
+    }
+
+    /// Validates a new object, after `validate`, by rules that objects stored earlier may break.
+    fn validate_create(&self, _object: &Value) -> Vec<FieldError> {
+        Vec::new()
+    }
+
+    /// Validates a change, such as immutable fields. `validate` has already run on `new`.
+    fn validate_update(&self, _new: &Value, _old: &Value) -> Vec<FieldError> {
+        Vec::new()
+    }
+
+    /// Validates an update of the object or of a subresource that has the object as its body.
+    fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
+        let mut errors = self.validate(new);
+        errors.extend(match target {
+            Target::Main => self.validate_update(new, old),
+            Target::Status | Target::Approval | Target::EphemeralContainers | Target::Resize => {
+                self.validate_subresource_update(new, old, target.subresource())
+            }
+            Target::Exact => Vec::new(),
+        });
+        errors
+    }
+
+    /// Validates a change through a subresource such as `status`. `validate` has already run on `new`.
+    fn validate_subresource_update(&self, _new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
+        Vec::new()
+    }
+
+    /// What the author of an object should know about it, such as the use of deprecated fields.
+    fn warnings(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Validates a name and returns the error message, if any. By default names are DNS-1123 subdomains.
+    fn validate_name(&self, name: &str) -> Option<String> {
+        kontiki_rules::names::dns1123_subdomain(name)
+    }
+
+    /// Whether the change increments `metadata.generation`; by default, when `spec` differs.
+    fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
+        new.get("spec") != old.get("spec")
+    }
+
+    /// Whether objects have `metadata.generation`: true for kinds with both a spec and a status.
+    fn has_generation(&self) -> bool {
+        true
+    }
+
+    /// Whether an update without resourceVersion overwrites the object.
+    fn allows_unconditional_update(&self) -> bool {
+        true
+    }
+
+    /// Whether a PUT creates a missing object.
+    fn allows_create_on_update(&self) -> bool {
+        false
+    }
+
+    /// Converts a stored object to this API version. Only needed for resources with several versions.
+    fn convert_from_storage(&self, _object: &mut Value) {}
+
+    /// Converts an object of this API version to the stored one.
+    fn convert_to_storage(&self, _object: &mut Value) {}
+
+    /// Seconds until the store expires an object, counted from its last write. Only Events expire.
+    fn storage_ttl_s(&self) -> Option<i64> {
+        None
+    }
+
+    /// Seconds between a delete request and the removal of the object; 0 removes it at once. `requested` is the
+    /// client's `gracePeriodSeconds`.
+    fn grace_period_s(&self, _object: &Value, _requested: Option<i64>) -> i64 {
+        0
+    }
+
+    /// How dependents are treated by default: `Background` for most kinds, `Orphan` for ReplicationController and Job.
+    fn default_propagation(&self) -> &'static str {
+        "Background"
+    }
+
+    /// Updates an object that starts to terminate (Namespace: phase Terminating). `verbs` sets `deletionTimestamp`.
+    fn prepare_for_delete(&self, _object: &mut Value, _ctx: &Context) {}
+
+    /// Whether anything besides `metadata.finalizers` blocks removal, such as `spec.finalizers` of a Namespace.
+    fn holds_deletion(&self, _object: &Value) -> bool {
+        false
+    }
+
+    /// Whether a create or update of this object must call [`Strategy::allocate`].
+    fn allocates(&self, _object: &Value) -> bool {
+        false
+    }
+
+    /// Whether two servers must not allocate at the same time. Otherwise, they may rarely choose the same value.
+    fn allocates_exclusively(&self) -> bool {
+        false
+    }
+
+    /// Allocates what must be unique in the cluster (Service: cluster IPs and node ports; Node: addresses for pods). Runs
+    /// after validation. `existing` are all stored objects of the kind, possibly including this one, recognised by uid.
+    /// The caller serialises allocations.
+    fn allocate(
+        &self,
+        _object: &mut Value,
+        _existing: &[&Value],
+        _ranges: &Ranges,
+        _ctx: &Context,
+    ) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// The `autoscaling/v1` Scale of an object; `None` for kinds without the `scale` subresource.
+    fn scale(&self, _object: &Value) -> Option<Value> {
+        None
+    }
+
+    /// Copies `spec.replicas` of a Scale into the object. `verbs` checks the resourceVersion.
+    fn apply_scale(&self, _object: &mut Value, _scale: &Value) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    /// Warning returned for a delete without a propagation policy.
+    fn delete_warning(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Rejects deletion of protected objects, such as the namespace `default`.
+    fn check_delete(&self, _object: &Value) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    fn columns(&self) -> &[Column] {
+        &DEFAULT_COLUMNS
+    }
+
+    /// One cell for each column. `now` is an RFC 3339 time.
+    fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        vec![name_cell(object), age_cell(object, now)]
+    }
+
+    /// `conditions` of the table row, set for finished pods.
+    fn row_conditions(&self, _object: &Value) -> Vec<Value> {
+        Vec::new()
+    }
+
+    /// The selectable fields besides `metadata.name` and `metadata.namespace`, including empty ones.
+    fn selectable_fields(&self, _object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        Vec::new()
+    }
+}
+
+/// For kinds whose status updates must not even change labels: restores everything but `status`.
+pub(super) fn keep_all_but_status(new: &mut Value, old: &Value) {
+    let status = remove(new, "status");
+    let managed_fields = new.get_mut("metadata").and_then(|metadata| remove(metadata, "managedFields"));
+    new.clone_from(old);
+    match status {
+        Some(status) => set(new, "", "status", status),
+        None => drop_status(new),
+    }
+    if let Some(managed_fields) = managed_fields {
+        set(new, "/metadata", "managedFields", managed_fields);
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests over all kinds.
+
+mod lifecycle;
+mod malformed;
+mod schema;

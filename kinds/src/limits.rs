@@ -1,0 +1,10 @@
+//! Limits on objects, each with the effect of reaching it.
+
+/// Total size of an object's annotations.
+pub const ANNOTATIONS_SIZE_MAX: usize = 256 << 10;
+/// Lifetime of Events. No other kind expires.
+pub const EVENT_TTL_S: i64 = 3600;
+/// Terms per selector. More get 400.
+pub const SELECTOR_TERMS_MAX: usize = 1000;
+/// Warnings in one response. Clients reject large headers, so further ones are dropped.
+pub const WARNINGS_MAX: usize = 100;

@@ -1,0 +1,210 @@
+//! Deletes objects, with preconditions, grace periods, finalizers and propagation to dependents.
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::Value;
+
+use super::update::is_finished;
+use super::{meta, set_meta};
+use crate::catalog::{Context, Kind};
+
+/// `DeleteOptions`, merged from body and query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeleteOptions {
+    pub grace_period_s: Option<i64>,
+    pub uid: Option<String>,
+    pub resource_version: Option<String>,
+    /// `Orphan`, `Background`, `Foreground`.
+    pub propagation: Option<String>,
+    pub dry_run: bool,
+}
+
+/// The write that a deletion requires.
+#[derive(Debug, PartialEq)]
+pub enum Deletion {
+    /// Delete the object. Carries its last state.
+    Remove(Value),
+    /// Keep the object, marked for deletion, until its finalizers and grace period are done.
+    Mark(Value),
+    /// The object is already marked for deletion.
+    Unchanged,
+}
+
+impl DeleteOptions {
+    /// Parses a `DeleteOptions` body, or the options in an Eviction.
+    ///
+    /// # Errors
+    /// 422 for invalid values.
+    pub fn from_body(body: &Value) -> Result<Self, ApiError> {
+        let text = |value: &Value| value.as_str().filter(|s| !s.is_empty()).map(str::to_owned);
+        let mut options = Self {
+            grace_period_s: body["gracePeriodSeconds"].as_i64(),
+            uid: text(&body["preconditions"]["uid"]),
+            resource_version: text(&body["preconditions"]["resourceVersion"]),
+            propagation: text(&body["propagationPolicy"]),
+            dry_run: body["dryRun"].as_array().is_some_and(|d| d.iter().any(|v| v == "All")),
+        };
+        if let Some(orphan) = body["orphanDependents"].as_bool() {
+            if options.propagation.is_some() {
+                let why = "orphanDependents and deletionPropagation cannot be both set";
+                return Err(invalid(FieldError::invalid("propagationPolicy", &body["propagationPolicy"], why)));
+            }
+            options.propagation = Some(if orphan { "Orphan" } else { "Background" }.to_owned());
+        }
+        options.check()?;
+        Ok(options)
+    }
+
+    /// # Errors
+    /// 422 for an unknown propagation policy.
+    pub fn check(&self) -> Result<(), ApiError> {
+        match self.propagation.as_deref() {
+            None | Some("Orphan" | "Background" | "Foreground") => Ok(()),
+            Some(other) => {
+                let supported = ["Foreground", "Background", "Orphan", "nil"];
+                Err(invalid(FieldError::not_supported("propagationPolicy", other, &supported)))
+            }
+        }
+    }
+}
+
+fn invalid(error: FieldError) -> ApiError {
+    ApiError::invalid("meta.k8s.io", "DeleteOptions", "", &[error])
+}
+
+/// Plans the deletion of `old`, which includes its `resourceVersion`.
+///
+/// # Errors
+/// 409 for a failed precondition, 403 if the kind forbids the deletion.
+pub fn delete(kind: &Kind, old: &Value, options: &DeleteOptions, ctx: &Context) -> Result<Deletion, ApiError> {
+    check_preconditions(kind, old, options)?;
+    kind.strategy.check_delete(old)?;
+    let requested = options.grace_period_s.map(|s| if s < 0 { 1 } else { s });
+    let mut grace_s = kind.strategy.grace_period_s(old, requested).max(0);
+    let mut new = old.clone();
+    apply_propagation(kind, &mut new, options);
+    let marked = !meta(old, "deletionTimestamp").is_empty();
+    if marked {
+        // A repeated deletion can only shorten the grace period.
+        let running_s = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        grace_s = if options.grace_period_s.is_some() { grace_s.min(running_s) } else { running_s };
+    }
+    let started = if marked {
+        let running_s = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        crate::time::add_s(meta(old, "deletionTimestamp"), -running_s)
+    } else {
+        Some(ctx.now.clone())
+    };
+    let until = started.and_then(|t| crate::time::add_s(&t, grace_s)).unwrap_or_else(|| ctx.now.clone());
+    set_meta(&mut new, "deletionTimestamp", Some(until.into()));
+    set_meta(&mut new, "deletionGracePeriodSeconds", Some(grace_s.into()));
+    if !marked && kind.strategy.has_generation() {
+        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
+        set_meta(&mut new, "generation", Some(generation.into()));
+    }
+    kind.strategy.prepare_for_delete(&mut new, ctx);
+    if is_finished(kind, &new) {
+        return Ok(Deletion::Remove(old.clone()));
+    }
+    if let Some(Value::Object(metadata)) = new.get_mut("metadata") {
+        metadata.sort_keys();
+    }
+    Ok(if super::same(&new, old) { Deletion::Unchanged } else { Deletion::Mark(new) })
+}
+
+fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<(), ApiError> {
+    let name = meta(old, "name");
+    let (uid, version) = (meta(old, "uid"), meta(old, "resourceVersion"));
+    let conflict = |what: &str, wanted: &str, found: &str, cause: &str| {
+        let why = format!(
+            "the {what} in the precondition ({wanted}) does not match the {what} in record ({found}). The object might \
+             have been {cause}"
+        );
+        // Upstream names the kind here, and the resource in all other conflicts.
+        Err(ApiError::conflict(&kind.group, &kind.kind, name, &why))
+    };
+    match (&options.uid, &options.resource_version) {
+        (Some(wanted), _) if wanted != uid => conflict("UID", wanted, uid, "deleted and then recreated"),
+        (_, Some(wanted)) if wanted != version => conflict("ResourceVersion", wanted, version, "modified"),
+        _ => Ok(()),
+    }
+}
+
+/// Stores the propagation policy as a finalizer, from which the garbage collector reads it.
+fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
+    let mut finalizers: Vec<Value> = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let has_policy = finalizers.iter().any(|f| f == "orphan" || f == "foregroundDeletion");
+    let policy = match options.propagation.as_deref() {
+        Some(policy) => policy,
+        // An earlier choice stands unless the client makes a new one.
+        None if has_policy => return,
+        None => kind.strategy.default_propagation(),
+    };
+    finalizers.retain(|f| f != "orphan" && f != "foregroundDeletion");
+    match policy {
+        "Orphan" => finalizers.push("orphan".into()),
+        "Foreground" => finalizers.push("foregroundDeletion".into()),
+        _ => {}
+    }
+    set_meta(object, "finalizers", (!finalizers.is_empty()).then_some(Value::Array(finalizers)));
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::testing::{WIDGET, context, widget};
+    use super::*;
+    use crate::catalog::Strategy;
+
+    #[derive(Debug)]
+    struct Slow;
+    impl Strategy for Slow {
+        fn grace_period_s(&self, _object: &Value, requested: Option<i64>) -> i64 {
+            requested.unwrap_or(30)
+        }
+    }
+
+    fn slow() -> Kind {
+        Kind { strategy: std::sync::Arc::new(Slow), ..WIDGET.clone() }
+    }
+
+    fn options(propagation: &str) -> DeleteOptions {
+        DeleteOptions { propagation: Some(propagation.into()), ..Default::default() }
+    }
+
+    #[test]
+    fn objects_without_finalizers_are_deleted_at_once() {
+        assert!(matches!(delete(&WIDGET, &widget("a"), &options("Background"), &context()), Ok(Deletion::Remove(_))));
+    }
+
+    #[test]
+    fn foreground_and_orphan_deletions_wait_for_the_garbage_collector() {
+        for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {
+            let Ok(Deletion::Mark(marked)) = delete(&WIDGET, &widget("a"), &options(policy), &context()) else {
+                panic!("must be marked")
+            };
+            assert_eq!(marked["metadata"]["finalizers"], json!([finalizer]));
+            assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-31T12:00:00Z");
+            assert_eq!(marked["metadata"]["generation"], 1);
+            assert_eq!(delete(&WIDGET, &marked, &DeleteOptions::default(), &context()), Ok(Deletion::Unchanged));
+        }
+    }
+
+    #[test]
+    fn grace_periods_can_only_be_shortened() {
+        let kind = slow();
+        let with = |s| DeleteOptions { grace_period_s: s, ..Default::default() };
+        let Ok(Deletion::Mark(marked)) = delete(&kind, &widget("a"), &with(None), &context()) else { panic!() };
+        assert_eq!(marked["metadata"]["deletionTimestamp"], "2026-01-31T12:00:30Z");
+        assert_eq!(delete(&kind, &marked, &with(Some(60)), &context()), Ok(Deletion::Unchanged));
+        let Ok(Deletion::Mark(shorter)) = delete(&kind, &marked, &with(Some(5)), &context()) else { panic!() };
+        assert_eq!(shorter["metadata"]["deletionTimestamp"], "2026-01-31T12:00:05Z");
+        assert!(matches!(delete(&kind, &shorter, &with(Some(0)), &context()), Ok(Deletion::Remove(_))));
+    }
+
+    #[test]
+    fn a_wrong_uid_is_a_conflict() {
+        let wrong = DeleteOptions { uid: Some("x".into()), ..Default::default() };
+        assert_eq!(delete(&WIDGET, &widget("a"), &wrong, &context()).unwrap_err().reason, "Conflict");
+    }
+}

@@ -1,0 +1,207 @@
+//! API verbs as pure functions of existing object, request and context.
+//!
+//! The edge reads an object, calls the verb for the new state, writes it if the revision is unchanged, and retries
+//! after a conflict. Conflicts, finalizers, generations, graceful deletion and dry runs can therefore be tested without
+//! a server. [`crate::catalog`] has the rules of each kind, [`kontiki_schema::patch`] the patch formats.
+
+mod create;
+mod delete;
+pub mod list;
+pub(crate) mod metadata;
+pub mod selector;
+pub mod table;
+mod update;
+
+pub use create::{NamespaceState, check_namespace, create, finish_create, prepare_create};
+pub use delete::{DeleteOptions, Deletion, delete};
+pub use update::{Target, Update, finish_update, prepare_update, update};
+
+use serde_json::Value;
+
+use crate::catalog::Kind;
+use kontiki_schema::Gvk;
+use kontiki_schema::status::ApiError;
+use kontiki_schema::table::Table;
+
+/// Removes `null` members at any depth, because Go clients send them for absent fields. Those of custom resources may have
+/// a meaning. Their schema has removed the others.
+pub fn drop_absent(kind: &Kind, object: &mut Value) {
+    if kind.strategy.custom().is_none() {
+        drop_nulls(object);
+    }
+}
+
+/// Removes `null` members at any depth.
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(map) => {
+            map.retain(|_, member| !member.is_null());
+            map.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// `v1` or `coordination.k8s.io/v1`.
+#[must_use]
+pub fn group_version(group: &str, version: &str) -> String {
+    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
+}
+
+/// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and `kind`.
+pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
+    check_type_of(&kind.group, &kind.version, &kind.kind, object)
+}
+
+/// Like [`check_type`], for the body of a subresource.
+pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value) -> Result<(), ApiError> {
+    let wanted_version = group_version(group, version);
+    let Some(map) = object.as_object_mut() else {
+        return Err(ApiError::bad_request("the object provided is unrecognized: it must be a JSON object"));
+    };
+    if let Some(why) = unregistered(&Gvk::new(group, version, kind), map) {
+        return Err(ApiError::bad_request(why));
+    }
+    for (field, wanted) in [("apiVersion", wanted_version.as_str()), ("kind", kind)] {
+        match map.get(field).and_then(Value::as_str) {
+            Some(found) if found == wanted => {}
+            None | Some("") => {
+                map.insert(field.to_owned(), wanted.into());
+            }
+            Some(found) => {
+                let message = match field {
+                    "kind" => format!(
+                        "{found} in version {:?} cannot be handled as a {kind}: expected kind {kind:?}",
+                        map.get("apiVersion").and_then(Value::as_str).unwrap_or_default()
+                    ),
+                    _ => format!(
+                        "the API version in the data ({found}) does not match the expected API version ({wanted})"
+                    ),
+                };
+                return Err(ApiError::bad_request(message));
+            }
+        }
+    }
+    match map.get("metadata") {
+        Some(Value::Object(_)) => Ok(()),
+        None => {
+            map.insert("metadata".into(), Value::Object(serde_json::Map::new()));
+            Ok(())
+        }
+        Some(_) => Err(ApiError::bad_request("metadata must be an object")),
+    }
+}
+
+/// Explains that there is no such kind, where one of the built-in kinds is expected.
+fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option<String> {
+    let text = |field: &str| object.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
+    let expected = group_version(&wanted.group, &wanted.version);
+    let (api_version, kind) = (text("apiVersion").unwrap_or(&expected), text("kind").unwrap_or(&wanted.kind));
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let exists = |gvk: &Gvk| Table::get().kind(gvk).is_some();
+    (exists(wanted) && !exists(&Gvk::new(group, version, kind))).then(|| {
+        format!(
+            "{kind} in version {version:?} cannot be handled as a {}: no kind {kind:?} is registered for version \
+             {api_version:?}",
+            wanted.kind
+        )
+    })
+}
+
+/// A string field of `metadata`, or `""`.
+#[must_use]
+pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+    object.get("metadata").and_then(|m| m.get(field)).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Sets a field of `metadata`. `None` removes it.
+pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    match value {
+        Some(value) => {
+            metadata.insert(field.to_owned(), value);
+        }
+        None => {
+            metadata.shift_remove(field);
+        }
+    }
+}
+
+/// Whether two objects are equal apart from their `resourceVersion`, so that no write is needed.
+#[must_use]
+pub fn same(a: &Value, b: &Value) -> bool {
+    let stripped = |object: &Value| {
+        let mut object = object.clone();
+        set_meta(&mut object, "resourceVersion", None);
+        object
+    };
+    stripped(a) == stripped(b)
+}
+
+#[cfg(test)]
+pub mod testing {
+    //! A namespaced kind with spec and status for tests.
+
+    use std::sync::{Arc, LazyLock};
+
+    use serde_json::{Value, json};
+
+    use crate::catalog::{Context, Kind, Strategy, User};
+
+    #[derive(Debug)]
+    pub(crate) struct Plain;
+    impl Strategy for Plain {}
+
+    pub(crate) static WIDGET: LazyLock<Kind> = LazyLock::new(|| Kind {
+        group: "test.io".to_owned(),
+        version: "v1".to_owned(),
+        kind: "Widget".to_owned(),
+        resource: "widgets".to_owned(),
+        singular: "widget".to_owned(),
+        short_names: Vec::new(),
+        categories: Vec::new(),
+        namespaced: true,
+        verbs: Vec::new(),
+        storage_prefix: "widgets".to_owned(),
+        returns_deleted: false,
+        subresources: Vec::new(),
+        strategy: Arc::new(Plain),
+    });
+
+    pub(crate) fn context() -> Context {
+        Context {
+            now: "2026-01-31T12:00:00Z".into(),
+            uid: "6f1b1f6e-0000-4000-8000-000000000001".into(),
+            name_suffix: "x7k2p".into(),
+            user: User { name: "admin".into(), groups: vec![] },
+        }
+    }
+
+    pub(crate) fn widget(name: &str) -> Value {
+        json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {"name": name, "namespace": "default"}})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nulls_are_removed_at_any_depth() {
+        let mut value = json!({"a": null, "b": {"c": null, "d": [{"e": null}]}});
+        drop_nulls(&mut value);
+        assert_eq!(value, json!({"b": {"d": [{}]}}));
+    }
+
+    #[test]
+    fn bodies_of_another_kind_are_rejected() {
+        let mut other = json!({"apiVersion": "test.io/v1", "kind": "Gadget"});
+        assert_eq!(check_type(&testing::WIDGET, &mut other).unwrap_err().code, 400);
+        let mut untyped = json!({});
+        check_type(&testing::WIDGET, &mut untyped).unwrap();
+        assert_eq!(untyped, json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {}}));
+    }
+}

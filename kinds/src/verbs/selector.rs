@@ -1,0 +1,288 @@
+//! Label and field selectors.
+
+use std::collections::BTreeSet;
+
+use kontiki_schema::status::ApiError;
+
+use crate::catalog::label_selector;
+use crate::limits;
+
+/// Requirements such as `k=v`, `k in (a,b)` and `!k`, which must all match.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LabelSelector(Vec<LabelTerm>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LabelTerm {
+    key: String,
+    test: LabelTest,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LabelTest {
+    Exists,
+    Absent,
+    In(BTreeSet<String>),
+    /// Also matches objects without the label, as in Kubernetes.
+    NotIn(BTreeSet<String>),
+    Greater(i64),
+    Less(i64),
+}
+
+/// Requirements `k=v` and `k!=v` on a kind's selectable fields, which must all match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FieldSelector(Vec<FieldTerm>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct FieldTerm {
+    field: String,
+    equal: bool,
+    value: String,
+}
+
+impl LabelSelector {
+    /// # Errors
+    /// 400 for a syntax error.
+    pub fn parse(text: &str) -> Result<Self, ApiError> {
+        let mut terms = Vec::new();
+        for term in within_limit(split_terms(text))? {
+            terms.push(label_term(term).ok_or_else(|| unparsable(text, term))?);
+        }
+        Ok(Self(terms))
+    }
+
+    /// Reads a `LabelSelector` object. `None` if it is invalid.
+    pub fn of_object(selector: impl serde::Serialize) -> Option<Self> {
+        let selector = serde_json::to_value(selector).ok()?;
+        Self::parse(&label_selector::syntax(&selector)).ok()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// A label that every selected object has, with its possible values. An index can use it to find the objects.
+    #[must_use]
+    pub fn pinned(&self) -> Option<(&str, &BTreeSet<String>)> {
+        let pinned = self.0.iter().filter_map(|term| match &term.test {
+            LabelTest::In(values) => Some((term.key.as_str(), values)),
+            _ => None,
+        });
+        pinned.min_by_key(|(_, values)| values.len())
+    }
+
+    /// `value_of` looks up a label.
+    pub fn matches<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.0.iter().all(|term| {
+            let value = value_of(&term.key);
+            match &term.test {
+                LabelTest::Exists => value.is_some(),
+                LabelTest::Absent => value.is_none(),
+                LabelTest::In(list) => value.is_some_and(|v| list.contains(v)),
+                LabelTest::NotIn(list) => value.is_none_or(|v| !list.contains(v)),
+                LabelTest::Greater(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v > *than),
+                LabelTest::Less(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v < *than),
+            }
+        })
+    }
+}
+
+/// Bounded, because a list evaluates every term for every object.
+fn within_limit(terms: Vec<&str>) -> Result<Vec<&str>, ApiError> {
+    match terms.len() > limits::SELECTOR_TERMS_MAX {
+        true => Err(ApiError::bad_request(format!("a selector has at most {} terms", limits::SELECTOR_TERMS_MAX))),
+        false => Ok(terms),
+    }
+}
+
+fn unparsable(text: &str, term: &str) -> ApiError {
+    ApiError::bad_request(format!("unable to parse requirement: {term:?} in label selector {text:?}"))
+}
+
+/// Splits at commas outside parentheses, and skips empty terms.
+fn split_terms(text: &str) -> Vec<&str> {
+    let mut terms = Vec::new();
+    let (mut depth, mut start) = (0_usize, 0);
+    for (at, c) in text.char_indices() {
+        match c {
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            ',' if depth == 0 => {
+                terms.push(&text[start..at]);
+                start = at + 1;
+            }
+            _ => {}
+        }
+    }
+    terms.push(&text[start..]);
+    terms.into_iter().map(str::trim).filter(|t| !t.is_empty()).collect()
+}
+
+fn label_term(term: &str) -> Option<LabelTerm> {
+    let make = |key: &str, test| {
+        let key = key.trim();
+        kontiki_rules::names::qualified_name(key).is_none().then(|| LabelTerm { key: key.to_owned(), test })
+    };
+    if let Some(key) = term.strip_prefix('!') {
+        return make(key, LabelTest::Absent);
+    }
+    if let Some(open) = term.find('(') {
+        let list = term[open + 1..].strip_suffix(')')?.split(',').map(|v| v.trim().to_owned()).collect();
+        let mut words = term[..open].split_whitespace();
+        let (key, operator) = (words.next()?, words.next()?);
+        if words.next().is_some() {
+            return None;
+        }
+        return match operator {
+            "in" => make(key, LabelTest::In(list)),
+            "notin" => make(key, LabelTest::NotIn(list)),
+            _ => None,
+        };
+    }
+    if let Some((key, value)) = term.split_once("!=") {
+        return make(key, LabelTest::NotIn([label_value(value)?].into()));
+    }
+    if let Some((key, value)) = term.split_once("==").or_else(|| term.split_once('=')) {
+        return make(key, LabelTest::In([label_value(value)?].into()));
+    }
+    if let Some((key, value)) = term.split_once('>') {
+        return make(key, LabelTest::Greater(value.trim().parse().ok()?));
+    }
+    if let Some((key, value)) = term.split_once('<') {
+        return make(key, LabelTest::Less(value.trim().parse().ok()?));
+    }
+    make(term, LabelTest::Exists)
+}
+
+fn label_value(text: &str) -> Option<String> {
+    let text = text.trim();
+    kontiki_rules::names::label_value(text).is_none().then(|| text.to_owned())
+}
+
+impl FieldSelector {
+    /// # Errors
+    /// 400 for a syntax error.
+    pub fn parse(text: &str) -> Result<Self, ApiError> {
+        let mut terms = Vec::new();
+        for term in within_limit(split_escaped(text))? {
+            if term.is_empty() {
+                continue;
+            }
+            let (field, equal, value) = if let Some((field, value)) = term.split_once("!=") {
+                (field, false, value)
+            } else if let Some((field, value)) = term.split_once("==").or_else(|| term.split_once('=')) {
+                (field, true, value)
+            } else {
+                let why = format!("invalid selector: '{text}'; can't understand '{term}'");
+                return Err(ApiError::bad_request(why));
+            };
+            terms.push(FieldTerm { field: field.trim().to_owned(), equal, value: unescape(value) });
+        }
+        Ok(Self(terms))
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The selected fields.
+    pub fn fields(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|t| t.field.as_str())
+    }
+
+    /// The value that an equality requires for `field`, if any.
+    #[must_use]
+    pub fn pinned(&self, field: &str) -> Option<&str> {
+        self.0.iter().find(|t| t.equal && t.field == field).map(|t| t.value.as_str())
+    }
+
+    /// `value_of` looks up a field. Unknown fields are empty.
+    pub fn matches<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
+        self.0.iter().all(|t| (value_of(&t.field).unwrap_or_default() == t.value) == t.equal)
+    }
+}
+
+/// Splits at unescaped commas.
+fn split_escaped(text: &str) -> Vec<&str> {
+    let mut terms = Vec::new();
+    let (mut start, mut escaped) = (0, false);
+    for (at, c) in text.char_indices() {
+        match c {
+            _ if escaped => escaped = false,
+            '\\' => escaped = true,
+            ',' => {
+                terms.push(&text[start..at]);
+                start = at + 1;
+            }
+            _ => {}
+        }
+    }
+    terms.push(&text[start..]);
+    terms
+}
+
+fn unescape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        out.push(if c == '\\' { chars.next().unwrap_or('\\') } else { c });
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(selector: &str, labels: &[(&str, &str)]) -> bool {
+        let selector = LabelSelector::parse(selector).unwrap();
+        selector.matches(|key| labels.iter().find(|(k, _)| *k == key).map(|(_, v)| *v))
+    }
+
+    #[test]
+    fn label_selectors_match_as_in_kubernetes() {
+        let web = [("app", "web"), ("tier", "1")];
+        for (selector, expected) in [
+            ("", true),
+            ("app=web", true),
+            ("app==web,tier=1", true),
+            ("app=web, tier=2", false),
+            ("app!=web", false),
+            ("other!=x", true),
+            ("app in (web, db)", true),
+            ("app notin (web,db)", false),
+            ("other notin (a)", true),
+            ("app", true),
+            ("!app", false),
+            ("!other", true),
+            ("tier>0", true),
+            ("tier<1", false),
+            ("app=", false),
+        ] {
+            assert_eq!(labels(selector, &web), expected, "{selector}");
+        }
+        assert!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX)).is_ok());
+        assert_eq!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX + 1)).unwrap_err().code, 400);
+        for wrong in ["app in web", "a b", "app=a b", "=x", "app like (a)"] {
+            assert_eq!(LabelSelector::parse(wrong).unwrap_err().code, 400, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn field_selectors_match_and_pin_values() {
+        let selector = FieldSelector::parse("spec.nodeName=n1,status.phase!=Failed,x=a\\,b").unwrap();
+        assert_eq!(selector.pinned("spec.nodeName"), Some("n1"));
+        let matches = |phase: &'static str| {
+            selector.matches(|field| match field {
+                "spec.nodeName" => Some("n1"),
+                "status.phase" => Some(phase),
+                "x" => Some("a,b"),
+                _ => None,
+            })
+        };
+        assert!(matches("Running"));
+        assert!(!matches("Failed"));
+        assert_eq!(FieldSelector::parse("nonsense").unwrap_err().code, 400);
+    }
+}

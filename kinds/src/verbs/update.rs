@@ -1,0 +1,245 @@
+//! Updates objects through the main endpoint or a subresource. Patches are applied before.
+
+use kontiki_schema::status::{ApiError, FieldError};
+use serde_json::Value;
+
+use super::create::reject_invalid;
+use super::{check_type, drop_absent, meta, metadata, same, set_meta};
+use crate::catalog::{Context, Kind};
+
+/// The updated endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Main,
+    Status,
+    /// Of CertificateSigningRequests.
+    Approval,
+    /// Of Pods.
+    EphemeralContainers,
+    /// Of Pods.
+    Resize,
+    /// A subresource that has computed the whole object (finalize, binding, scale).
+    Exact,
+}
+
+impl Target {
+    /// The target of a subresource whose body is the whole object.
+    #[must_use]
+    pub fn of_subresource(subresource: &str) -> Option<Self> {
+        [Self::Status, Self::Approval, Self::EphemeralContainers, Self::Resize]
+            .into_iter()
+            .find(|target| target.subresource() == subresource)
+    }
+
+    /// The subresource in the path of the request; empty for the object itself.
+    #[must_use]
+    pub fn subresource(self) -> &'static str {
+        match self {
+            Self::Main | Self::Exact => "",
+            Self::Status => "status",
+            Self::Approval => "approval",
+            Self::EphemeralContainers => "ephemeralcontainers",
+            Self::Resize => "resize",
+        }
+    }
+}
+
+/// The write that an update requires.
+#[derive(Debug, PartialEq)]
+pub enum Update {
+    /// No change: the object keeps its `resourceVersion`.
+    Unchanged,
+    Write(Value),
+    /// Delete the object, because its last finalizer was removed. Carries its last state.
+    Remove(Value),
+}
+
+/// Plans the replacement of `old` by `new`. `old` includes its `resourceVersion`. The edge runs the two halves itself, with
+/// admission in between.
+///
+/// # Errors
+/// 400, 409 or 422 for an invalid update.
+pub fn update(
+    kind: &Kind,
+    namespace: Option<&str>,
+    old: &Value,
+    new: Value,
+    target: Target,
+    ctx: &Context,
+) -> Result<Update, ApiError> {
+    finish_update(kind, old, prepare_update(kind, namespace, old, new, target, ctx)?, target)
+}
+
+/// The first half of an update: restores what it must not change, and sets defaults.
+///
+/// # Errors
+/// 400 for a body that does not fit its path, 409 for a stale one.
+pub fn prepare_update(
+    kind: &Kind,
+    namespace: Option<&str>,
+    old: &Value,
+    mut new: Value,
+    target: Target,
+    ctx: &Context,
+) -> Result<Value, ApiError> {
+    check_type(kind, &mut new)?;
+    drop_absent(kind, &mut new);
+    metadata::for_update(kind, namespace, &mut new, old)?;
+    check_resource_version(kind, old, &new, target)?;
+    match target {
+        Target::Main => kind.strategy.prepare_for_update(&mut new, old, ctx),
+        Target::Status => kind.strategy.prepare_for_status_update(&mut new, old, ctx),
+        Target::Approval | Target::EphemeralContainers | Target::Resize => {
+            kind.strategy.prepare_for_subresource_update(&mut new, old, target.subresource(), ctx);
+        }
+        Target::Exact => {}
+    }
+    kind.strategy.default(&mut new);
+    Ok(new)
+}
+
+/// The second half: defaults for what admission has added, validation, and the generation.
+///
+/// # Errors
+/// 422 for an invalid update.
+pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -> Result<Update, ApiError> {
+    kind.strategy.default(&mut new);
+    kind.type_ref().complete(&mut new);
+    let mut errors = metadata::validate(kind, &new);
+    errors.extend(added_finalizers(&new, old));
+    if target != Target::Exact {
+        errors.extend(kind.strategy.validate_change(&new, old, target));
+    }
+    reject_invalid(kind, &new, &errors)?;
+    if !matches!(target, Target::Status | Target::Approval)
+        && kind.strategy.has_generation()
+        && kind.strategy.bumps_generation(&new, old)
+    {
+        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
+        set_meta(&mut new, "generation", Some(generation.into()));
+    }
+    set_meta(&mut new, "resourceVersion", Some(meta(old, "resourceVersion").into()));
+    metadata::order(&mut new);
+    if is_finished(kind, &new) {
+        return Ok(Update::Remove(new));
+    }
+    Ok(if same(&new, old) { Update::Unchanged } else { Update::Write(new) })
+}
+
+fn check_resource_version(kind: &Kind, old: &Value, new: &Value, target: Target) -> Result<(), ApiError> {
+    let name = meta(old, "name");
+    match meta(new, "resourceVersion") {
+        "" | "0" if kind.strategy.allows_unconditional_update() || target == Target::Exact => Ok(()),
+        "" | "0" => {
+            let error = FieldError::invalid("metadata.resourceVersion", &0.into(), "must be specified for an update");
+            Err(ApiError::invalid(&kind.group, &kind.resource, name, &[error]))
+        }
+        given if given == meta(old, "resourceVersion") => Ok(()),
+        given if given.parse::<u64>().is_err() => {
+            let error = FieldError::invalid("metadata.resourceVersion", &given.into(), "must be an integer");
+            Err(ApiError::invalid(&kind.group, &kind.kind, name, &[error]))
+        }
+        _ => Err(ApiError::stale(&kind.group, &kind.resource, name)),
+    }
+}
+
+/// No finalizers can be added during deletion.
+fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
+    if meta(old, "deletionTimestamp").is_empty() {
+        return None;
+    }
+    let list = |object: &Value| object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let before = list(old);
+    let added: Vec<Value> = list(new).into_iter().filter(|f| !before.contains(f)).collect();
+    (!added.is_empty()).then(|| {
+        let names = added.iter().map(Value::to_string).collect::<Vec<_>>().join(", ");
+        let why = format!(
+            "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{names}}}"
+        );
+        FieldError::forbidden("metadata.finalizers", &why)
+    })
+}
+
+/// Whether the object is marked for deletion and nothing delays it any more.
+pub(super) fn is_finished(kind: &Kind, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    metadata.get("deletionTimestamp").is_some()
+        && metadata["finalizers"].as_array().is_none_or(Vec::is_empty)
+        && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
+        && !kind.strategy.holds_deletion(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::testing::{WIDGET, context, widget};
+    use super::*;
+
+    fn stored() -> Value {
+        let mut object = super::super::create(&WIDGET, Some("default"), widget("a"), &context()).unwrap();
+        object["spec"] = json!({"size": 1});
+        object["status"] = json!({"ready": true});
+        object["metadata"]["resourceVersion"] = "7".into();
+        object
+    }
+
+    fn run(new: Value, target: Target) -> Result<Update, ApiError> {
+        update(&WIDGET, Some("default"), &stored(), new, target, &context())
+    }
+
+    #[test]
+    fn unchanged_objects_are_not_written() {
+        assert_eq!(run(stored(), Target::Main).unwrap(), Update::Unchanged);
+        let mut without_version = widget("a");
+        without_version["spec"] = json!({"size": 1});
+        assert_eq!(run(without_version, Target::Main).unwrap(), Update::Unchanged);
+    }
+
+    #[test]
+    fn spec_changes_increment_the_generation_and_keep_the_status() {
+        let mut new = stored();
+        new["spec"]["size"] = 2.into();
+        new["status"] = json!({"ready": false});
+        let Update::Write(written) = run(new, Target::Main).unwrap() else { panic!("must write") };
+        assert_eq!(written["metadata"]["generation"], 2);
+        assert_eq!(written["status"], json!({"ready": true}));
+    }
+
+    #[test]
+    fn the_status_endpoint_only_changes_the_status() {
+        let mut new = stored();
+        new["spec"]["size"] = 2.into();
+        new["status"] = json!({"ready": false});
+        let Update::Write(written) = run(new, Target::Status).unwrap() else { panic!("must write") };
+        assert_eq!(written["metadata"]["generation"], 1);
+        assert_eq!(written["spec"], json!({"size": 1}));
+        assert_eq!(written["status"], json!({"ready": false}));
+    }
+
+    #[test]
+    fn stale_revisions_and_other_uids_are_conflicts() {
+        let mut stale = stored();
+        stale["metadata"]["resourceVersion"] = "6".into();
+        assert_eq!(run(stale, Target::Main).unwrap_err().reason, "Conflict");
+        let mut other = stored();
+        other["metadata"]["uid"] = "other".into();
+        assert_eq!(run(other, Target::Main).unwrap_err().reason, "Conflict");
+    }
+
+    #[test]
+    fn removing_the_last_finalizer_deletes_the_object() {
+        let mut old = stored();
+        old["metadata"]["deletionTimestamp"] = "2026-01-31T12:00:00Z".into();
+        old["metadata"]["deletionGracePeriodSeconds"] = 0.into();
+        old["metadata"]["finalizers"] = json!(["test.io/hold"]);
+        let mut new = old.clone();
+        new["metadata"]["finalizers"] = json!([]);
+        let done = update(&WIDGET, Some("default"), &old, new, Target::Main, &context()).unwrap();
+        assert!(matches!(done, Update::Remove(_)));
+        let mut more = old.clone();
+        more["metadata"]["finalizers"] = json!(["test.io/hold", "test.io/more"]);
+        let refused = update(&WIDGET, Some("default"), &old, more, Target::Main, &context()).unwrap_err();
+        assert_eq!(refused.code, 422);
+    }
+}
