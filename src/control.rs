@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use kontiki_control::authentication::provider::{self, Provider};
 use kontiki_control::io::etcd::Storage;
 use kontiki_control::io::join::API_PORT;
 use kontiki_control::io::pki;
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
+use kontiki_control::server::PodNetwork;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,19 +32,34 @@ pub struct Settings {
     /// --data-dir].
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
+    /// File with the OpenID Connect providers whose tokens are accepted: an AuthenticationConfiguration, as for
+    /// kube-apiserver.
+    #[arg(long, value_name = "FILE", value_parser = providers)]
+    pub authentication_config: Option<Providers>,
+    /// Addresses of all pods; the same for all servers. Each node gets 256 of them. Must not contain addresses of machines.
+    #[arg(long, value_name = "RANGE", default_value = "10.244.0.0/16")]
+    pub pod_network: PodNetwork,
     /// Seconds without a heartbeat after which a node becomes NotReady.
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, default_value_t = 4)]
     pub node_grace: u64,
-    /// Seconds before pods without their own toleration are evicted from an unreachable node [default: 300, as in
-    /// Kubernetes].
-    #[arg(long)]
-    pub unreachable_toleration: Option<i64>,
+    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Kubernetes waits for 300.
+    #[arg(long, default_value_t = 0)]
+    pub unreachable_toleration: i64,
     /// Lifetime of the certificates that this server issues, in seconds.
     #[arg(long, hide = true)]
     pub certificate_lifetime: Option<u64>,
     /// Exit when the parent process exits.
     #[arg(long, hide = true)]
     pub end_with_parent: bool,
+}
+
+/// The content of `--authentication-config`.
+#[derive(Clone, Debug, Default)]
+pub struct Providers(Vec<Provider>);
+
+fn providers(path: &str) -> Result<Providers, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    provider::read(&text).map(Providers)
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -79,12 +96,12 @@ impl Settings {
     pub fn config(&self, listen: SocketAddr, data_dir: &Path) -> ControlConfig {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.advertise.clone_from(&self.api_advertise);
+        config.ranges.pods = Some(self.pod_network);
+        config.providers = self.authentication_config.clone().unwrap_or_default().0;
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.node_grace = Duration::from_secs(self.node_grace);
-        config.controllers.unreachable_toleration_s = self.unreachable_toleration;
-        if self.unreachable_toleration.is_some() {
-            config.controllers.force_remove_after = Some(Duration::from_secs(self.node_grace));
-        }
+        config.controllers.unreachable_toleration_s = Some(self.unreachable_toleration);
+        config.controllers.force_remove_after = Some(Duration::from_secs(self.node_grace));
         config
     }
 

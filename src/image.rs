@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kontiki_node_agent::image::import::import;
+use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
+use kontiki_node_agent::image::{Image, Images as _};
 use kontiki_node_agent::io::directory::make_private;
+use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 
 #[derive(clap::Args, Clone, Debug)]
@@ -21,6 +24,13 @@ pub struct Arguments {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Action {
+    /// Pull an image from its registry, before a pod needs it.
+    Pull {
+        name: String,
+        /// Credentials, as `docker login` writes them to ~/.docker/config.json.
+        #[arg(long, value_name = "FILE")]
+        docker_config: Option<PathBuf>,
+    },
     /// Import an OCI layout, a docker archive or a root filesystem as a tar file.
     Import {
         /// The archive, or the directory of an OCI layout.
@@ -62,9 +72,27 @@ pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
     Ok(())
 }
 
+fn pull(data_dir: &Path, name: &str, docker_config: Option<&Path>) -> Result<Image> {
+    let credentials = match docker_config {
+        Some(path) => {
+            let text = std::fs::read(path).with_context(|| format!("--docker-config {}", path.display()))?;
+            pull_secrets::of_docker_config(&text)
+        }
+        None => Vec::new(),
+    };
+    open(data_dir)?;
+    let images = PullingStore::open(&store_dir(data_dir)).context("cannot open the image store")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(runtime.block_on(images.pull(name, &credentials))?)
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     let store = open(&arguments.data_dir)?;
     match &arguments.action {
+        Action::Pull { name, docker_config } => {
+            let image = pull(&arguments.data_dir, name, docker_config.as_deref())?;
+            println!("{} {}", image.repo_tags.join(","), image.id);
+        }
         Action::Import { path, name } => {
             for image in import(&store, path, name.as_deref())? {
                 println!("{} {}", image.repo_tags.join(","), image.id);

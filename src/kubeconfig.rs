@@ -79,7 +79,21 @@ async fn in_store(endpoints: &[String], access: &Access) -> Result<ClusterPki> {
     Err(last.context("--etcd-servers names no endpoint")?)
 }
 
-/// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all `servers` respond.
+/// An administrator's configuration: that of `path`, KUBECONFIG, or a server on this machine.
+pub async fn load(path: Option<&Path>) -> Result<kube::Config> {
+    let own = Path::new(DATA_DIR).join("admin.kubeconfig");
+    let file = match path {
+        Some(path) => Kubeconfig::read_from(path).with_context(|| format!("--kubeconfig {}", path.display()))?,
+        None => match Kubeconfig::from_env().context("KUBECONFIG")? {
+            Some(file) => file,
+            None => Kubeconfig::read_from(&own)
+                .with_context(|| format!("cannot read {}; set --kubeconfig or KUBECONFIG", own.display()))?,
+        },
+    };
+    kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+}
+
+/// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all `servers` are ready.
 pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
     let file = Kubeconfig::read_from(path).context("cannot read the kubeconfig")?;
     if file.contexts.len() < servers {
@@ -89,7 +103,9 @@ pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
     for context in &file.contexts {
         let options = KubeConfigOptions { context: Some(context.name.clone()), ..KubeConfigOptions::default() };
         let config = kube::Config::from_custom_kubeconfig(file.clone(), &options).await?;
-        let nodes = Api::<Node>::all(kube::Client::try_from(config)?).list(&ListParams::default()).await?;
+        let client = kube::Client::try_from(config)?;
+        client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
+        let nodes = Api::<Node>::all(client).list(&ListParams::default()).await?;
         ready = ready.min(nodes.items.iter().filter(|node| is_ready(node)).count());
     }
     Ok(ready)

@@ -23,6 +23,7 @@ mod signals;
 mod snapshot;
 mod store;
 mod token;
+mod why;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -55,6 +56,8 @@ enum Command {
     Control(control::Arguments),
     /// Run pods on this Linux machine.
     NodeAgent(node_agent::Arguments),
+    /// Explain, node by node, where a pod can run and what is in its way.
+    Why(why::Arguments),
     /// Create, list and delete the tokens that machines use to join the cluster.
     Token(token::Arguments),
     /// Create a kubeconfig for an administrator or a node agent.
@@ -108,6 +111,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::Control(arguments) => control::run(&arguments),
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
+        Command::Why(arguments) => why::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Image(arguments) => image::run(&arguments),

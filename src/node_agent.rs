@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess};
+use kontiki_node_agent::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::image::pull::PullingStore;
+use kontiki_node_agent::pod_network::routes::Mode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -47,15 +49,33 @@ pub struct Arguments {
     /// them].
     #[arg(long)]
     address: Option<IpAddr>,
-    /// Name of the bridge that pods are attached to; 15 bytes at most.
+    /// Name of the bridge that pods are attached to; 12 bytes at most.
     #[arg(long, default_value = "kontiki0")]
     bridge: String,
-    /// Address range for pods, instead of the Node's spec.podCIDR.
+    /// Address on which to serve Ingresses over HTTP. The port is open only while there are any.
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:80")]
+    ingress_http_address: SocketAddr,
+    /// Address on which to serve Ingresses over HTTPS.
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:443")]
+    ingress_https_address: SocketAddr,
+    /// Do not serve Ingresses on this node.
     #[arg(long)]
-    pod_cidr: Option<String>,
+    no_ingress: bool,
+    /// How pods reach those of other machines. `auto` sends packets directly to machines on the same link, and wraps those
+    /// to others in VXLAN; `vxlan` wraps all; `routes` leaves other links to the routers; `none` leaves everything to
+    /// another program. The same for all nodes.
+    #[arg(long, default_value = "auto", value_name = "auto|routes|vxlan|none")]
+    network: Mode,
+    /// Evict pods while the node has less available than this, in the kubelet's syntax.
+    #[arg(long, value_name = "SIGNAL<AMOUNT,…", default_value = threshold::DEFAULT)]
+    eviction_hard: Thresholds,
     /// Seconds between renewals of the node's Lease.
-    #[arg(long, default_value_t = 10.0)]
+    #[arg(long, default_value_t = 1.0)]
     lease_renew: f64,
+    /// Seconds without a renewal after which the Lease expires. The agent then ends the node's pods of StatefulSets, so
+    /// that the cluster can start them on other nodes.
+    #[arg(long, default_value_t = 20)]
+    lease_duration: u64,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     image: Vec<String>,
@@ -73,8 +93,22 @@ pub struct Arguments {
     log_level: String,
 }
 
+/// Without time for a second attempt, one lost request would end the pods of StatefulSets.
+fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
+    if renew_s <= 0.0 {
+        bail!("--lease-renew must be more than 0 seconds");
+    }
+    if (duration_s as f64) < 2.0 * renew_s {
+        bail!(
+            "--lease-duration {duration_s} is too short: it must be at least twice --lease-renew, which is {renew_s}"
+        );
+    }
+    Ok(())
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
+    check_lease(arguments.lease_renew, arguments.lease_duration)?;
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -124,7 +158,11 @@ impl Arguments {
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
         config.address = address;
         config.bridge.clone_from(&self.bridge);
-        config.pod_cidr.clone_from(&self.pod_cidr);
+        config.lease_duration = Duration::from_secs(self.lease_duration);
+        config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
+        config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
+        config.network = self.network;
+        config.eviction_hard.clone_from(&self.eviction_hard);
         config.lease_renew_interval = Duration::try_from_secs_f64(self.lease_renew).context("--lease-renew")?;
         Ok(config)
     }
@@ -150,5 +188,19 @@ impl Arguments {
         let identity = (credentials.node_name.clone(), credentials.access());
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(credentials.keep()));
         Ok(identity)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_lease;
+
+    #[test]
+    fn a_lease_outlasts_a_lost_renewal() {
+        for (renew_s, duration_s, is_valid) in
+            [(1.0, 20, true), (10.0, 20, true), (10.0, 19, false), (1.0, 0, false), (0.0, 20, false), (-1.0, 20, false)]
+        {
+            assert_eq!(check_lease(renew_s, duration_s).is_ok(), is_valid, "{renew_s} {duration_s}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 //! the API.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -12,10 +12,8 @@ use kontiki_control::join::token::{Fingerprint, NAMESPACE, SECRET_TYPE, StoredTo
 use kontiki_control::join::{JoinToken, Role};
 use kontiki_store::config::duration;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use crate::net;
-use crate::server::DATA_DIR;
+use crate::{kubeconfig, net};
 
 /// Time to retry while a new cluster starts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,7 +56,7 @@ enum Command {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let config = config(arguments.kubeconfig.as_deref()).await?;
+        let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
             Command::Create { role, ttl, description } => {
@@ -78,19 +76,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
         Ok(())
     })
-}
-
-async fn config(path: Option<&Path>) -> Result<kube::Config> {
-    let own = Path::new(DATA_DIR).join("admin.kubeconfig");
-    let file = match path {
-        Some(path) => Kubeconfig::read_from(path).with_context(|| format!("--kubeconfig {}", path.display()))?,
-        None => match Kubeconfig::from_env().context("KUBECONFIG")? {
-            Some(file) => file,
-            None => Kubeconfig::read_from(&own)
-                .with_context(|| format!("cannot read {}; set --kubeconfig or KUBECONFIG", own.display()))?,
-        },
-    };
-    kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
 }
 
 /// Creates a token and its Secret. Retries while a new cluster starts.

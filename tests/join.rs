@@ -47,13 +47,16 @@ fn machines_join_with_the_printed_commands() {
         Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
     });
     second.spawn("server", &lines[0]);
-    third.spawn("agent", &lines[1]);
+    // The machines share the disk of this one, which may be almost full.
+    third.spawn("agent", &format!("{} --eviction-hard 'memory.available<100Mi'", lines[1]));
     await_output(first, &format!("{KUBECTL} get nodes --no-headers"), |out| {
         out.contains("third") && out.contains(" Ready")
     });
     await_output(second, &format!("{ETCDCTL} member list"), |out| out.matches(", started, ").count() == 2);
     await_output(second, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
     a_pod_runs(first, third, &image);
+    second.spawn("agent", &lines[1]);
+    pods_of_both_agents_reach_each_other(first, [second, third], &image);
     unauthenticated_clients_are_rejected(first);
     secrets_are_private_and_not_logged(&machines, &lines);
     a_restart_needs_no_token(second, third);
@@ -79,6 +82,31 @@ fn a_pod_runs(server: &Machine, agent: &Machine, image: &Path) {
     // Served by the agent on the other machine.
     assert_eq!(server.succeed(&format!("{KUBECTL} logs hello")), "hello from hello\n");
     server.succeed(&format!("{KUBECTL} delete pod hello"));
+}
+
+fn pods_of_both_agents_reach_each_other(server: &Machine, agents: [&Machine; 2], image: &Path) {
+    let manifest = image.with_file_name("pods.yaml");
+    let apply = |name: &str, node: &str, script: &str| {
+        let container = format!("{{name: c, image: busybox, command: [sh, -c, {script:?}]}}");
+        let spec = format!("{{nodeName: {node}, restartPolicy: Never, containers: [{container}]}}");
+        let pod = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {spec}\n");
+        std::fs::write(&manifest, pod).unwrap();
+        server.succeed(&format!("{KUBECTL} apply -f {}", manifest.display()));
+    };
+    let [web, client] = agents;
+    let nodes = format!("{KUBECTL} get nodes -o 'jsonpath={{.items[*].spec.podCIDR}}'");
+    await_output(server, &nodes, |out| out.split(' ').count() == 2);
+    web.succeed(&format!("kontiki image import --name busybox {}", image.display()));
+    apply("web", "second", "echo hello from another machine > index.html; httpd -f");
+    let field = |pod: &str, field: &str| format!("{KUBECTL} get pod {pod} -o jsonpath={{.status.{field}}}");
+    await_output(server, &field("web", "phase"), |out| out == "Running");
+    let address = server.succeed(&field("web", "podIP"));
+    apply("client", "third", &format!("until wget -qO- http://{address}; do sleep 0.1; done"));
+    await_output(server, &field("client", "phase"), |out| out == "Succeeded");
+    assert!(server.succeed(&format!("{KUBECTL} logs client")).contains("hello from another machine"));
+    let routes = client.succeed("busybox ip route");
+    assert!(routes.contains(&format!("via {}", web.address)), "{routes}");
+    server.succeed(&format!("{KUBECTL} delete pod web client"));
 }
 
 /// Checks that unauthenticated clients are rejected, from another machine and from the server's own.
@@ -295,14 +323,14 @@ fn a_man_in_the_middle_does_not_get_the_token() {
 #[test]
 fn certificates_are_renewed_without_interruption() {
     const LIFETIME: Duration = Duration::from_secs(20);
-    let server = Server::start(&["--certificate-lifetime", "20"]);
+    let server = Server::start(&["--certificate-lifetime", "20", "--pod-network", "10.99.0.0/24"]);
     let begun = Instant::now();
     let agent_dir = server.dir.path().join("agent");
     let run_dir = server.dir.path().join("run");
     let agent = |further: &[&str]| {
         let mut command = Command::new(KONTIKI);
         command.args(["node-agent", "--node-name", "renewed", "--listen", "127.0.0.1:0", "--bridge", "ktrenew"]);
-        command.args(["--cgroup-parent", "kontiki-renewed", "--lease-renew", "1", "--pod-cidr", "10.99.0.0/24"]);
+        command.args(["--cgroup-parent", "kontiki-renewed", "--lease-renew", "1"]);
         command.arg("--data-dir").arg(&agent_dir).arg("--run-dir").arg(&run_dir).args(further);
         command
     };

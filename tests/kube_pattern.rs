@@ -9,6 +9,7 @@ mod support;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::lease_client::LeaseClient;
@@ -337,7 +338,16 @@ async fn keys_of_an_expired_lease_are_deleted_in_one_revision() {
     let cluster = StoreCluster::start(3).await;
     let mut client = KvClient::new(cluster.channel(2));
     let grant = pb::LeaseGrantRequest { ttl: 8, id: 0 };
-    let lease = LeaseClient::new(cluster.channel(1)).lease_grant(grant).await.unwrap().into_inner();
+    let mut leases = LeaseClient::new(cluster.channel(1));
+    let lease = leases.lease_grant(grant).await.unwrap().into_inner();
+    // On a busy machine, creating the objects takes longer than the lease lives.
+    let renewals = futures::stream::unfold((), move |()| async move {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        Some((pb::LeaseKeepAliveRequest { id: lease.id }, ()))
+    });
+    let (all_created, stop) = tokio::sync::oneshot::channel::<()>();
+    let mut renewed = leases.lease_keep_alive(renewals.take_until(stop)).await.unwrap().into_inner();
+    tokio::spawn(async move { while let Ok(Some(_)) = renewed.message().await {} });
     let start = client.range(get("/registry/events/")).await.unwrap().into_inner().header.unwrap().revision + 1;
     let mut cacher = Cacher::open(cluster.channel(0), "/registry/events/", "/registry/events0", start).await;
     let workers: Vec<_> = (0..20)
@@ -356,6 +366,7 @@ async fn keys_of_an_expired_lease_are_deleted_in_one_revision() {
     for worker in workers {
         worker.await.unwrap();
     }
+    drop(all_created);
     let mut created = 0;
     loop {
         let response = cacher.next().await;

@@ -6,10 +6,12 @@
 mod support;
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use support::dev::{Dev, Kubectl, TIMEOUT, signal};
-use support::wait_for;
+use support::{KONTIKI, wait_for};
 
 fn pod(name: &str, spec: &str) -> String {
     format!("apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\nspec:\n{spec}\n")
@@ -39,6 +41,8 @@ fn pods_behave_as_in_kubernetes() {
     a_missing_image(&kubectl);
     out_of_memory(&kubectl);
     graceful_end(&kubectl);
+    resize(&kubectl);
+    explanation(&dev, &kubectl);
     dev.stop();
     let after = Leftovers::now();
     assert_eq!(after.minus(&before), Leftovers::default(), "resources were left behind");
@@ -62,12 +66,62 @@ fn pods_survive_a_killed_agent() {
     assert_eq!(Leftovers::now().minus(&before), Leftovers::default(), "resources were left behind");
 }
 
+/// Only the cgroup of the pods is short of memory, never this machine.
+#[test]
+fn a_pod_is_evicted_when_memory_runs_short() {
+    let mut dev = Dev::start(1, 1);
+    let kubectl = dev.kubectl();
+    signal(dev.pid("node-1"), rustix::process::Signal::KILL);
+    let mut arguments = agent_arguments(&dev);
+    let value_of =
+        |arguments: &[String], name: &str| arguments.iter().position(|argument| argument == name).unwrap() + 1;
+    let thresholds = value_of(&arguments, "--eviction-hard");
+    arguments[thresholds] = "memory.available<128Mi".to_owned();
+    let mut agent = start_agent(&dev, &arguments);
+
+    let modest = "  containers:\n  - name: c\n    image: busybox\n    command: [sleep, \"1000\"]\n    resources: {requests: {memory: 64Mi}}";
+    kubectl.file("apply", &pod("modest", modest));
+    kubectl.await_field("pod/modest", ".status.phase", "Running");
+    limit_memory(&arguments[value_of(&arguments, "--cgroup-parent")], 256 << 20);
+    let greedy = "  containers:\n  - name: c\n    image: busybox\n    command: [sh, -c, \"dd if=/dev/zero of=/v/file bs=1M count=160; sleep 1000\"]\n    \
+                  volumeMounts: [{name: v, mountPath: /v}]\n  volumes: [{name: v, emptyDir: {medium: Memory}}]";
+    kubectl.file("apply", &pod("greedy", greedy));
+    kubectl.await_field("pod/greedy", ".status.reason", "Evicted");
+    assert_eq!(kubectl.field("pod/greedy", ".status.phase"), "Failed");
+    let message = kubectl.field("pod/greedy", ".status.message");
+    assert!(message.starts_with("The node was low on resource: memory. Threshold quantity: 128Mi, "), "{message}");
+
+    // The cluster keeps new pods away from the node.
+    kubectl.await_field("node/node-1", ".status.conditions[?(@.type==\"MemoryPressure\")].status", "True");
+    kubectl.await_field("node/node-1", ".spec.taints[*].key", "node.kubernetes.io/memory-pressure");
+    kubectl.file("apply", &once("late", "true"));
+    kubectl.await_field("pod/late", ".status.conditions[?(@.type==\"PodScheduled\")].reason", "Unschedulable");
+    assert_eq!(kubectl.field("pod/modest", ".status.phase"), "Running");
+    assert!(agent.terminate(Duration::from_secs(20)).success());
+    dev.stop();
+}
+
+/// Limits all pods of an agent together.
+fn limit_memory(cgroup_parent: &str, bytes: u64) {
+    let root = Path::new("/sys/fs/cgroup");
+    let files = [("memory", "memory.limit_in_bytes"), ("", "memory.max")];
+    let found = files.map(|(controller, name)| root.join(controller).join(cgroup_parent).join(name));
+    let file = found.iter().find(|file| file.exists()).expect("the memory controller is missing");
+    std::fs::write(file, bytes.to_string()).unwrap();
+}
+
 /// Starts the agent again, with the command line from `kontiki dev`.
 fn restart_agent(dev: &Dev) -> support::Process {
-    let agent = &dev.ready["agents"][0];
-    let arguments: Vec<String> =
-        agent["arguments"].as_array().unwrap().iter().map(|a| a.as_str().unwrap().to_owned()).collect();
-    let arguments = arguments.into_iter().filter(|argument| argument != "--end-with-parent");
+    start_agent(dev, &agent_arguments(dev))
+}
+
+fn agent_arguments(dev: &Dev) -> Vec<String> {
+    let arguments = dev.ready["agents"][0]["arguments"].as_array().unwrap();
+    let arguments = arguments.iter().map(|argument| argument.as_str().unwrap().to_owned());
+    arguments.filter(|argument| argument != "--end-with-parent").collect()
+}
+
+fn start_agent(dev: &Dev, arguments: &[String]) -> support::Process {
     let mut command = std::process::Command::new(support::KONTIKI);
     support::Process::spawn("agent", command.args(arguments), &dev.dir.path().join("agent-2.log"))
 }
@@ -199,6 +253,58 @@ fn out_of_memory(kubectl: &Kubectl) {
     kubectl.file("apply", &pod("greedy", spec));
     kubectl.await_field("pod/greedy", ".status.containerStatuses[0].state.terminated.reason", "OOMKilled");
     assert_eq!(kubectl.field("pod/greedy", ".status.containerStatuses[0].state.terminated.exitCode"), "137");
+}
+
+fn resize(kubectl: &Kubectl) {
+    if kubectl.minor() < 32 {
+        return;
+    }
+    let spec = r#"  terminationGracePeriodSeconds: 0
+  containers:
+  - name: c
+    image: busybox
+    command: ["sleep", "1000"]
+    resources: {requests: {cpu: 50m, memory: 32Mi}, limits: {cpu: 100m, memory: 64Mi}}
+    resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]"#;
+    kubectl.file("apply", &pod("resized", spec));
+    kubectl.await_field("pod/resized", ".status.phase", "Running");
+    let patch = |resources: &str| {
+        format!("{{\"spec\": {{\"containers\": [{{\"name\": \"c\", \"resources\": {resources}}}]}}}}")
+    };
+    let resize = |resources: &str| {
+        ["patch", "pod", "resized", "--subresource=resize", "-p"]
+            .map(str::to_owned)
+            .into_iter()
+            .chain([patch(resources)])
+            .collect::<Vec<_>>()
+    };
+    let run = |arguments: Vec<String>| kubectl.run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
+    run(resize(r#"{"requests": {"cpu": "150m"}, "limits": {"cpu": "200m"}}"#));
+    kubectl.await_field("pod/resized", ".status.containerStatuses[0].resources.limits.cpu", "200m");
+    assert_eq!(kubectl.field("pod/resized", ".status.containerStatuses[0].restartCount"), "0");
+    run(resize(r#"{"limits": {"memory": "128Mi"}}"#));
+    kubectl.await_field("pod/resized", ".status.containerStatuses[0].restartCount", "1");
+    kubectl.await_field("pod/resized", ".status.containerStatuses[0].resources.limits.memory", "128Mi");
+    kubectl.await_field("pod/resized", ".status.conditions[?(@.type==\"PodResizeInProgress\")].status", "");
+    let refused = kubectl.refused(&[
+        "patch",
+        "pod",
+        "resized",
+        "--subresource=resize",
+        "-p",
+        &patch(r#"{"requests": {"cpu": "1000"}, "limits": {"cpu": "1000"}}"#),
+    ]);
+    assert!(refused.contains("node didn't have enough allocatable resources: cpu"), "{refused}");
+    kubectl.run(&["delete", "pod", "resized"]);
+}
+
+fn explanation(dev: &Dev, kubectl: &Kubectl) {
+    kubectl.file("apply", &pod("picky", "  nodeSelector: {disk: ssd}\n  containers: [{name: c, image: busybox}]"));
+    let output = Command::new(KONTIKI).args(["why", "picky", "--kubeconfig"]).arg(dev.kubeconfig()).output().unwrap();
+    let explained = String::from_utf8(output.stdout).unwrap();
+    let lacking = "lacks the label disk=ssd";
+    assert_eq!(explained, format!("default/picky has no node yet.\n  node-1  {lacking}\n  node-2  {lacking}\n"));
+    kubectl.run(&["delete", "pod", "picky"]);
 }
 
 fn graceful_end(kubectl: &Kubectl) {

@@ -1,4 +1,5 @@
-//! Python clients over gRPC and the JSON gateway: all of their commands, against each of three members.
+//! Python clients of etcd over gRPC and the JSON gateway: all of their commands, against each of three members. And the
+//! official client of Kubernetes against a whole cluster.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "tests do I/O")]
@@ -8,18 +9,25 @@ mod support;
 use std::path::Path;
 use std::process::Command;
 
+use support::dev::Dev;
 use support::store::StoreCluster;
 use support::{succeed, text};
 
-async fn run(script: &str) {
+/// A command that runs a script of `tests/python`.
+fn python(script: &str) -> Command {
     let python = std::env::var_os("KONTIKI_PYTHON")
         .expect("KONTIKI_PYTHON is not set; `cargo xtask test` installs the clients and sets it");
+    let mut command = Command::new(python);
+    command.arg("-B").arg(Path::new("tests/python").join(script));
+    command
+}
+
+async fn run(script: &str) {
     let cluster = StoreCluster::start(3).await;
     for member in 0..cluster.len() {
         let url = cluster.client_url(member);
         let (host, port) = url.strip_prefix("http://").unwrap().split_once(':').unwrap();
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/python").join(script);
-        let output = succeed(Command::new(&python).arg("-B").arg(script).args([host, port]));
+        let output = succeed(python(script).args([host, port]));
         assert_eq!(text(&output.stderr), "", "unexpected warnings");
         assert!(text(&output.stdout).ends_with("maintenance\n"), "the script did not finish");
     }
@@ -33,4 +41,12 @@ async fn every_command_over_grpc() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_over_the_json_gateway() {
     run("every_command_gateway.py").await;
+}
+
+#[test]
+fn the_kubernetes_client_uses_a_cluster() {
+    let mut dev = Dev::start(1, 1);
+    let output = succeed(python("cluster.py").arg(dev.kubeconfig()));
+    assert_eq!(text(&output.stdout), "finished\n", "{}", text(&output.stderr));
+    dev.stop();
 }

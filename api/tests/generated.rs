@@ -12,18 +12,17 @@ use prost::Message;
 
 #[test]
 fn generated_code_matches_the_proto_files() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let committed = package.join("src/generated");
+    let committed = Path::new("src/generated");
     let fresh = tempfile::tempdir().unwrap();
-    generate(&package.join("proto"), fresh.path());
+    generate(Path::new("proto"), fresh.path());
     if env::var_os("UPDATE_EXPECT").is_some() {
-        fs::remove_dir_all(&committed).unwrap();
-        fs::create_dir(&committed).unwrap();
+        fs::remove_dir_all(committed).unwrap();
+        fs::create_dir(committed).unwrap();
         for (name, content) in files(fresh.path()) {
             fs::write(committed.join(name), content).unwrap();
         }
     }
-    let (fresh, committed) = (files(fresh.path()), files(&committed));
+    let (fresh, committed) = (files(fresh.path()), files(committed));
     let stale: Vec<_> = fresh.iter().filter(|(name, content)| committed.get(*name) != Some(content)).collect();
     let stale: Vec<_> = stale.into_iter().map(|(name, _)| name).collect();
     assert!(stale.is_empty(), "run `UPDATE_EXPECT=1 cargo test -p kontiki-api`: {stale:?} in src/generated are stale");

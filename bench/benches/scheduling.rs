@@ -15,18 +15,34 @@ use serde_json::json;
 fn node(n: usize) -> Node {
     let capacity = json!({"cpu": "8", "memory": "32Gi", "pods": "110"});
     serde_json::from_value(json!({
-        "metadata": {"name": format!("node-{n:05}"), "labels": {"zone": format!("z{}", n % 3)}},
+        "metadata": {"name": format!("node-{n:05}"), "labels": {
+            "zone": format!("z{}", n % 3),
+            "kubernetes.io/hostname": format!("node-{n:05}"),
+        }},
         "spec": {},
         "status": {"capacity": capacity, "allocatable": capacity, "conditions": [{"type": "Ready", "status": "True"}]},
     }))
     .expect("a valid node")
 }
 
-fn pod(name: &str) -> Pod {
+fn pod(name: &str) -> Arc<Pod> {
     serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {
             "nodeSelector": {"zone": "z1"},
+            "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}}}],
+        },
+    }))
+    .expect("a valid pod")
+}
+
+/// One of many pods that do not share a node.
+fn lonely_pod(name: &str) -> Arc<Pod> {
+    let others = json!({"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"});
+    serde_json::from_value(json!({
+        "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"app": "web"}},
+        "spec": {
+            "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [others]}},
             "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}}}],
         },
     }))
@@ -52,6 +68,19 @@ fn scheduling(criterion: &mut Criterion) {
     let wanted = pod("wanted");
     for nodes in [10, 1000, 5000] {
         let view = cluster(nodes);
+        group.bench_function(BenchmarkId::from_parameter(format!("{nodes} nodes")), |bencher| {
+            bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
+        });
+    }
+    group.finish();
+
+    let mut group = criterion.benchmark_group("schedule one pod with anti-affinity");
+    let wanted = lonely_pod("wanted");
+    for nodes in [1000, 5000] {
+        let mut view = cluster(nodes);
+        for n in (0..nodes).step_by(2) {
+            view.place(&lonely_pod(&format!("lonely-{n}")), &format!("node-{n:05}"));
+        }
         group.bench_function(BenchmarkId::from_parameter(format!("{nodes} nodes")), |bencher| {
             bencher.iter(|| schedule(black_box(&view), black_box(&wanted), &mut |_| 0));
         });

@@ -161,7 +161,19 @@ impl Place {
         shutdown: CancellationToken,
         drain: Duration,
     ) -> Driven<C> {
-        Driven { connection, must_end: Some(self.closing(timeouts, shutdown, drain)), cut: None }
+        self.drive_by(connection, C::graceful_shutdown, timeouts, shutdown, drain)
+    }
+
+    /// Like [`Self::drive`], for connections that hyper-util has no trait for: those that can be upgraded.
+    pub fn drive_by<C>(
+        self: Arc<Self>,
+        connection: C,
+        shut_down: fn(Pin<&mut C>),
+        timeouts: Timeouts,
+        shutdown: CancellationToken,
+        drain: Duration,
+    ) -> Driven<C> {
+        Driven { connection, shut_down, must_end: Some(self.closing(timeouts, shutdown, drain)), cut: None }
     }
 }
 
@@ -173,14 +185,15 @@ pin_project! {
     pub struct Driven<C> {
         #[pin]
         connection: C,
+        shut_down: fn(Pin<&mut C>),
         must_end: Option<End>,
         // Elapses when the time for a graceful shutdown is over.
         cut: Option<Pin<Box<tokio::time::Sleep>>>,
     }
 }
 
-impl<C: GracefulConnection> Future for Driven<C> {
-    type Output = Result<(), C::Error>;
+impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
+    type Output = Result<(), E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
@@ -188,7 +201,7 @@ impl<C: GracefulConnection> Future for Driven<C> {
             && let Poll::Ready(linger) = must_end.as_mut().poll(context)
         {
             *this.must_end = None;
-            this.connection.as_mut().graceful_shutdown();
+            (this.shut_down)(this.connection.as_mut());
             *this.cut = Some(Box::pin(tokio::time::sleep(linger)));
         }
         if let Poll::Ready(ended) = this.connection.poll(context) {
@@ -208,25 +221,25 @@ async fn sleep(time: Option<Duration>) {
     }
 }
 
-/// A socket that holds its place until it is closed.
-pub struct GuardedIo<I> {
+/// A socket that holds its place, or another guard, until it is closed.
+pub struct GuardedIo<I, G = Arc<Place>> {
     io: I,
-    _place: Arc<Place>,
+    _guard: G,
 }
 
-impl<I> GuardedIo<I> {
-    pub fn new(io: I, place: Arc<Place>) -> Self {
-        Self { io, _place: place }
+impl<I, G> GuardedIo<I, G> {
+    pub fn new(io: I, guard: G) -> Self {
+        Self { io, _guard: guard }
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for GuardedIo<I> {
+impl<I: AsyncRead + Unpin, G: Unpin> AsyncRead for GuardedIo<I, G> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(context, buf)
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for GuardedIo<I> {
+impl<I: AsyncWrite + Unpin, G: Unpin> AsyncWrite for GuardedIo<I, G> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(context, buf)
     }

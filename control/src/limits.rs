@@ -15,8 +15,6 @@ pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub const STORE_KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Keys per shared lease. The next key gets a new lease.
 pub const KEYS_PER_SHARED_LEASE_MAX: usize = 1000;
-/// Lifetime of Events. No other kind expires.
-pub const EVENT_TTL_S: i64 = 3600;
 /// Page size of lists from the store.
 pub const STORE_PAGE: i64 = 1000;
 
@@ -37,8 +35,6 @@ pub const WATCH_CHUNK_SIZE: usize = 64 << 10;
 pub const CONFLICT_RETRIES_MAX: usize = 16;
 /// Random suffixes tried for a `generateName`. Then 409.
 pub const GENERATED_NAME_TRIES_MAX: usize = 8;
-/// Total size of an object's annotations.
-pub const ANNOTATIONS_SIZE_MAX: usize = 256 << 10;
 /// Larger objects get 413. This is etcd's own request limit.
 pub const OBJECT_SIZE_MAX: usize = (3 << 20) / 2;
 /// Deadline of a TLS handshake.
@@ -53,6 +49,9 @@ pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 pub const CLIENT_KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// How long a node agent may take to start its response.
 pub const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or fail if their size
+/// is not known in advance.
+pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;
 /// How long connections may finish once the listener is closed.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server's address is removed from `endpoints/kubernetes` this long after its last heartbeat.
@@ -60,48 +59,10 @@ pub const SERVER_ADDRESS_TTL_S: i64 = 15;
 /// How long the store keeps history. The leader compacts what is older.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Operations per JSON patch. More get 413, as in Kubernetes.
-pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
-
-/// Bytes that the `copy` and `move` operations of a JSON patch may place. More get 413.
-pub const JSON_PATCH_COPIED_SIZE_MAX: usize = 3 << 20;
-
-/// List items that a JSON patch may shift by inserting or removing in front of them. More get 413.
-pub const JSON_PATCH_MOVED_ITEMS_MAX: usize = 20_000_000;
-
-/// `$setElementOrder` directives per object in a strategic merge patch. More get 400. No kind has as many lists.
-pub const PATCH_ORDERS_MAX: usize = 100;
-
-/// Nesting depth of YAML bodies (deeper ones get 400) and of patched objects (413). The JSON parser's own limit is 127.
-pub const OBJECT_DEPTH_MAX: usize = 120;
-
-/// Reported strict decoding errors. The rest are dropped, as in Kubernetes.
-pub const STRICT_ERRORS_MAX: usize = 100;
-/// Longer field paths are truncated in messages.
-pub const FIELD_PATH_SIZE_MAX: usize = 1024;
-/// Longer client values are truncated in messages.
-pub const SHOWN_VALUE_SIZE_MAX: usize = 1024;
-/// Field errors listed in a 422. The rest are only counted.
-pub const FIELD_ERRORS_MAX: usize = 100;
-/// Longer `Status` messages are truncated.
-pub const STATUS_MESSAGE_SIZE_MAX: usize = 32 << 10;
 /// Total size of the `Warning` headers of a response. Beyond it each is truncated to [`WARNING_SIZE_MAX`], and what
 /// still does not fit is dropped. Upstream's values, because clients reject responses with too many headers.
 pub const WARNINGS_SIZE_MAX: usize = 4 << 10;
 pub const WARNING_SIZE_MAX: usize = 256;
-/// Values (strings, numbers, lists, objects) that a body may expand to, including aliases. More get 400. The largest
-/// object that fits into the store has a quarter of this.
-pub const BODY_VALUES_MAX: usize = 400_000;
-/// Typed objects among them, each of which grows by its defaults. More get 400.
-pub const BODY_OBJECTS_MAX: usize = 50_000;
-/// Terms per selector. More get 400.
-pub const SELECTOR_TERMS_MAX: usize = 1000;
-/// Values that YAML aliases may expand to. More get 400.
-pub const YAML_ALIASED_VALUES_MAX: usize = 100_000;
-/// Text that a YAML body may expand to, including aliases. More gets 400.
-pub const YAML_TEXT_SIZE_MAX: usize = 2 * REQUEST_BODY_SIZE_MAX;
-/// Stack size for parsing YAML of depth [`OBJECT_DEPTH_MAX`].
-pub const YAML_STACK_SIZE: usize = 16 << 20;
 /// How long a client may take to send a body. Then 504.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Larger bodies are decoded off the async threads.
@@ -120,6 +81,24 @@ pub const TOKEN_EXPIRATION_S_MAX: u64 = 1 << 32;
 
 /// Accepted clock skew between servers when one verifies another's fresh token.
 pub const TOKEN_CLOCK_SKEW_S: u64 = 60;
+
+/// How long an OpenID Connect provider may take to send its keys.
+pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shortest interval between requests for a provider's keys. Anybody can send a token with an unknown key.
+pub const PROVIDER_INTERVAL: Duration = Duration::from_secs(10);
+/// Size of a provider's configuration and keys.
+pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
+
+/// How long an aggregated API server may take to list its resources. Then they are missing in discovery.
+pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval between checks of aggregated API servers.
+pub const AVAILABILITY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a conversion webhook may take. Then the request fails.
+pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Objects in one request to a conversion webhook. Further ones go into another.
+pub const OBJECTS_PER_CONVERSION_MAX: usize = 100;
+/// Longest name of a field manager. Longer ones get 422, and longer user agents are cut.
+pub const FIELD_MANAGER_SIZE_MAX: usize = 128;
 
 /// Lifetime of issued certificates. They are renewed after two thirds of it.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -147,3 +126,14 @@ pub const WAITING_PER_USER_MAX: usize = 50;
 pub const WAITING_PER_LEVEL_MAX: usize = 1000;
 /// Largest `Retry-After` of a 429.
 pub const RETRY_AFTER_S_MAX: u64 = 30;
+
+/// How long a node agent may take to tell its resource usage. Then its node and pods are left out.
+pub const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Node agents that one request asks at the same time. The others wait.
+pub const AGENTS_ASKED_AT_ONCE_MAX: usize = 64;
+/// Size of an agent's answer. Larger ones are ignored.
+pub const USAGE_SUMMARY_SIZE_MAX: usize = 4 << 20;
+/// How long the store may take to pass a health check.
+pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Combinations of labels in the metrics of requests. Further ones are not counted.
+pub const REQUEST_SERIES_MAX: usize = 4096;

@@ -7,18 +7,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use kontiki_kinds::catalog::PodNetwork;
+use kontiki_kinds::catalog::{Ranges, User};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::authentication::provider::Provider;
 use crate::authentication::user::{self, AUTHENTICATED, MASTERS};
-use crate::catalog::{Ranges, User};
 use crate::controllers::{ClientFactory, ControllersConfig};
 use crate::io::api::Api;
-use crate::io::bootstrap;
 use crate::io::etcd::Storage;
 use crate::io::http::{Access, HttpServer, JoinConfig};
 use crate::io::pki::{ClusterPki, PkiError};
+use crate::io::{bootstrap, definitions};
 
 /// Configuration of a control plane.
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ pub struct ControlConfig {
     pub data_dir: PathBuf,
     /// Lets other servers join through this one. Requires the store's keys in `pki`.
     pub admits_servers: bool,
+    /// OpenID Connect providers whose tokens are accepted.
+    pub providers: Vec<Provider>,
     /// Lifetime of issued certificates.
     pub certificate_lifetime: Duration,
     pub ranges: Ranges,
@@ -53,6 +57,7 @@ impl ControlConfig {
             names: Vec::new(),
             data_dir: data_dir.into(),
             admits_servers: false,
+            providers: Vec::new(),
             certificate_lifetime: crate::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
@@ -111,19 +116,25 @@ impl ControlPlane {
         let (hostnames, addresses) = certificate_names(&config, &advertised);
         let tls = pki.api_tls(hostnames, addresses)?;
 
-        let api = Api::new(storage.clone(), config.ranges.clone());
-        api.spawn_caches(&tasks, &shutdown);
-        let access =
-            Access::new(JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder) })?;
+        let api = Api::new(storage.clone(), config.ranges.clone(), &tasks, &shutdown);
+        let join = JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder) };
+        let access = Access::new(join, &config.providers)?;
         let http = HttpServer::new(api.clone(), access, shutdown.clone());
         let server = http.clone();
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User { name: "kontiki:embedder".to_owned(), groups });
+        tasks.spawn(http.clone().watch_availability());
         tasks.spawn(http.clone().serve(listener, Arc::new(tls), shutdown.clone()));
+        tasks.spawn(definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
         let first = advertised.first().copied().unwrap_or(address);
-        tasks.spawn(bootstrap::maintain_cluster_objects(api, first, shutdown.clone()));
+        tasks.spawn(bootstrap::create_roles(api.clone(), shutdown.clone()));
+        if config.run_controllers {
+            // Without controllers, nothing would act on their objects.
+            tasks.spawn(bootstrap::create_classes(api.clone(), shutdown.clone()));
+        }
+        tasks.spawn(bootstrap::maintain_cluster_objects(api, first, pki.ca_pem().to_owned(), shutdown.clone()));
         tasks.spawn(run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, shutdown.clone()));
         tasks.close();
         tracing::info!(%address, "serving the Kubernetes API");
@@ -210,6 +221,7 @@ async fn run_while_leading(
 ) {
     let mut controllers = config.controllers.clone();
     pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
+    controllers.signer = Some(pki.signer());
     while !shutdown.is_cancelled() {
         tokio::select! {
             () = shutdown.cancelled() => return,

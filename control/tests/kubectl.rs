@@ -161,7 +161,7 @@ fn discovery_documentation_and_access_reviews_work() {
         assert_eq!(cluster.ok(kubectl, &["get", "--raw", "/readyz"], ""), "ok");
         cluster.ok(kubectl, &["describe", "ns", ns], "");
         let version = cluster.run(kubectl, &["version"], "");
-        assert!(String::from_utf8_lossy(&version.stdout).contains("v1.33.0+kontiki"));
+        assert!(String::from_utf8_lossy(&version.stdout).contains("v1.37.0+kontiki"));
     });
 }
 

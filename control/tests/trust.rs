@@ -166,7 +166,7 @@ async fn create(client: &Client, path: &str, body: Value) -> Value {
     answer
 }
 
-/// Creates a pod on `node` that mounts a token of its account, and a secret with the pod's name.
+/// Creates a pod on `node` that mounts a token of its account, and a secret and a claim with the pod's name.
 async fn create_pod(admin: &Client, name: &str, node: &str, account: &str) -> Value {
     create(admin, "/api/v1/namespaces/default/secrets", json!({"metadata": {"name": name}, "stringData": {"k": name}}))
         .await;
@@ -176,7 +176,10 @@ async fn create_pod(admin: &Client, name: &str, node: &str, account: &str) -> Va
         "spec": {
             "nodeName": node, "serviceAccountName": account,
             "containers": [{"name": "c", "image": "i"}],
-            "volumes": [{"name": "s", "secret": {"secretName": name}}, token],
+            "volumes": [
+                {"name": "s", "secret": {"secretName": name}}, token,
+                {"name": "d", "persistentVolumeClaim": {"claimName": name}},
+            ],
         },
     });
     create(admin, "/api/v1/namespaces/default/pods", pod).await
@@ -195,6 +198,39 @@ async fn nodes_read_secrets_as_soon_as_the_pod_is_bound() {
         let (code, answer) =
             call(agent, "GET", &format!("/api/v1/namespaces/default/secrets/{name}"), Value::Null).await;
         assert_eq!(code, 200, "round {round}: {answer}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_read_only_the_certificates_of_ingresses_that_they_serve() {
+    let world = World::start().await;
+    let admin = world.admin(0).await;
+    let classes = "/apis/networking.k8s.io/v1/ingressclasses";
+    for (name, controller) in [("kontiki", "kontiki/ingress"), ("nginx", "k8s.io/ingress-nginx")] {
+        create(&admin, classes, json!({"metadata": {"name": name}, "spec": {"controller": controller}})).await;
+    }
+    let (secrets, ingresses) =
+        ("/api/v1/namespaces/default/secrets", "/apis/networking.k8s.io/v1/namespaces/default/ingresses");
+    for name in ["kontiki", "nginx", "nobody"] {
+        create(&admin, secrets, json!({"metadata": {"name": name}})).await;
+    }
+    // The second server has seen neither the Ingresses nor their classes yet.
+    let agents = [world.agent(0, "a").await, world.agent(1, "a").await];
+    for class in ["kontiki", "nginx"] {
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let spec = json!({"ingressClassName": class, "defaultBackend": backend, "tls": [{"secretName": class}]});
+        create(&admin, ingresses, json!({"metadata": {"name": class}, "spec": spec})).await;
+    }
+    for agent in agents {
+        for (name, expected) in [("kontiki", 200), ("nginx", 403), ("nobody", 403)] {
+            let (code, answer) = call(&agent, "GET", &format!("{secrets}/{name}"), Value::Null).await;
+            assert_eq!(code, expected, "{name}: {answer}");
+        }
+        assert_eq!(call(&agent, "GET", secrets, Value::Null).await.0, 403);
+        assert_eq!(call(&agent, "DELETE", &format!("{secrets}/kontiki"), Value::Null).await.0, 403);
+        assert_eq!(call(&agent, "GET", ingresses, Value::Null).await.0, 200);
+        assert_eq!(call(&agent, "DELETE", &format!("{ingresses}/kontiki"), Value::Null).await.0, 403);
     }
     world.stop().await;
 }
@@ -265,6 +301,14 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
     let mine = create_pod(&admin, "mine", "a", "robot").await;
     let theirs = create_pod(&admin, "theirs", "b", "keeper").await;
 
+    for name in ["mine", "theirs"] {
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"},
+            "claimRef": {"namespace": "default", "name": name},
+        });
+        create(&admin, "/api/v1/persistentvolumes", json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+
     let default = |rest: &str| format!("/api/v1/namespaces/default/{rest}");
     let running = json!({"status": {"phase": "Running"}});
     let label = json!({"metadata": {"labels": {"node-restriction.kubernetes.io/secure": "true"}}});
@@ -298,6 +342,12 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
         (403, "POST", default("pods"), mirror(stolen)),
         (403, "GET", default("secrets/theirs"), none()),
         (201, "POST", default("pods"), mirror(json!([]))),
+        // Volumes of other pods.
+        (403, "GET", "/api/v1/persistentvolumes".to_owned(), none()),
+        (403, "GET", "/api/v1/persistentvolumes/theirs".to_owned(), none()),
+        (403, "GET", "/api/v1/persistentvolumes/absent".to_owned(), none()),
+        (200, "GET", "/api/v1/persistentvolumes/mine".to_owned(), none()),
+        (403, "DELETE", "/api/v1/persistentvolumes/mine".to_owned(), none()),
         // Tokens of other accounts.
         (403, "POST", default("serviceaccounts/keeper/token"), token_request(&theirs)),
         (403, "POST", default("serviceaccounts/keeper/token"), token_request(&mine)),
@@ -324,15 +374,22 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
         (200, "PATCH", default("pods/mine/status"), running),
         (403, "DELETE", default("pods/theirs"), none()),
         (403, "DELETE", default("pods/theirs?dryRun=All"), none()),
-        (403, "POST", default("pods/theirs/eviction"), json!({})),
-        // Other nodes, and labels or taints that attract workloads.
-        (403, "GET", "/api/v1/nodes".to_owned(), none()),
-        (403, "GET", "/api/v1/nodes/b".to_owned(), none()),
+        (403, "POST", default("pods/theirs/eviction"), json!({"metadata": {"name": "theirs"}})),
+        // Other nodes, to which packets are routed, but no changes of them. No labels or taints that attract workloads.
+        (200, "GET", "/api/v1/nodes".to_owned(), none()),
+        (200, "GET", "/api/v1/nodes/b".to_owned(), none()),
         (403, "PATCH", "/api/v1/nodes/b/status".to_owned(), json!({"status": {"conditions": []}})),
         (403, "POST", "/api/v1/nodes".to_owned(), json!({"metadata": {"name": "c"}})),
         (403, "PATCH", "/api/v1/nodes/a".to_owned(), label.clone()),
         (403, "PATCH", "/api/v1/nodes/a/status".to_owned(), label),
         (403, "PATCH", "/api/v1/nodes/a".to_owned(), taint),
+        // Nor addresses that attract packets.
+        (
+            403,
+            "POST",
+            "/api/v1/nodes".to_owned(),
+            json!({"metadata": {"name": "a"}, "spec": {"podCIDR": "10.1.2.0/24"}}),
+        ),
         (200, "PATCH", "/api/v1/nodes/a".to_owned(), json!({"metadata": {"labels": {"kubernetes.io/os": "linux"}}})),
         (403, "POST", leases.clone(), lease("b")),
         (403, "PUT", format!("{leases}/b"), lease("b")),
@@ -352,6 +409,30 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
     let response = agent.send(Request::get(watch).body(kube::client::Body::empty()).unwrap()).await.unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(response.into_body().collect_bytes().await.unwrap(), "", "events of a pod of another node");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_list_pods_and_namespaces_only_while_a_network_policy_exists() {
+    let world = World::start().await;
+    let admin = world.admin(0).await;
+    let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+    let policy = json!({"metadata": {"name": "p"}, "spec": {"podSelector": {}}});
+    for server in [0, 1] {
+        let agent = world.agent(server, "a").await;
+        let codes = async || {
+            let mut codes = Vec::new();
+            for path in ["/api/v1/pods", "/api/v1/namespaces", "/api/v1/namespaces/default/pods", "/api/v1/secrets"] {
+                codes.push(call(&agent, "GET", path, Value::Null).await.0);
+            }
+            codes
+        };
+        assert_eq!(codes().await, [403; 4]);
+        create(&admin, policies, policy.clone()).await;
+        assert_eq!(codes().await, [200, 200, 403, 403]);
+        call(&admin, "DELETE", &format!("{policies}/p"), Value::Null).await;
+        eventually("the server knows that the policy is gone", async || codes().await == [403; 4]).await;
+    }
     world.stop().await;
 }
 
@@ -414,7 +495,7 @@ async fn access_reviews_agree_with_the_authorizer() {
         assert_eq!(ask(&admin, local, of_agent(name)).await, is_allowed, "{name}");
     }
     let elsewhere = "/apis/authorization.k8s.io/v1/namespaces/kube-system/localsubjectaccessreviews";
-    assert_eq!(call(&admin, "POST", elsewhere, json!({"spec": of_agent("mine")})).await.0, 400);
+    assert_eq!(call(&admin, "POST", elsewhere, json!({"spec": of_agent("mine")})).await.0, 422);
     let rules = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let answer = create(&agent, rules, json!({"spec": {"namespace": "default"}})).await;
     assert_eq!(answer["status"]["incomplete"], true);

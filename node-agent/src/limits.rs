@@ -61,11 +61,133 @@ pub const PROJECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const VOLUME_REFRESH_S: i64 = 60;
 /// Minimum grace period for the stop signal after a `preStop` hook has used up the rest.
 pub const GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);
+/// How often a probe that cannot run is attempted before it counts as failed.
+pub const PROBE_ATTEMPTS: u32 = 3;
+/// Redirects that an HTTP probe follows before it fails.
+pub const PROBE_REDIRECTS_MAX: usize = 10;
+/// A larger response to a gRPC health check fails the probe.
+pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
+/// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.
+pub const COMMAND_OUTPUT_BYTES_MAX: usize = 10 << 10;
+/// How long output is awaited after a command has exited. Only processes that it left in the background delay it.
+pub const COMMAND_OUTPUT_PATIENCE: Duration = Duration::from_millis(200);
 /// Images listed in the Node's status, largest first.
 pub const NODE_IMAGES_MAX: usize = 50;
-/// Pod addresses when neither the settings nor the cluster provide a range.
-pub const POD_CIDR_DEFAULT: &str = "10.244.0.0/24";
-/// How long the agent waits for the cluster to assign the Node's `podCIDR`.
+/// How long the cluster may take to assign the Node's `podCIDR`. Then the Node shows that it is missing.
 pub const POD_CIDR_PATIENCE: Duration = Duration::from_secs(3);
-/// Connections to the log server that do not complete the handshake in time are dropped.
+/// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Size of the pieces in which exec, attach and port-forward pass on data.
+pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;
+/// Pieces buffered for a slow reader before the writer has to wait.
+pub const STREAM_CHUNKS_IN_FLIGHT: usize = 8;
+/// Without any data or ping, exec, attach and port-forward end after this time. The kubelet's default.
+pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
+/// How long a client may take to open the streams of an exec. Then the connection is closed.
+pub const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may take to close a connection when everything is sent. Then the agent closes it.
+pub const CLOSE_LINGER: Duration = Duration::from_secs(2);
+/// How long a command's output may pause after its exit, if other processes keep it open. Then the session ends.
+pub const OUTPUT_LINGER: Duration = Duration::from_secs(1);
+/// Streams that are open at once in a SPDY connection. Further ones are refused.
+pub const SPDY_STREAMS_MAX: usize = 512;
+/// Size of a SPDY header block, compressed or not. Larger ones end the connection.
+pub const SPDY_HEADERS_BYTES_MAX: usize = 16 * 1024;
+/// Longest text on a terminal's resize stream without a complete size. Further ones are ignored.
+pub const RESIZE_BYTES_MAX: usize = 1024;
+/// Largest WebSocket message. Larger ones end the connection.
+pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Ports of one port-forward over WebSocket channels, whose numbers are bytes. More get 400.
+pub const FORWARDED_PORTS_MAX: usize = 127;
+
+/// Interval between samples of the pods' resource usage.
+pub const USAGE_INTERVAL: Duration = Duration::from_secs(15);
+/// CPU usage is averaged over at least this time, once the agent has run for so long.
+pub const USAGE_WINDOW_MIN: Duration = Duration::from_secs(5);
+
+/// Interval between checks of what the node has left, and of what pods with storage limits use.
+pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the Node's condition stays after the last shortage.
+pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
+/// Time to stop an evicted pod, before the next one has to go.
+pub const EVICTION_PATIENCE: Duration = Duration::from_secs(30);
+/// Pods to evict that wait for the agent. More pods are not even chosen.
+pub const EVICTION_QUEUE_LEN: usize = 16;
+/// Grace period of evicted pods.
+pub const EVICTION_GRACE_S: i64 = 1;
+/// After measuring what pods have on disk, the agent pauses for this many times as long.
+pub const DISK_MEASURING_PAUSE: i32 = 20;
+/// Directories in directories when measuring, each of which needs two descriptors. A deeper tree counts as infinitely
+/// large: only an attacker makes one.
+pub const MEASURED_DEPTH_MAX: usize = 128;
+
+/// Changes of Services and endpoints that are written to the kernel at once. Further ones follow in another transaction.
+pub const SERVICE_EVENTS_AT_ONCE: usize = 1024;
+/// Delay before the rules of Services are written again, after the kernel has refused them.
+pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
+
+/// Changes of network policies and pods that are written to the kernel at once. Further ones follow in another transaction.
+pub const POLICY_EVENTS_AT_ONCE: usize = 1024;
+/// Delay before the rules of network policies are written again, after the kernel has refused them.
+pub const POLICY_RULES_RETRY: Duration = Duration::from_secs(5);
+
+/// Changes of nodes that are written to the kernel at once. Further ones follow.
+pub const NODE_EVENTS_AT_ONCE: usize = 1024;
+/// Nodes that are in memory at once with their whole objects, which list images and more.
+pub const NODES_PER_PAGE: u32 = 100;
+/// Interval at which the kernel's routes to other nodes are checked.
+pub const POD_ROUTES_CHECK: Duration = Duration::from_secs(10);
+/// Interval between tests whether the link carries packets of pods, until the result is certain.
+pub const LINK_TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// A neighbour that takes longer to answer counts as silent.
+pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Longest DNS query or answer over UDP. The rest of a longer one is lost.
+pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
+/// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask again.
+pub const DNS_QUERIES_MAX: usize = 1024;
+/// DNS connections over TCP at once. Further ones wait.
+pub const DNS_CONNECTIONS_MAX: usize = 128;
+/// An idle DNS connection is closed after this time.
+pub const DNS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one of the node's resolvers may take before the next one is asked.
+pub const DNS_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often each of them is asked before the query fails.
+pub const DNS_ROUNDS: usize = 2;
+/// Answers of the node's resolvers that are kept. When full, all are forgotten.
+pub const DNS_CACHE_ENTRIES_MAX: usize = 10_000;
+/// They are kept at most this long, whatever their lifetime is.
+pub const DNS_CACHE_TTL_MAX_S: u32 = 30;
+
+/// Attempts to open a path while files are being renamed. A pod that does nothing else could otherwise stall the start of
+/// others forever.
+pub const OPEN_ATTEMPTS_MAX: u32 = 128;
+
+/// How long a pod may take to accept a connection of the Ingress proxy. Then another one is tried.
+pub const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pods that are tried for one request. Then it fails.
+pub const INGRESS_ATTEMPTS_MAX: usize = 3;
+/// Without any data in either direction, the proxy closes its connection to a pod after this time, also during a request.
+/// With HTTP/2, signs of life count as data, since streams of gRPC may be silent for long.
+pub const INGRESS_SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long an unused connection to a pod is kept for the next request. Some servers close theirs after 5 seconds.
+pub const INGRESS_KEPT_FOR: Duration = Duration::from_secs(4);
+/// Unused connections that are kept per pod. Further ones are closed.
+pub const INGRESS_KEPT_MAX: usize = 64;
+/// How often clients and pods that speak HTTP/2 have to show that they are alive.
+pub const INGRESS_KEEP_ALIVE: Duration = Duration::from_secs(30);
+/// Clients that send no request in time are disconnected.
+pub const INGRESS_FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// An idle client is disconnected after this time.
+pub const INGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(3 * 60);
+/// How often the certificates of Ingresses are fetched again.
+pub const INGRESS_SECRET_REFRESH: Duration = Duration::from_secs(60);
+/// How often those that are missing are.
+pub const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(10);
+/// Certificates that are fetched at once.
+pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
+/// Delay before the proxy tries again to listen on a port that another program has.
+pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
+/// How often the agent repeats where its proxy listens, because the Node may have been created anew.
+pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);

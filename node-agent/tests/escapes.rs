@@ -18,6 +18,8 @@ mod support;
 
 #[path = "escapes/devices.rs"]
 mod devices;
+#[path = "escapes/exec.rs"]
+mod exec;
 #[path = "escapes/files.rs"]
 mod files;
 #[path = "escapes/host_namespaces.rs"]
@@ -36,5 +38,7 @@ mod start;
 #[cfg(target_arch = "x86_64")]
 #[path = "escapes/system_calls.rs"]
 mod system_calls;
+#[path = "escapes/users.rs"]
+mod users;
 #[path = "escapes/volumes.rs"]
 mod volumes;

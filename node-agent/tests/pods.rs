@@ -10,10 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_node_agent::agent::context::{ApiFailure, Context, PodApi};
+use kontiki_node_agent::agent::pod_rules::{OwnPod, PodRules};
 use kontiki_node_agent::agent::pod_table::PodTable;
 use kontiki_node_agent::agent::worker::{Message, Worker};
 use kontiki_node_agent::image::{Credential, Image, ImageConfig, Images, PullError};
@@ -36,6 +37,10 @@ struct Api {
 
 #[async_trait]
 impl PodApi for Api {
+    async fn is_wanted(&self, _: &Pod) -> Result<bool, ApiFailure> {
+        Ok(!*self.is_deleted.lock())
+    }
+
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure> {
         let map = json!({"data": {"color": "blue", "shape": "round"}});
         Ok((name == "settings").then(|| serde_json::from_value(map).unwrap()))
@@ -44,6 +49,14 @@ impl PodApi for Api {
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
         let secret = json!({"data": {"password": "c2VzYW1l"}});
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
+    }
+
+    async fn claim(&self, _: &str, _: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+        Ok(None)
+    }
+
+    async fn volume(&self, _: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
+        Ok(None)
     }
 
     async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
@@ -91,6 +104,8 @@ impl Images for Busybox {
     async fn list(&self) -> Vec<Image> {
         Vec::new()
     }
+
+    async fn remove(&self, _: Vec<String>) {}
 }
 
 /// A pod with its running worker.
@@ -107,6 +122,15 @@ fn run(mut node: Node, spec: Value) -> Run {
     let files = Files::new(node.directory.join("data"), node.config.run_dir.clone());
     std::fs::create_dir_all(files.scratch_dir()).unwrap();
     let api = Arc::new(Api::default());
+    let (pod_rules, mut own_pods, _) = PodRules::new();
+    // There are no policies.
+    tokio::spawn(async move {
+        while let Some(change) = own_pods.recv().await {
+            if let OwnPod::Connected { secured: Some(secured), .. } = change {
+                secured.send(Ok(())).unwrap();
+            }
+        }
+    });
     let context = Arc::new(Context {
         api: api.clone(),
         images: Arc::new(Busybox(node.directory.join("rootfs"))),
@@ -120,6 +144,7 @@ fn run(mut node: Node, spec: Value) -> Run {
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable { memory_bytes: 1 << 30, ..Allocatable::default() },
         pod_table: Arc::new(PodTable::default()),
+        pod_rules,
     });
     let (inbox, messages) = mpsc::channel(8);
     let now = Timestamp::now();
@@ -256,5 +281,53 @@ fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
         assert_eq!(run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+    });
+}
+
+#[test]
+fn probes_and_hooks_run_commands_in_the_container() {
+    on_a_node(|node| async move {
+        let exec = |script: &str| json!({"exec": {"command": ["sh", "-c", script]}});
+        let probe = |script: &str| {
+            let mut probe = exec(script);
+            (probe["periodSeconds"], probe["failureThreshold"]) = (json!(1), json!(1));
+            probe
+        };
+        let container = json!({
+            "name": "c", "image": "busybox:1", "command": ["sh", "-c", "trap 'cat /v/* > /dev/termination-log; exit 0' TERM; while :; do sleep 0.05; done"],
+            "lifecycle": {"postStart": exec("sleep 0.1; echo hook > /v/1"), "preStop": exec("echo $HOSTNAME > /v/2")},
+            "startupProbe": probe("cat /v/1 && touch /v/up"), "readinessProbe": probe("echo not yet; test -e /v/go"),
+            "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        let run = run(node, json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}));
+        run.until("the startup probe", |status| status["containerStatuses"][0]["started"] == true).await;
+        let unready = "Unhealthy: Readiness probe failed: not yet\n".to_owned();
+        wait_until("a failed readiness probe", || run.api.notes.lock().contains(&unready)).await;
+        assert_eq!(run.api.status.lock()["containerStatuses"][0]["ready"], false);
+        std::fs::write(run.files.volume_dir("uid-1", "kubernetes.io~empty-dir", "v").join("go"), "").unwrap();
+        run.until("readiness", |status| status["containerStatuses"][0]["ready"] == true).await;
+        run.delete(30).await;
+        wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
+        // The preStop hook has run before the stop signal.
+        let ended = run.api.status.lock()["containerStatuses"][0]["state"]["terminated"].clone();
+        assert_eq!((&ended["exitCode"], &ended["message"]), (&json!(0), &json!("hook\ncommand-demo\n")));
+        let notes = run.api.notes.lock().clone();
+        assert!(!notes.iter().any(|note| note.contains("Hook")), "{notes:?}");
+    });
+}
+
+#[test]
+fn a_probe_whose_command_does_not_exist_is_explained() {
+    on_a_node(|node| async move {
+        let probe = json!({"exec": {"command": ["nope"]}, "failureThreshold": 1});
+        let container =
+            json!({"name": "c", "image": "busybox:1", "command": ["sleep", "1000"], "livenessProbe": probe});
+        let run = run(node, json!({"terminationGracePeriodSeconds": 0, "containers": [container]}));
+        let expected = "Unhealthy: Liveness probe errored and resulted in unknown state: OCI runtime exec failed: exec failed: \
+                        unable to start container process: exec: \"nope\": executable file not found in $PATH: unknown";
+        wait_until("the Event", || run.api.notes.lock().iter().any(|note| note == expected)).await;
+        run.until("a restart", |status| status["containerStatuses"][0]["restartCount"] == 1).await;
+        // Or else its worker would replace the sandbox that is removed after the test.
+        run.delete(0).await;
+        wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
     });
 }

@@ -3,8 +3,18 @@
 #![allow(clippy::disallowed_methods, reason = "tests set up files and processes")]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
 
+#[path = "runtime/attach.rs"]
+mod attach;
+#[path = "runtime/exec.rs"]
+mod exec;
 #[path = "runtime/limits.rs"]
 mod limits;
+#[path = "runtime/pids.rs"]
+mod pids;
+#[path = "runtime/pod_rules.rs"]
+mod pod_rules;
+#[path = "runtime/services.rs"]
+mod services;
 mod support;
 
 use std::net::IpAddr;

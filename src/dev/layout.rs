@@ -22,6 +22,7 @@ pub struct Layout {
     /// Removed on exit.
     temporary: bool,
     node_grace_s: u64,
+    pod_network: String,
     pub servers: Vec<Server>,
     pub agents: Vec<Agent>,
 }
@@ -40,8 +41,31 @@ pub struct Agent {
     data_dir: PathBuf,
     run_dir: PathBuf,
     bridge: String,
-    pod_cidr: String,
     cgroup_parent: String,
+    /// Ports on which it serves Ingresses.
+    ingress: Option<IngressPorts>,
+}
+
+#[derive(Clone, Copy)]
+pub struct IngressPorts {
+    http: u16,
+    https: u16,
+}
+
+impl IngressPorts {
+    pub fn http_url(self) -> String {
+        match self.http {
+            80 => "http://127.0.0.1".to_owned(),
+            port => format!("http://127.0.0.1:{port}"),
+        }
+    }
+
+    pub fn https_url(self) -> String {
+        match self.https {
+            443 => "https://127.0.0.1".to_owned(),
+            port => format!("https://127.0.0.1:{port}"),
+        }
+    }
 }
 
 impl Server {
@@ -82,14 +106,16 @@ impl Layout {
                 data_dir: root.join(&name),
                 run_dir: PathBuf::from(format!("/run/kontiki-dev-{pid}/{name}")),
                 bridge: format!("kt{pid}-{}", i + 1),
-                pod_cidr: format!("10.{}.{}.0/24", 64 + pid % 64, (pid / 64 % 16) * 16 + u32::try_from(i).unwrap_or(0)),
                 cgroup_parent: format!("kontiki-dev-{pid}-{name}"),
+                // One URL for all Ingresses.
+                ingress: (i == 0).then_some(ports.ingress),
                 name,
             }
         });
         let layout = Self {
             temporary,
             node_grace_s: arguments.node_grace,
+            pod_network: format!("10.{}.{}.0/20", 64 + pid % 64, pid / 64 % 16 * 16),
             servers: servers.collect(),
             agents: agents.collect(),
             root,
@@ -120,6 +146,11 @@ impl Layout {
 
     pub fn client_urls(&self) -> Vec<String> {
         self.servers.iter().map(Server::client_url).collect()
+    }
+
+    /// Where Ingresses are served.
+    pub fn ingress(&self) -> Option<IngressPorts> {
+        self.agents.iter().find_map(|agent| agent.ingress)
     }
 
     /// A shell file that sets `etcdctl`'s environment.
@@ -153,8 +184,8 @@ impl Layout {
         words.pair("--initial-cluster-token", format!("dev-{}", self.root.display()));
         words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
         words.pair("--address", "127.0.0.1");
+        words.pair("--pod-network", &self.pod_network);
         words.pair("--node-grace", self.node_grace_s.to_string());
-        words.pair("--unreachable-toleration", "2");
         words.flag("--end-with-parent");
         words.0
     }
@@ -168,9 +199,18 @@ impl Layout {
         words.pair("--address", "127.0.0.1");
         words.pair("--listen", "127.0.0.1:0");
         words.pair("--bridge", &agent.bridge);
-        words.pair("--pod-cidr", &agent.pod_cidr);
         words.pair("--cgroup-parent", &agent.cgroup_parent);
+        // The disk is the developer's, whose other files should not stop pods.
+        words.pair("--eviction-hard", "memory.available<100Mi");
         words.pair("--lease-renew", (self.node_grace_s as f64 / 4.0).max(0.5).to_string());
+        words.pair("--lease-duration", (2 * self.node_grace_s).to_string());
+        match agent.ingress {
+            Some(ports) => {
+                words.pair("--ingress-http-address", format!("127.0.0.1:{}", ports.http));
+                words.pair("--ingress-https-address", format!("127.0.0.1:{}", ports.https));
+            }
+            None => words.flag("--no-ingress"),
+        }
         for image in &arguments.image {
             words.pair("--image", image);
         }
@@ -245,7 +285,12 @@ struct Ports {
     client: Vec<u16>,
     peer: Vec<u16>,
     api: Vec<u16>,
+    ingress: IngressPorts,
 }
+
+/// Tried in this order for Ingresses, before free ports.
+const INGRESS_PORTS: [IngressPorts; 2] =
+    [IngressPorts { http: 80, https: 443 }, IngressPorts { http: 8080, https: 8443 }];
 
 impl Ports {
     fn choose(arguments: &Arguments) -> Result<Self> {
@@ -258,7 +303,13 @@ impl Ports {
             held.push(listener);
             Ok(port)
         };
-        let mut ports = Self { client: Vec::new(), peer: Vec::new(), api: Vec::new() };
+        let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+        let mut usual = INGRESS_PORTS.into_iter().filter(|_| arguments.api_port != 0);
+        let ingress = match usual.find(|ports| is_free(ports.http) && is_free(ports.https)) {
+            Some(usual) => usual,
+            None => IngressPorts { http: any()?, https: any()? },
+        };
+        let mut ports = Self { client: Vec::new(), peer: Vec::new(), api: Vec::new(), ingress };
         for i in 0..count {
             let (client, peer) = match arguments.client_port {
                 0 => (any()?, any()?),

@@ -137,6 +137,7 @@ impl Cluster {
                 },
                 "servers": servers.collect::<Vec<_>>(),
                 "agents": agents.collect::<Vec<_>>(),
+                "ingress": self.layout.ingress().map(|ports| json!({"http": ports.http_url(), "https": ports.https_url()})),
                 "logs": self.layout.logs(),
                 "ready_ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             });
@@ -148,6 +149,9 @@ impl Cluster {
         println!("{servers} servers and {agents} node agents are ready after {:.1} s.\n", took.as_secs_f64());
         println!("  kubeconfig  {}", kubeconfig.display());
         println!("  etcd        {}", self.layout.client_urls().join(","));
+        if let Some(ports) = self.layout.ingress() {
+            println!("  ingresses   {} and {}", ports.http_url(), ports.https_url());
+        }
         println!("  logs        {}", self.layout.logs().display());
         for child in &self.children {
             println!("  {:<11} pid {}", child.name(), child.pid());

@@ -39,7 +39,11 @@ impl Requests {
             90..93 => Call::LeaseGrant(pb::LeaseGrantRequest { ttl: 1000, id: self.random.random_range(7..10) }),
             93..95 => Call::LeaseRevoke(pb::LeaseRevokeRequest { id: self.random.random_range(7..10) }),
             95..97 => Call::LeaseLeases,
-            97..99 => Call::HashKv(pb::HashKvRequest { revision: self.revision() }),
+            // 3.4 refuses the last compacted revision, later versions do not.
+            97..99 => {
+                let revision = Some(self.revision()).filter(|revision| *revision != self.compacted).unwrap_or(0);
+                Call::HashKv(pb::HashKvRequest { revision })
+            }
             _ => Call::Range(pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }),
         }
     }

@@ -124,7 +124,7 @@ fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
     let depends = LIBRARIES.iter().map(|name| depend(name)).collect::<Result<Vec<String>, Failure>>()?.join(", ");
     let control = format!(
         "Package: kontiki\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
-         Depends: {depends}\nRecommends: nftables\nDescription: Kubernetes cluster in one program\n \
+         Depends: {depends}\nDescription: Kubernetes cluster in one program\n \
          A replicated key-value store that speaks etcd's API, a Kubernetes control plane\n and a node agent that runs pods.\n",
         architecture.trim(),
     );

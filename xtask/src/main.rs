@@ -11,6 +11,7 @@ mod dist;
 mod documents;
 #[cfg(test)]
 mod first_build;
+mod oracle;
 mod process;
 mod programs;
 mod rocksdb;
@@ -35,7 +36,8 @@ cargo xtask <command>
            with arguments, run only `cargo bench` with them
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
-  schema-table  rewrite control/src/schema/table.txt from the sources of k8s-openapi and k8s-pb
+  oracle   record the answers of upstream's kube-apiserver for tests/api_conformance.rs; takes a kubeconfig
+  schema-table  rewrite schema/src/table.txt from Kubernetes' Go types (needs Go)
   setup    only install what the build and the tests need
 ";
 
@@ -49,6 +51,7 @@ fn main() -> ExitCode {
         "vm-test" => vm::test(&rest),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
+        "oracle" => oracle::record(&rest),
         "schema-table" => schema_table::generate(),
         "dist" => dist::command(&rest),
         "setup" => setup::ensure(setup::ALL),
@@ -69,9 +72,11 @@ fn main() -> ExitCode {
 
 fn demo(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::DEMO)?;
-    let image = rootfs::debian()?;
-    process::step("building kontiki (five minutes on two cores the first time)");
+    // Mostly waits for the network.
+    let image = std::thread::spawn(rootfs::debian);
+    process::step("building kontiki (six minutes on two cores the first time)");
     run(cargo("build").args(["--package", "kontiki", "--bin", "kontiki", "--example", "demo"]))?;
+    let image = image.join().expect("building the image does not panic")?;
     run(cargo("run")
         .args(["--quiet", "--package", "kontiki", "--example", "demo", "--", "--debian-image"])
         .arg(&image)

@@ -1,6 +1,6 @@
 //! Compiles RocksDB once per machine, for all clones.
 //!
-//! Its 343 C++ files include mostly the same headers. Compiling many in one go takes a fifth of the time: three minutes on
+//! Its 343 C++ files include mostly the same headers. Compiling many in one go, without optimisation, takes two minutes on
 //! two cores instead of thirteen. The sources come from cargo's registry. `.cargo/config.toml` includes the settings that
 //! this module writes, so plain `cargo build` links the library too. Without them, cargo compiles RocksDB itself.
 
@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::process::{Failure, cache, cargo, create_dir, on_path, read, registry_source, run, step, workspace, write};
 
-/// Compiles in half the time of `-O2`. Releases and benchmarks set `ROCKSDB_COMPILE=1`, so that cargo compiles with `-O3`.
-const OPTIMISATION: &str = "-O1";
+/// RocksDB is then slower, but tests do not notice. Releases and benchmarks set `ROCKSDB_COMPILE=1`, so that cargo compiles with `-O3`.
+const OPTIMISATION: &str = "-O0";
 /// Files compiled together share their headers and templates. With 86, a compiler needs 2.1 GB of memory.
 const FILES_PER_UNIT: usize = 86;
 /// The definitions of `librocksdb-sys` on Linux for the features that the workspace uses.
@@ -102,10 +102,7 @@ impl Compiler {
 
     /// Compiles one unit per core at a time.
     fn compile(&self, units: &[String], scratch: &Path) -> Result<Vec<PathBuf>, Failure> {
-        step(&format!(
-            "compiling RocksDB in {} parts (once per machine, about three minutes on two cores)",
-            units.len()
-        ));
+        step(&format!("compiling RocksDB in {} parts (once per machine, about two minutes on two cores)", units.len()));
         let (next, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let failure = Mutex::new(None);
         let object = |unit: usize| scratch.join(format!("{unit:02}.o"));

@@ -13,8 +13,8 @@ const ETCD_CLIENT_VERSION: &str = "0.21.1";
 const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] =
     [("client", "KONTIKI_ETCD_CLIENT_TESTS"), ("namespace", "KONTIKI_ETCD_CLIENT_NAMESPACE_TESTS")];
 
-/// One client over gRPC, one over the JSON gateway.
-const PYTHON_CLIENTS: [&str; 2] = ["aetcd==1.0.0", "etcd3gw==2.7.0"];
+/// Clients of etcd over gRPC and over the JSON gateway, and the one of Kubernetes.
+const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.7.0", "kubernetes==37.0.3"];
 const PYTHON: &str = "KONTIKI_PYTHON";
 
 /// Builds what is missing; returns the variables for the tests.
@@ -84,7 +84,7 @@ fn python() -> Result<PathBuf, Failure> {
     let home = cache().join("suites/python");
     let (python, done) = (home.join("bin/python"), home.join(PYTHON_CLIENTS.join("+")));
     if !done.is_file() {
-        step("installing Python clients of etcd (once per machine)");
+        step("installing Python clients (once per machine)");
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&home))?;
         run(Command::new(&python)
             .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])

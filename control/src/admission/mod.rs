@@ -1,10 +1,40 @@
-//! Admission: checks the objects of authorized writes.
+//! The admission chain, and the plugins that depend on authorization.
 
+pub mod certificate_signers;
 pub mod node_restriction;
 
-/// A write to an existing object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Update,
-    Delete,
-}
+use kontiki_kinds::admission::{
+    Plugin, certificate_subject_restriction::CertificateSubjectRestriction, default_ingress_class::DefaultIngressClass,
+    default_storage_class::DefaultStorageClass, default_toleration_seconds::DefaultTolerationSeconds,
+    limit_ranger::LimitRanger, persistent_volume_claim_resize::PersistentVolumeClaimResize,
+    pod_resize_validator::PodResizeValidator, pod_security::PodSecurity, priority::Priority,
+    resource_quota::ResourceQuota, runtime_class::RuntimeClass, service_account::ServiceAccount,
+    storage_object_in_use_protection::StorageObjectInUseProtection, taint_nodes_by_condition::TaintNodesByCondition,
+    unserved::Unserved,
+};
+
+use self::certificate_signers::{CertificateApproval, CertificateSigning};
+use crate::authorization::RoleEscalation;
+
+/// In the order of upstream's chain.
+pub static PLUGINS: &[&dyn Plugin] = &[
+    &LimitRanger,
+    &ServiceAccount,
+    &node_restriction::NodeRestriction,
+    &TaintNodesByCondition,
+    &PodSecurity,
+    &Priority,
+    &DefaultTolerationSeconds,
+    &DefaultStorageClass,
+    &StorageObjectInUseProtection,
+    &PersistentVolumeClaimResize,
+    &RuntimeClass,
+    &CertificateApproval,
+    &CertificateSigning,
+    &CertificateSubjectRestriction,
+    &DefaultIngressClass,
+    &RoleEscalation,
+    &PodResizeValidator,
+    &ResourceQuota,
+    &Unserved,
+];

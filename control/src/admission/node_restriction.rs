@@ -5,16 +5,18 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
+use kontiki_kinds::catalog::certificates::certificate_signing_request::subject;
+use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::catalog::{Kind, User};
+use kontiki_kinds::verbs::meta;
+use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
-use super::Operation;
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
 use crate::authentication::user::{node_name, of_node};
-use crate::authorization::node::{LEASES, MIRROR, first_reference, is_mirror};
-use crate::catalog::json_fields::{items, text};
-use crate::catalog::{Kind, User};
-use crate::status::ApiError;
-use crate::verbs::meta;
+use crate::authorization::node::{LEASES, first_reference};
 
 /// Labels in Kubernetes' own namespaces that an agent may set on its node. They describe the machine and isolate no
 /// workloads.
@@ -40,19 +42,39 @@ const RESTRICTED_PREFIX: &str = "node-restriction.kubernetes.io";
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
 
+/// The plugin for writes; token requests call [`check_token`].
+#[derive(Debug)]
+pub struct NodeRestriction;
+
+impl Plugin for NodeRestriction {
+    fn name(&self) -> &'static str {
+        "NodeRestriction"
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let Attributes { user, kind, operation, .. } = *write;
+        let Some(old) = write.old else {
+            let uid = |node: &str| view.get("", "nodes", None, node).map(|node| meta(&node, "uid").to_owned());
+            return check_new(user, kind, object, uid);
+        };
+        check_existing(user, kind, old, operation)?;
+        if operation == Operation::Update { check_change(user, kind, old, object) } else { Ok(()) }
+    }
+}
+
 /// Checks that the user may update or delete `old`.
 ///
 /// # Errors
 /// 403 for an agent if the object belongs to another node.
 pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operation) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
-    let is_own = match (kind.group, kind.resource) {
+    let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => text(old, "/spec/nodeName") == node,
         ("", "nodes") => meta(old, "name") == node,
         ("coordination.k8s.io", "leases") => is_own_lease(node, old),
         _ => true,
     };
-    let why = || match (kind.resource, operation) {
+    let why = || match (kind.resource.as_str(), operation) {
         ("pods", Operation::Update) => {
             format!("node \"{node}\" can only update pod status for pods with spec.nodeName set to itself")
         }
@@ -60,7 +82,7 @@ pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operatio
             format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
         }
         ("leases", _) => FOREIGN_LEASE.to_owned(),
-        _ => format!("node \"{node}\" is not allowed to modify {} \"{}\"", kind.singular, meta(old, "name")),
+        _ => format!("node \"{node}\" is not allowed to modify {} \"{}\"", &kind.singular, meta(old, "name")),
     };
     if is_own { Ok(()) } else { Err(forbidden(kind, old, &why())) }
 }
@@ -71,13 +93,14 @@ pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operatio
 /// 403 for an agent that changes the taints or restricted labels of its node, or the labels of a pod.
 pub fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
-    match (kind.group, kind.resource) {
+    match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") if !changed_labels(old, new).is_empty() => {
             Err(forbidden(kind, old, &format!("node \"{node}\" cannot update labels through pod status")))
         }
         ("", "nodes") if items(old, "/spec/taints") != items(new, "/spec/taints") => {
             Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify taints")))
         }
+        ("", "nodes") if pod_ranges(old) != pod_ranges(new) => Err(forbidden(kind, old, &chooses_pod_range(node))),
         ("", "nodes") => match forbidden_labels(old, new) {
             Some(labels) => Err(forbidden(kind, old, &format!("is not allowed to modify labels: {labels}"))),
             None => Ok(()),
@@ -97,7 +120,7 @@ pub fn check_new(
     node_uid: impl Fn(&str) -> Option<String>,
 ) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
-    match (kind.group, kind.resource) {
+    match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => match mirror_pod_error(node, new, node_uid(node).as_deref()) {
             Some(why) => Err(forbidden(kind, new, &why)),
             None => Ok(()),
@@ -105,6 +128,9 @@ pub fn check_new(
         ("", "nodes") if meta(new, "name") != node => {
             let why = format!("node \"{node}\" is not allowed to modify node \"{}\"", meta(new, "name"));
             Err(forbidden(kind, new, &why))
+        }
+        ("", "nodes") if pod_ranges(new) != pod_ranges(&Value::Null) => {
+            Err(forbidden(kind, new, &chooses_pod_range(node)))
         }
         ("", "nodes") => match forbidden_labels(&Value::Null, new) {
             Some(labels) => {
@@ -114,8 +140,28 @@ pub fn check_new(
             None => Ok(()),
         },
         ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => Err(forbidden(kind, new, FOREIGN_LEASE)),
+        ("certificates.k8s.io", "certificatesigningrequests") if !is_own_certificate(node, &new["spec"]) => {
+            let why = format!("can only create a node CSR with CN={}", of_node(node));
+            Err(forbidden(kind, new, &why))
+        }
         _ => Ok(()),
     }
+}
+
+/// The addresses of the node's pods. With those of another node, an agent would receive its traffic.
+fn pod_ranges(node: &Value) -> (&str, &[Value]) {
+    (text(node, "/spec/podCIDR"), items(node, "/spec/podCIDRs"))
+}
+
+fn chooses_pod_range(node: &str) -> String {
+    format!("node \"{node}\" is not allowed to choose spec.podCIDR")
+}
+
+/// Whether a request for a node's certificate names this node.
+fn is_own_certificate(node: &str, spec: &Value) -> bool {
+    let is_for_node = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"]
+        .contains(&text(spec, "/signerName"));
+    !is_for_node || subject(spec).is_ok_and(|subject| subject.common_name == of_node(node))
 }
 
 /// Checks a TokenRequest for the account `name`. `pod` is the stored object of `spec.boundObjectRef`.
@@ -233,7 +279,7 @@ fn labels(object: &Value) -> Option<&Map<String, Value>> {
 }
 
 fn forbidden(kind: &Kind, object: &Value, why: &str) -> ApiError {
-    ApiError::forbidden(kind.group, kind.resource, meta(object, "name"), why)
+    ApiError::forbidden(&kind.group, &kind.resource, meta(object, "name"), why)
 }
 
 #[cfg(test)]

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::meta;
+use kontiki_schema::status::ApiError;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::token::{self, Claims, RequiredObject, SigningKey};
 use super::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
-use crate::catalog::User;
 use crate::limits;
-use crate::status::ApiError;
-use crate::verbs::meta;
 
 /// Maps credentials to identities.
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ fn is_deleted(object: &Value, now_s: u64, skew_s: u64) -> bool {
 }
 
 /// The token in `Authorization: Bearer …`. 401 for any other scheme.
-fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+pub fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let text = header.to_str().map_err(|_| ApiError::unauthorized())?;
     match text.split_once(' ') {

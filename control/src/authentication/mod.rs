@@ -1,12 +1,14 @@
-//! Authentication: maps client certificates and ServiceAccount tokens to [`crate::catalog::User`]s.
+//! Authentication: maps client certificates and tokens to [`kontiki_kinds::catalog::User`]s.
 //!
-//! Pure functions. `io::pki` provides keys and TLS, `io::http` the watch caches in which a token's account must still
-//! exist.
+//! Pure functions. `io::pki` provides keys and TLS, `io::http` the watch caches in which a ServiceAccount must still exist
+//! and the keys of OpenID Connect providers.
 
 mod authenticator;
+pub mod jwks;
+pub mod provider;
 pub mod token;
 pub mod token_request;
 pub mod token_review;
 pub mod user;
 
-pub use authenticator::{Authenticator, Credentials};
+pub use authenticator::{Authenticator, Credentials, bearer_token};

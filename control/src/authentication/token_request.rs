@@ -1,12 +1,12 @@
 //! The `token` subresource of ServiceAccounts: answers a TokenRequest with a token.
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_schema::Gvk;
+use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use super::token::{BoundObject, ISSUER, SigningKey, TokenRequest};
 use crate::limits;
-use crate::schema::Gvk;
-use crate::status::{ApiError, FieldError};
 
 /// The ServiceAccount for which a token is requested.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub fn respond(
     let (token, expires_s) = key.mint(&request, now_s, id)?;
     let rfc3339 = |unix_s: u64| {
         let time = i64::try_from(unix_s).ok().and_then(|s| Timestamp::from_second(s).ok());
-        time.map(crate::time::format).ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
+        time.map(kontiki_kinds::time::format).ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
     };
     let mut spec = json!({"audiences": audiences, "expirationSeconds": expires_s - now_s});
     spec["boundObjectRef"] = body["spec"]["boundObjectRef"].clone();

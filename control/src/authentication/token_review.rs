@@ -1,27 +1,33 @@
 //! TokenReviews: the user and audiences of a token.
 
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::json_fields::items;
 use serde_json::{Value, json};
 
 use super::Credentials;
 use super::token::ISSUER;
-use crate::catalog::User;
-use crate::catalog::json_fields::items;
 
 /// The status of a TokenReview. `user` is `None` if the token is no longer valid.
 #[must_use]
 pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
     let error = |why: &str| json!({"user": {}, "error": why});
-    let (Some(user), Some(claims)) = (user, &credentials.token) else {
+    let Some(user) = user else {
         return error("the token's service account or bound object has been deleted");
     };
+    // Tokens of other providers are for the API server.
+    let claims = credentials.token.as_ref();
+    let own = claims.map_or_else(|| vec![ISSUER.to_owned()], |claims| claims.audiences.clone());
     let requested: Vec<&str> = items(spec, "/audiences").iter().filter_map(Value::as_str).collect();
     let requested = if requested.is_empty() { vec![ISSUER] } else { requested };
-    let audiences: Vec<&str> = requested.into_iter().filter(|a| claims.audiences.iter().any(|own| own == a)).collect();
+    let audiences: Vec<&str> = requested.into_iter().filter(|a| own.iter().any(|own| own == a)).collect();
     if audiences.is_empty() {
         return error("the token is not valid for the requested audiences");
     }
-    let mut info = json!({"username": user.name, "uid": claims.service_account_uid, "groups": user.groups});
-    if let Some(bound) = claims.bound.as_ref().filter(|bound| bound.kind == "pod") {
+    let mut info = json!({"username": user.name, "groups": user.groups});
+    if let Some(claims) = claims {
+        info["uid"] = claims.service_account_uid.as_str().into();
+    }
+    if let Some(bound) = claims.and_then(|claims| claims.bound.as_ref()).filter(|bound| bound.kind == "pod") {
         info["extra"] = json!({
             "authentication.kubernetes.io/pod-name": [bound.name],
             "authentication.kubernetes.io/pod-uid": [bound.uid],

@@ -1,9 +1,11 @@
 //! Well-known users and groups, and the user names of service accounts, nodes and control-plane components.
 
-use crate::catalog::User;
+use kontiki_kinds::catalog::User;
 
 /// User of requests without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
+/// The API server itself.
+pub const APISERVER: &str = "system:apiserver";
 /// Group of requests without credentials.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// Group of all authenticated users.

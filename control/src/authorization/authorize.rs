@@ -1,12 +1,13 @@
 //! The authorizer: decides whether a user may make a request.
 
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::selector::FieldSelector;
+use kontiki_schema::status::ApiError;
+
 use super::node::{self, BoundPods};
-use super::rbac;
+use super::rbac::{self, Policy};
 use super::roles::BUILT_IN;
 use crate::authentication::user::{self, ANONYMOUS, MASTERS};
-use crate::catalog::User;
-use crate::status::ApiError;
-use crate::verbs::selector::FieldSelector;
 
 /// The attributes of a request that authorization depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,9 +58,12 @@ pub enum Decision {
     Unrelated(String),
 }
 
-/// `pods` may lag behind the store: see [`Decision::Unrelated`].
+/// Paths that everyone may read, even before the store has a leader.
+const HEALTH: [&str; 3] = ["/healthz", "/livez", "/readyz"];
+
+/// `policy` has the stored roles. `pods` may lag behind the store: see [`Decision::Unrelated`].
 #[must_use]
-pub fn authorize(user: &User, request: &Attributes<'_>, pods: &BoundPods) -> Decision {
+pub fn authorize(user: &User, request: &Attributes<'_>, policy: &Policy, pods: &BoundPods) -> Decision {
     // Hard-coded, so that no change to the rules can lock administrators out.
     if user::is_in(user, MASTERS) {
         return Decision::Allowed;
@@ -68,7 +72,15 @@ pub fn authorize(user: &User, request: &Attributes<'_>, pods: &BoundPods) -> Dec
         Attributes::Resource(resource) => resource.namespace,
         Attributes::Path { .. } => "",
     };
-    if BUILT_IN.rules(user, namespace).any(|rule| rbac::allows(rule, request)) {
+    if let Attributes::Path { verb: "get" | "head", path } = request
+        && HEALTH
+            .iter()
+            .any(|health| path.strip_prefix(health).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
+    {
+        return Decision::Allowed;
+    }
+    let mut rules = BUILT_IN.rules(user, namespace).chain(policy.rules(user, namespace));
+    if rules.any(|rule| rbac::allows(rule, request)) {
         return Decision::Allowed;
     }
     match user::node_name(user) {
@@ -110,7 +122,7 @@ pub(crate) mod testing {
     //! Short notation for requests and users.
 
     use super::{Attributes, ResourceRequest};
-    use crate::catalog::User;
+    use kontiki_kinds::catalog::User;
 
     /// `place` is `group:namespace:resource/subresource:name`.
     pub(crate) fn on<'a>(verb: &'a str, place: &'a str) -> Attributes<'a> {
@@ -136,7 +148,7 @@ mod tests {
     use crate::authentication::user::{AUTHENTICATED, UNAUTHENTICATED};
 
     fn refused(user: &User, request: &Attributes<'_>) -> Option<ApiError> {
-        match authorize(user, request, &BoundPods::default()) {
+        match authorize(user, request, &Policy::defaults(), &BoundPods::default()) {
             Decision::Allowed => None,
             Decision::Denied(why) | Decision::Unrelated(why) => Some(denial(user, request, &why)),
         }

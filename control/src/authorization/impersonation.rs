@@ -1,11 +1,11 @@
 //! Impersonation (`kubectl --as`), for users with the `impersonate` verb on the requested identity.
 
 use http::HeaderMap;
+use kontiki_kinds::catalog::User;
+use kontiki_schema::status::ApiError;
 
 use super::{Attributes, ResourceRequest};
 use crate::authentication::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
-use crate::catalog::User;
-use crate::status::ApiError;
 
 /// The identity that a request acts as.
 #[derive(Clone, Debug, PartialEq, Eq)]

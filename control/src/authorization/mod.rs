@@ -1,9 +1,11 @@
 //! Authorization: decides whether a user may make a request.
 //!
-//! [`authorize()`] matches the request against the user's rules ([`rbac`], with the built-in [`roles`]). The rights of
+//! [`authorize()`] matches the request against the user's rules ([`rbac`], from stored roles, and for components from [`roles`]). The rights of
 //! node agents also depend on the pods bound to their node: see [`node`].
 
 mod authorize;
+pub mod defaults;
+mod escalation;
 mod impersonation;
 pub mod node;
 pub mod rbac;
@@ -11,6 +13,7 @@ pub mod review;
 pub mod roles;
 
 pub use authorize::{Attributes, Decision, ResourceRequest, authorize, denial};
+pub use escalation::RoleEscalation;
 pub use impersonation::{Impersonation, impersonation};
 
 #[cfg(test)]

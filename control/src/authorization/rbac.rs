@@ -5,10 +5,16 @@
 
 use std::collections::HashMap;
 
-use k8s_openapi::api::rbac::v1::PolicyRule;
+use k8s_openapi::api::rbac::v1::{
+    self as rbac, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_kinds::admission::View;
+use kontiki_kinds::catalog::User;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::{Attributes, ResourceRequest};
-use crate::catalog::User;
 
 /// The subject of a binding. A service account is the user `system:serviceaccount:<namespace>:<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,6 +52,49 @@ impl Policy {
         policy
     }
 
+    /// The policy of stored roles and bindings.
+    #[must_use]
+    pub fn of(view: &dyn View) -> Self {
+        let list = |resource: &str| view.list("rbac.authorization.k8s.io", resource, None);
+        let cluster_roles = list("clusterroles").into_iter().filter_map(parsed::<ClusterRole>);
+        let roles = list("roles").into_iter().filter_map(parsed::<Role>);
+        let roles =
+            roles.map(|role| (role_key(role.metadata.namespace.as_deref(), &name_of(&role.metadata)), role.rules));
+        let cluster = cluster_roles.map(|role| (name_of(&role.metadata), role.rules));
+        let roles = roles.chain(cluster).map(|(key, rules)| (key, rules.unwrap_or_default()));
+        let mut policy = Self::new(roles.collect::<Vec<_>>(), []);
+        for binding in list("clusterrolebindings").into_iter().filter_map(parsed::<ClusterRoleBinding>) {
+            policy.bind(None, &binding.role_ref, binding.subjects);
+        }
+        for binding in list("rolebindings").into_iter().filter_map(parsed::<RoleBinding>) {
+            policy.bind(binding.metadata.namespace.as_deref(), &binding.role_ref, binding.subjects);
+        }
+        policy
+    }
+
+    fn bind(&mut self, namespace: Option<&str>, role: &RoleRef, subjects: Option<Vec<rbac::Subject>>) {
+        let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
+        for subject in subjects.unwrap_or_default() {
+            let subject = match subject.kind.as_str() {
+                "User" => Subject::User(subject.name),
+                "Group" => Subject::Group(subject.name),
+                "ServiceAccount" => {
+                    let own = subject.namespace.as_deref().or(namespace).unwrap_or_default();
+                    Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
+                }
+                _ => continue,
+            };
+            let binding = Binding { subject, role: role.clone(), namespace: namespace.map(str::to_owned) };
+            self.bindings.entry(binding.subject.clone()).or_default().push(binding);
+        }
+    }
+
+    /// The policy of a new cluster.
+    #[cfg(test)]
+    pub(crate) fn defaults() -> Self {
+        Self::of(&super::escalation::testing::Defaults)
+    }
+
     /// The rules of a role; empty if it does not exist.
     #[must_use]
     pub fn role(&self, name: &str) -> &[PolicyRule] {
@@ -62,6 +111,20 @@ impl Policy {
             .filter(move |binding| binding.namespace.as_deref().is_none_or(|n| n == namespace))
             .flat_map(|binding| self.role(&binding.role))
     }
+}
+
+/// Key of a role: `namespace/name`, or `name` of a ClusterRole.
+pub(super) fn role_key(namespace: Option<&str>, name: &str) -> String {
+    namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"))
+}
+
+fn name_of(metadata: &ObjectMeta) -> String {
+    metadata.name.clone().unwrap_or_default()
+}
+
+/// Stored objects are valid. One written by a later version may not be, and then grants nothing.
+fn parsed<T: DeserializeOwned>(object: Value) -> Option<T> {
+    serde_json::from_value(object).ok()
 }
 
 /// Whether a rule allows the request.
@@ -107,7 +170,7 @@ mod tests {
     use crate::authorization::testing::{on, path};
 
     fn rule(yaml: &str) -> PolicyRule {
-        serde_json::from_value(crate::schema::strict::plain_yaml(yaml.as_bytes()).unwrap()).unwrap()
+        serde_json::from_value(kontiki_schema::strict::plain_yaml(yaml.as_bytes()).unwrap()).unwrap()
     }
 
     #[test]

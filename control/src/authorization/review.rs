@@ -2,15 +2,16 @@
 //! as requests.
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::verbs::selector::FieldSelector;
+use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
+use super::rbac::Policy;
 use super::roles::BUILT_IN;
 use super::{Attributes, ResourceRequest};
 use crate::authentication::user::{self, MASTERS};
-use crate::catalog::User;
-use crate::catalog::json_fields::{items, text};
-use crate::status::{ApiError, FieldError};
-use crate::verbs::selector::FieldSelector;
 
 /// The request that an access review asks about.
 #[derive(Debug)]
@@ -56,6 +57,34 @@ fn selector(selector: &Value) -> FieldSelector {
     FieldSelector::parse(&written).unwrap_or_default()
 }
 
+/// Checks that a review asks one question, and in a namespace only about that.
+///
+/// # Errors
+/// 422 if not.
+pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
+    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    if resource.is_object() == path.is_object() {
+        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+        return Err(invalid(&FieldError::invalid("spec", path, detail)));
+    }
+    match namespace {
+        Some(namespace) if resource["namespace"] != namespace => {
+            let (path, asked) = ("spec.resourceAttributes.namespace", text(resource, "/namespace"));
+            Err(invalid(&FieldError::invalid(path, &asked.into(), "must match metadata.namespace")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Upstream does not name the kind.
+fn invalid(error: &FieldError) -> ApiError {
+    let mut invalid = ApiError::invalid("authorization.k8s.io", "", "", std::slice::from_ref(error));
+    if let Some(Value::Object(details)) = &mut invalid.details {
+        details.shift_remove("kind");
+    }
+    invalid
+}
+
 /// The user of a SubjectAccessReview.
 ///
 /// # Errors
@@ -65,16 +94,18 @@ pub fn subject(spec: &Value) -> Result<User, ApiError> {
     let user = User { name: text(spec, "/user").to_owned(), groups: names(items(spec, "/groups")) };
     if user.name.is_empty() && user.groups.is_empty() {
         let error = FieldError::invalid("spec.user", &"".into(), "at least one of user or group must be specified");
-        return Err(ApiError::invalid("authorization.k8s.io", "SubjectAccessReview", "", &[error]));
+        return Err(invalid(&error));
     }
     Ok(user)
 }
 
 /// The status of a SelfSubjectRulesReview.
 #[must_use]
-pub fn rules(user: &User, namespace: &str) -> Value {
-    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) =
-        BUILT_IN.rules(user, namespace).partition(|rule| rule.non_resource_urls.is_some());
+pub fn rules(user: &User, namespace: &str, policy: &Policy) -> Value {
+    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) = BUILT_IN
+        .rules(user, namespace)
+        .chain(policy.rules(user, namespace))
+        .partition(|rule| rule.non_resource_urls.is_some());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if user::node_name(user).is_some() && !user::is_in(user, MASTERS) {
         status["incomplete"] = true.into();
@@ -104,7 +135,8 @@ mod tests {
             (Value::Null, false),
         ] {
             let spec = json!({"resourceAttributes": {"verb": "list", "resource": "pods", "fieldSelector": selector}});
-            let decision = authorize(&agent, &AccessReview::new(&spec).attributes(), &BoundPods::default());
+            let decision =
+                authorize(&agent, &AccessReview::new(&spec).attributes(), &Policy::default(), &BoundPods::default());
             assert_eq!(decision == Decision::Allowed, is_allowed, "{selector}");
         }
         let spec = json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}});
@@ -119,11 +151,14 @@ mod tests {
 
     #[test]
     fn rules_are_listed_and_marked_incomplete_for_nodes() {
-        let admin = rules(&user("root", &[MASTERS, AUTHENTICATED]), "default");
+        let admin = rules(&user("root", &[MASTERS, AUTHENTICATED]), "default", &Policy::defaults());
         assert_eq!(admin["resourceRules"][0], json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
         assert_eq!(admin["incomplete"], false);
-        let bob = rules(&user("bob", &[AUTHENTICATED]), "default");
+        let bob = rules(&user("bob", &[AUTHENTICATED]), "default", &Policy::defaults());
         assert_eq!(bob["resourceRules"][0]["verbs"], json!(["create"]));
-        assert_eq!(rules(&user("system:node:a", &[NODES, AUTHENTICATED]), "default")["incomplete"], true);
+        assert_eq!(
+            rules(&user("system:node:a", &[NODES, AUTHENTICATED]), "default", &Policy::defaults())["incomplete"],
+            true
+        );
     }
 }

@@ -143,10 +143,10 @@ impl Driver {
 
     fn report(&self, (index, key): &WorkKey, failure: &Failure) {
         let controller = self.controllers[*index].name();
-        if failure.is_stale_cache() {
-            tracing::debug!(controller, %key, %failure, "stale cache, retrying");
-        } else {
-            tracing::warn!(controller, %key, %failure, "reconcile failed, retrying");
+        match failure {
+            Failure::NotAllowed(_) => tracing::debug!(controller, %key, %failure, "asking again later"),
+            _ if failure.is_stale_cache() => tracing::debug!(controller, %key, %failure, "stale cache, retrying"),
+            _ => tracing::warn!(controller, %key, %failure, "reconcile failed, retrying"),
         }
     }
 

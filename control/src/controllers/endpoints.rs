@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::controller::Controller;
+use super::informers::cache::Change;
 use super::informers::{Changed, Cluster};
 use super::limits;
 use super::object::{self, Object, selects};
@@ -29,16 +30,7 @@ impl Controller for ServiceEndpoints {
         match changed {
             Changed::Service(change) => keys.push(change.object().key()),
             Changed::Endpoints(change) => keys.push(change.object().key()),
-            Changed::Pod(change) => {
-                let namespace = change.object().namespace();
-                for service in cluster.services.in_namespace(namespace) {
-                    let selected =
-                        |pod: &Pod| selector(service).is_some_and(|s| selects(s, pod.metadata.labels.as_ref()));
-                    if change.old.iter().chain(&change.new).any(|pod| selected(pod)) {
-                        keys.push(service.key());
-                    }
-                }
-            }
+            Changed::Pod(change) => services_of(cluster, change, keys),
             _ => {}
         }
     }
@@ -75,7 +67,18 @@ impl Controller for ServiceEndpoints {
     }
 }
 
-fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
+/// Services whose endpoints a change of a pod may affect.
+pub(super) fn services_of(cluster: &Cluster, change: &Change<Pod>, keys: &mut Vec<Key>) {
+    for service in cluster.services.in_namespace(change.object().namespace()) {
+        let selected = |pod: &Pod| selector(service).is_some_and(|s| selects(s, pod.metadata.labels.as_ref()));
+        if change.old.iter().chain(&change.new).any(|pod| selected(pod)) {
+            keys.push(service.key());
+        }
+    }
+}
+
+/// The labels of the pods behind a Service, unless somebody else manages its endpoints.
+pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     let spec = service.spec.as_ref()?;
     let is_alias = spec.type_.as_deref() == Some("ExternalName");
     spec.selector.as_ref().filter(|s| !s.is_empty() && !is_alias)
@@ -166,8 +169,8 @@ fn address(pod: &Pod, service: &str) -> Option<EndpointAddress> {
     })
 }
 
-/// Resolves a named target port; `None` if the pod has no such port.
-fn resolve(port: &ServicePort, pod: &Pod) -> Option<(Option<String>, i32, String)> {
+/// Name, number and protocol; a named target port is looked up. `None` if the pod has no such port.
+pub(super) fn resolve(port: &ServicePort, pod: &Pod) -> Option<(Option<String>, i32, String)> {
     let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
     let number = match &port.target_port {
         None => port.port,

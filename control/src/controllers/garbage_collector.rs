@@ -50,7 +50,7 @@ impl Controller for GarbageCollector {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match changed {
                     $(Changed::$variant(c) => touch(c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),)*
-                    Changed::RootCa(_) => {}
+                    Changed::RootCa(_) | Changed::TokenSecret(_) => {}
                     Changed::Other(_, c) => touch(c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),
                 }
             };

@@ -4,20 +4,31 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, Pod, ReplicationController, Service, ServiceAccount,
+    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
+    ResourceQuota, Secret, Service, ServiceAccount,
 };
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
 use self::cache::{Change, Index, ObjectCache, WatchEvent};
 use self::ownership::OwnerGraph;
 use super::object::{self, Object, Partial};
-use super::pods;
-use super::resource::{Key, Resource};
+use super::resource::{Key, Resource, Served};
+use super::{pods, volumes};
 
 pub mod cache;
 #[cfg(test)]
@@ -33,14 +44,34 @@ macro_rules! with_kinds {
             Lease, leases, Lease, Resource::LEASE;
             Namespace, namespaces, Namespace, Resource::NAMESPACE;
             ReplicationController, replication_controllers, ReplicationController, Resource::REPLICATION_CONTROLLER;
+            ReplicaSet, replica_sets, ReplicaSet, Resource::REPLICA_SET;
+            Deployment, deployments, Deployment, Resource::DEPLOYMENT;
+            StatefulSet, stateful_sets, StatefulSet, Resource::STATEFUL_SET;
+            DaemonSet, daemon_sets, DaemonSet, Resource::DAEMON_SET;
+            ControllerRevision, revisions, ControllerRevision, Resource::CONTROLLER_REVISION;
+            PersistentVolumeClaim, claims, PersistentVolumeClaim, Resource::PERSISTENT_VOLUME_CLAIM;
+            PersistentVolume, volumes, PersistentVolume, Resource::PERSISTENT_VOLUME;
+            StorageClass, storage_classes, StorageClass, Resource::STORAGE_CLASS;
             Job, jobs, Job, Resource::JOB;
+            CronJob, cron_jobs, CronJob, Resource::CRON_JOB;
+            PodDisruptionBudget, budgets, PodDisruptionBudget, Resource::POD_DISRUPTION_BUDGET;
+            HorizontalPodAutoscaler, autoscalers, HorizontalPodAutoscaler, Resource::HORIZONTAL_POD_AUTOSCALER;
             Service, services, Service, Resource::SERVICE;
             Endpoints, endpoints, Endpoints, Resource::ENDPOINTS;
+            EndpointSlice, endpoint_slices, EndpointSlice, Resource::ENDPOINT_SLICE;
+            Ingress, ingresses, Ingress, Resource::INGRESS;
+            IngressClass, ingress_classes, IngressClass, Resource::INGRESS_CLASS;
+            ResourceQuota, quotas, ResourceQuota, Resource::RESOURCE_QUOTA;
             ServiceAccount, service_accounts, ServiceAccount, Resource::SERVICE_ACCOUNT;
+            ClusterRole, cluster_roles, ClusterRole, Resource::CLUSTER_ROLE;
+            CertificateSigningRequest, certificate_requests, CertificateSigningRequest,
+                Resource::CERTIFICATE_SIGNING_REQUEST;
         }
     };
 }
 pub(crate) use with_kinds;
+
+type ChangedMetadata<'a> = (Resource, Option<&'a ObjectMeta>, Option<&'a ObjectMeta>);
 
 macro_rules! define_messages {
     ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -50,8 +81,14 @@ macro_rules! define_messages {
             $($variant(WatchEvent<$type>),)*
             /// ConfigMaps named `kube-root-ca.crt`.
             RootCa(WatchEvent<ConfigMap>),
+            /// Secrets of type `kubernetes.io/service-account-token`.
+            TokenSecret(WatchEvent<Secret>),
             /// Kinds of which only the metadata is cached.
             Other(Resource, WatchEvent<Partial>),
+            /// All kinds that the server offers now.
+            Kinds(Vec<Served>),
+            /// What all running pods use.
+            Usage(BTreeMap<Key, PodUsage>),
         }
 
         /// A change caused by a watch event or a write.
@@ -59,11 +96,55 @@ macro_rules! define_messages {
         pub enum Changed {
             $($variant(Change<$type>),)*
             RootCa(Change<ConfigMap>),
+            TokenSecret(Change<Secret>),
             Other(Resource, Change<Partial>),
+        }
+
+        impl Changed {
+            /// The resource, with the metadata before and after.
+            #[must_use]
+            pub fn metadata(&self) -> ChangedMetadata<'_> {
+                fn of<K: Object>(resource: Resource, change: &Change<K>) -> ChangedMetadata<'_> {
+                    (resource, change.old.as_deref().map(Object::metadata), change.new.as_deref().map(Object::metadata))
+                }
+                match self {
+                    $(Self::$variant(change) => of($resource, change),)*
+                    Self::RootCa(change) => of(Resource::CONFIG_MAP, change),
+                    Self::TokenSecret(change) => of(Resource::SECRET, change),
+                    Self::Other(resource, change) => of(resource.clone(), change),
+                }
+            }
+
+            /// The namespace, if an object is new or gone in one.
+            #[must_use]
+            pub fn created_or_deleted_in(&self) -> Option<&str> {
+                let (_, old, new) = self.metadata();
+                let changed = old.xor(new)?;
+                changed.namespace.as_deref()
+            }
         }
     };
 }
 with_kinds!(define_messages);
+
+/// What a pod used recently.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PodUsage {
+    pub at: Timestamp,
+    /// Length of the measurement.
+    pub window: Duration,
+    /// Thousandths of each resource, by container and resource.
+    pub containers: BTreeMap<String, BTreeMap<String, i64>>,
+}
+
+impl PodUsage {
+    /// Usage of one container, or of all.
+    #[must_use]
+    pub fn of(&self, resource: &str, container: Option<&str>) -> Option<i64> {
+        let counted = self.containers.iter().filter(|(name, _)| container.is_none_or(|only| only == name.as_str()));
+        counted.map(|(_, usage)| usage.get(resource).copied()).sum()
+    }
+}
 
 /// The last sign of life of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -82,13 +163,34 @@ pub struct Cluster {
     pub leases: ObjectCache<Lease>,
     pub namespaces: ObjectCache<Namespace>,
     pub replication_controllers: ObjectCache<ReplicationController>,
+    pub replica_sets: ObjectCache<ReplicaSet>,
+    pub deployments: ObjectCache<Deployment>,
+    pub stateful_sets: ObjectCache<StatefulSet>,
+    pub daemon_sets: ObjectCache<DaemonSet>,
+    pub revisions: ObjectCache<ControllerRevision>,
+    pub claims: ObjectCache<PersistentVolumeClaim>,
+    pub volumes: ObjectCache<PersistentVolume>,
+    pub storage_classes: ObjectCache<StorageClass>,
     pub jobs: ObjectCache<Job>,
+    pub cron_jobs: ObjectCache<CronJob>,
+    pub budgets: ObjectCache<PodDisruptionBudget>,
+    pub autoscalers: ObjectCache<HorizontalPodAutoscaler>,
     pub services: ObjectCache<Service>,
     pub endpoints: ObjectCache<Endpoints>,
+    pub endpoint_slices: ObjectCache<EndpointSlice>,
+    pub ingresses: ObjectCache<Ingress>,
+    pub ingress_classes: ObjectCache<IngressClass>,
+    pub quotas: ObjectCache<ResourceQuota>,
     pub service_accounts: ObjectCache<ServiceAccount>,
+    pub cluster_roles: ObjectCache<ClusterRole>,
+    pub certificate_requests: ObjectCache<CertificateSigningRequest>,
     pub root_cas: ObjectCache<ConfigMap>,
+    pub token_secrets: ObjectCache<Secret>,
     pub others: BTreeMap<Resource, ObjectCache<Partial>>,
     pub graph: OwnerGraph,
+    /// The kinds of which a namespace can have objects; `None` until they are known.
+    pub namespaced_kinds: Option<Vec<Resource>>,
+    pub usage: BTreeMap<Key, PodUsage>,
     heartbeats: BTreeMap<String, Heartbeat>,
 }
 
@@ -105,13 +207,33 @@ impl Default for Cluster {
             leases: ObjectCache::default(),
             namespaces: ObjectCache::default(),
             replication_controllers: ObjectCache::default(),
+            replica_sets: ObjectCache::default(),
+            deployments: ObjectCache::default(),
+            stateful_sets: ObjectCache::default(),
+            daemon_sets: ObjectCache::default(),
+            revisions: ObjectCache::default(),
+            claims: ObjectCache::default(),
+            volumes: ObjectCache::new(volumes::index),
+            storage_classes: ObjectCache::default(),
             jobs: ObjectCache::default(),
+            cron_jobs: ObjectCache::default(),
+            budgets: ObjectCache::default(),
+            autoscalers: ObjectCache::default(),
             services: ObjectCache::default(),
             endpoints: ObjectCache::default(),
+            endpoint_slices: ObjectCache::default(),
+            ingresses: ObjectCache::default(),
+            ingress_classes: ObjectCache::default(),
+            quotas: ObjectCache::default(),
             service_accounts: ObjectCache::default(),
+            cluster_roles: ObjectCache::default(),
+            certificate_requests: ObjectCache::default(),
             root_cas: ObjectCache::default(),
+            token_secrets: ObjectCache::default(),
             others: BTreeMap::new(),
             graph,
+            namespaced_kinds: None,
+            usage: BTreeMap::new(),
             heartbeats: BTreeMap::new(),
         }
     }
@@ -120,16 +242,29 @@ impl Default for Cluster {
 fn pod_index(pod: &Pod) -> Vec<Index> {
     let node = pods::node_name(pod).map(|n| Index::Node(n.to_owned()));
     let controller = pod.controller().map(|o| Index::Controller(o.uid.clone()));
-    node.into_iter().chain(controller).collect()
+    let claims = volumes::claims_of(pod).map(|(_, claim)| Index::Claim(claim));
+    node.into_iter().chain(controller).chain(claims).collect()
 }
 
 impl Cluster {
-    /// Adds kinds of which only the metadata is cached.
-    pub fn add_metadata_kinds(&mut self, resources: impl IntoIterator<Item = Resource>) {
-        for resource in resources {
-            self.graph.add_kind(&resource);
-            self.others.entry(resource).or_default();
+    /// Starts to cache the metadata of new kinds, and drops the objects of those that are gone.
+    fn set_kinds(&mut self, served: &[Served]) -> Vec<Changed> {
+        let deletable = served.iter().filter(|kind| kind.deletable && kind.resource.namespaced);
+        self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
+        let is_served = |resource: &Resource| served.iter().any(|kind| kind.resource == *resource && kind.watchable);
+        let mut removed = Vec::new();
+        for (resource, cache) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
+            self.graph.remove_kind(&resource);
+            let deleted = cache.iter().map(|object| Change { old: Some(Arc::clone(object)), new: None });
+            removed.extend(deleted.map(|change| Changed::Other(resource.clone(), change)));
         }
+        for resource in served.iter().filter(|kind| kind.watchable).map(|kind| &kind.resource) {
+            // The graph has the kinds that are cached in full from the start.
+            if self.graph.add_kind(resource) {
+                self.others.entry(resource.clone()).or_default();
+            }
+        }
+        removed
     }
 
     /// Whether all kinds have been listed.
@@ -141,7 +276,7 @@ impl Cluster {
     /// Whether all kinds that are cached in full have been listed, which suffices for most controllers.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        let mut listed = self.root_cas.is_listed();
+        let mut listed = self.root_cas.is_listed() && self.token_secrets.is_listed() && self.namespaced_kinds.is_some();
         macro_rules! all_listed {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(listed &= self.$field.is_listed();)* };
         }
@@ -156,8 +291,17 @@ impl Cluster {
                 match watched {
                     $(Watched::$variant(event) => self.$field.feed(event).into_iter().map(Changed::$variant).collect(),)*
                     Watched::RootCa(event) => self.root_cas.feed(event).into_iter().map(Changed::RootCa).collect(),
+                    Watched::Kinds(served) => self.set_kinds(&served),
+                    Watched::Usage(usage) => {
+                        self.usage = usage;
+                        Vec::new()
+                    }
+                    Watched::TokenSecret(event) => {
+                        self.token_secrets.feed(event).into_iter().map(Changed::TokenSecret).collect()
+                    }
                     Watched::Other(resource, event) => {
-                        let changes = self.others.entry(resource.clone()).or_default().feed(event);
+                        // The kind may just be gone.
+                        let changes = self.others.get_mut(&resource).map(|cache| cache.feed(event)).unwrap_or_default();
                         changes.into_iter().map(|change| Changed::Other(resource.clone(), change)).collect()
                     }
                 }
@@ -182,6 +326,10 @@ impl Cluster {
                     let object = read::<ConfigMap>(object).filter(|o| o.name() == ROOT_CA);
                     let changes = object.map(|object| self.root_cas.record_write(object, now));
                     changes.into_iter().flatten().map(Changed::RootCa).collect()
+                } else if *resource == Resource::SECRET {
+                    let object = read::<Secret>(object).filter(|o| o.type_.as_deref() == Some(TOKEN_SECRET));
+                    let changes = object.map(|object| self.token_secrets.record_write(object, now));
+                    changes.into_iter().flatten().map(Changed::TokenSecret).collect()
                 } else {
                     Vec::new()
                 }
@@ -219,6 +367,7 @@ impl Cluster {
         }
         with_kinds!(expire);
         changed.extend(self.root_cas.expire_unconfirmed(now).into_iter().map(Changed::RootCa));
+        changed.extend(self.token_secrets.expire_unconfirmed(now).into_iter().map(Changed::TokenSecret));
         self.update_derived(&changed, now);
         changed
     }
@@ -228,7 +377,10 @@ impl Cluster {
     pub fn next_expiry(&self) -> Option<Timestamp> {
         macro_rules! earliest {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                [$(self.$field.next_expiry(),)* self.root_cas.next_expiry()].into_iter().flatten().min()
+                [$(self.$field.next_expiry(),)* self.root_cas.next_expiry(), self.token_secrets.next_expiry()]
+                    .into_iter()
+                    .flatten()
+                    .min()
             };
         }
         with_kinds!(earliest)
@@ -261,19 +413,11 @@ impl Cluster {
 
     fn update_derived(&mut self, changed: &[Changed], now: Timestamp) {
         for change in changed {
-            macro_rules! graph {
-                ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                    match change {
-                        $(Changed::$variant(c) => self.graph.apply(
-                            &$resource, c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),)*
-                        // The metadata watch already covers ConfigMaps.
-                        Changed::RootCa(_) => {}
-                        Changed::Other(resource, c) => self.graph.apply(
-                            resource, c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),
-                    }
-                };
+            // The metadata watches already cover ConfigMaps and Secrets.
+            if !matches!(change, Changed::RootCa(_) | Changed::TokenSecret(_)) {
+                let (resource, old, new) = change.metadata();
+                self.graph.apply(&resource, old, new);
             }
-            with_kinds!(graph);
             match change {
                 Changed::Lease(c) if c.object().namespace() == NODE_LEASES => {
                     let renewed = c.new.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
@@ -306,5 +450,7 @@ impl Cluster {
 
 /// Name of the ConfigMap with the cluster's CA certificate.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
+/// Type of Secrets with the token of a ServiceAccount.
+pub const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 /// Namespace of the leases that serve as heartbeats.
 pub const NODE_LEASES: &str = "kube-node-lease";

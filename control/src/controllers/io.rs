@@ -3,7 +3,10 @@
 #![allow(clippy::disallowed_methods, reason = "I/O edge of the controllers")]
 
 pub mod clock;
-pub mod discovery;
+mod discovery;
 pub mod events;
 pub mod execute;
+pub mod kinds;
+pub(crate) mod untyped;
+pub mod usage;
 pub mod watch;

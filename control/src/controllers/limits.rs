@@ -30,6 +30,13 @@ pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 /// Initial and maximum delay before a failed watch is restarted.
 pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
+/// The server's kinds are listed this often, and this long after a change of definitions.
+pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+pub const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
+/// Usage of pods is read, and workloads are scaled, this often.
+pub const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
+/// Shortest interval between measurements of a quota's use.
+pub const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// All objects are reconciled this often, in case a change was missed.
 pub const RESYNC_PERIOD: Duration = Duration::from_secs(600);
 
@@ -39,8 +46,14 @@ pub const PODS_PER_SYNC_MAX: usize = 500;
 pub const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
 pub const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
+/// Time that a node needs to end its exclusive pods after its lease has expired.
+pub const POD_END_TIME: Duration = Duration::from_secs(2);
 /// Addresses in one Endpoints object; the rest is left out and an annotation set.
 pub const ENDPOINTS_MAX: usize = 1000;
+/// Endpoints in one EndpointSlice; further ones go into another one.
+pub const ENDPOINTS_PER_SLICE_MAX: usize = 100;
+/// Age at which a failed daemon pod is replaced, so that a pod that fails at once does not keep the cluster busy.
+pub const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 /// Objects listed and deleted at a time when a namespace is emptied.
 pub const LIST_PAGE: u32 = 500;
 /// Retry interval of the garbage collector until all kinds are listed.

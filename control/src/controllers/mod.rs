@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::apps::v1::ReplicaSet;
+use k8s_openapi::api::core::v1::ReplicationController;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -17,10 +19,12 @@ use self::controller::Controller;
 use self::driver::Driver;
 use self::informers::Cluster;
 use self::io::clock::Clock;
-use self::io::discovery::{self, Served};
 use self::io::events::{self, EventRecorder};
 use self::io::execute::Executor;
+use self::io::kinds;
+use self::io::usage;
 use self::io::watch::{self, Subscribers};
+use self::signer::Signer;
 use crate::authentication::user::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::scheduler;
 
@@ -34,16 +38,37 @@ pub mod plan;
 pub(crate) mod pods;
 pub mod queue;
 pub mod resource;
+pub mod signer;
+#[cfg(test)]
+mod simulation;
+pub mod volumes;
 
 // The controllers.
+mod autoscaler;
+mod certificate_request;
+mod cluster_role;
+mod cron_job;
+mod daemon_set;
+mod deployment;
+mod disruption;
+mod endpoint_slices;
 mod endpoints;
+mod ephemeral_volume;
 mod garbage_collector;
+mod history;
+mod ingress;
 mod job;
+mod load_balancer;
 mod namespace;
 pub(crate) mod node;
+mod persistent_volume;
 mod pod_gc;
 mod replication;
+mod resource_quota;
 mod service_account;
+mod stateful_set;
+mod storage_protection;
+mod token_secret;
 
 /// Creates clients that act as [`CONTROLLER_MANAGER`], [`SCHEDULER`], or a controller's service account in
 /// `kube-system`.
@@ -72,6 +97,8 @@ pub struct ControllersConfig {
     /// CA certificate as PEM, published in the ConfigMap `kube-root-ca.crt` of every namespace. Nothing is published if
     /// empty.
     pub root_ca_pem: String,
+    /// Signs CertificateSigningRequests. Without it, none is handled.
+    pub signer: Option<Signer>,
     /// Time without a heartbeat after which a node becomes Unknown.
     pub node_grace: Duration,
     /// Overrides the default toleration of 300 s for nodes that are unreachable or not ready.
@@ -88,6 +115,7 @@ impl Default for ControllersConfig {
     fn default() -> Self {
         Self {
             root_ca_pem: String::new(),
+            signer: None,
             node_grace: Duration::from_secs(40),
             unreachable_toleration_s: None,
             force_remove_after: Some(Duration::from_secs(30)),
@@ -101,28 +129,21 @@ impl Default for ControllersConfig {
 pub async fn run(clients: ClientFactory, config: ControllersConfig, shutdown: CancellationToken) {
     let clock = Clock::start();
     let client = clients.client(CONTROLLER_MANAGER);
-    let Some(served) = shutdown.run_until_cancelled(discover(&client)).await else { return };
-    let mut cluster = Cluster::default();
-    let typed: Vec<_> = cluster.graph.kinds().cloned().collect();
-    let metadata_only: Vec<_> =
-        served.iter().filter(|s| s.watchable && !typed.contains(&s.resource)).map(|s| s.resource.clone()).collect();
-    cluster.add_metadata_kinds(metadata_only.iter().cloned());
-
+    let cluster = Cluster::default();
     let mut tasks = JoinSet::new();
     let (events, records) = events::queue();
     tasks.spawn(events::write_queued(clock, records));
     let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-    watch::start(
-        &client,
-        &metadata_only,
-        &Subscribers { controllers: controllers_tx, scheduler: scheduler_tx },
-        &mut tasks,
-    );
+    let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
+    watch::start(&client, &subscribers, &mut tasks);
+    let cached = cluster.graph.kinds().cloned().collect();
+    tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
+    tasks.spawn(usage::follow(client, subscribers));
 
-    let controllers = controllers(&config, &served).into_iter().map(|controller| {
+    let controllers = controllers(&config).into_iter().map(|controller| {
         let client = clients.client(controller.name());
-        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events));
+        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
         (controller, executor)
     });
     let driver = Driver::new(cluster, controllers, clock);
@@ -135,33 +156,39 @@ pub async fn run(clients: ClientFactory, config: ControllersConfig, shutdown: Ca
     tasks.shutdown().await;
 }
 
-fn controllers(config: &ControllersConfig, served: &[Served]) -> Vec<Box<dyn Controller>> {
-    let deletable =
-        served.iter().filter(|s| s.deletable && s.resource.namespaced).map(|s| s.resource.clone()).collect();
-    vec![
-        Box::new(replication::Replication),
+fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
+    let certificates = config.signer.iter().map(|_| Box::new(certificate_request::CertificateRequests) as _);
+    let mut controllers: Vec<Box<dyn Controller>> = vec![
+        Box::new(replication::Replication::<ReplicationController>::default()),
+        Box::new(replication::Replication::<ReplicaSet>::default()),
+        Box::new(deployment::Deployments),
+        Box::new(stateful_set::StatefulSets),
+        Box::new(daemon_set::DaemonSets),
+        Box::new(cron_job::CronJobs),
+        Box::new(disruption::Budgets),
+        Box::new(resource_quota::Quotas::default()),
+        Box::new(autoscaler::Autoscalers::default()),
         Box::new(job::Jobs::new(config)),
         Box::new(job::FinishedJobs),
-        Box::new(namespace::Namespaces::new(deletable)),
+        Box::new(namespace::Namespaces),
         Box::new(service_account::ServiceAccounts),
         Box::new(service_account::RootCa::new(config)),
+        Box::new(token_secret::TokenSecrets::new(config)),
+        Box::new(cluster_role::AggregatedRoles),
         Box::new(endpoints::ServiceEndpoints),
+        Box::new(endpoint_slices::Slices),
+        Box::new(load_balancer::LoadBalancers),
+        Box::new(ingress::Ingresses),
         Box::new(node::NodeHealth::new(config)),
         Box::new(node::Evictions::new(config)),
+        Box::new(persistent_volume::PersistentVolumes),
+        Box::new(ephemeral_volume::EphemeralVolumes),
+        Box::new(storage_protection::Protection::Claims),
+        Box::new(storage_protection::Protection::Volumes),
+        Box::new(storage_protection::Protection::AttributesClasses),
         Box::new(pod_gc::PodGarbageCollector::default()),
         Box::new(garbage_collector::GarbageCollector),
-    ]
-}
-
-/// Retries discovery until it succeeds.
-async fn discover(client: &kube::Client) -> Vec<Served> {
-    let mut delay = limits::WATCH_RETRY_FIRST;
-    loop {
-        match discovery::discover(client).await {
-            Ok(served) => return served,
-            Err(error) => tracing::debug!(%error, "discovery failed, retrying"),
-        }
-        tokio::time::sleep(delay).await;
-        delay = (delay * 2).min(limits::WATCH_RETRY_MAX);
-    }
+    ];
+    controllers.extend(certificates);
+    controllers
 }

@@ -12,22 +12,12 @@ use serde_json::{Value, json};
 use super::controller::Controller;
 use super::informers::ownership::Vertex;
 use super::informers::{Changed, Cluster};
-use super::object::{self, Object, Partial};
+use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan, Step};
 use super::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Namespaces {
-    /// All namespaced kinds that can be listed and deleted.
-    deletable: Vec<Resource>,
-}
-
-impl Namespaces {
-    #[must_use]
-    pub fn new(deletable: Vec<Resource>) -> Self {
-        Self { deletable }
-    }
-}
+pub struct Namespaces;
 
 impl Controller for Namespaces {
     fn name(&self) -> &'static str {
@@ -35,31 +25,21 @@ impl Controller for Namespaces {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let mut on_change = |namespace: &str, is_deleted: bool| {
-            let key = Key::cluster(namespace);
-            if is_deleted && cluster.namespaces.get(&key).is_some_and(|n| n.is_terminating()) {
-                keys.push(key);
-            }
-        };
-        match changed {
-            Changed::Namespace(change) => keys.push(change.object().key()),
-            // A terminating namespace only has to be reconciled when something in it is gone.
-            Changed::Pod(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::ReplicationController(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::Job(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::Service(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::Endpoints(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::ServiceAccount(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::Lease(c) => on_change(c.object().namespace(), c.new.is_none()),
-            Changed::Other(_, c) => on_change(Partial::namespace(c.object()), c.new.is_none()),
-            Changed::Node(_) | Changed::RootCa(_) => {}
+        if let Changed::Namespace(change) = changed {
+            keys.push(change.object().key());
+        }
+        // A terminating namespace only has to be reconciled when something in it is gone.
+        let (_, Some(deleted), None) = changed.metadata() else { return };
+        let key = Key::cluster(deleted.namespace.clone().unwrap_or_default());
+        if cluster.namespaces.get(&key).is_some_and(|namespace| namespace.is_terminating()) {
+            keys.push(key);
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
         match cluster.namespaces.get(key) {
             Some(namespace) if namespace.is_terminating() && is_held(namespace) => {
-                self.empty(cluster, namespace, attempt, now)
+                empty(cluster, namespace, attempt, now)
             }
             Some(_) | None => Plan::nothing(),
         }
@@ -70,29 +50,27 @@ fn is_held(namespace: &Namespace) -> bool {
     namespace.spec.iter().flat_map(|s| s.finalizers.iter().flatten()).any(|f| f == "kubernetes")
 }
 
-impl Namespaces {
-    fn empty(&self, cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Timestamp) -> Plan {
-        let name = namespace.name();
-        let mut plan = Plan::nothing();
-        let remaining: Vec<&Vertex> = cluster.graph.in_namespace(name).collect();
-        let conditions = conditions(namespace, &remaining, attempt, now);
-        if namespace.status.as_ref().and_then(|s| s.conditions.as_ref()) != conditions.as_ref() {
-            let patch = object::guarded(namespace, json!({"status": {"conditions": conditions}}));
-            let target = object::target(&Resource::NAMESPACE, namespace);
-            plan.then([Action::Patch { target, subresource: Some("status"), patch }.into()]);
-        }
-        if remaining.is_empty() {
-            let kinds = self.deletable.iter().cloned();
-            plan.then(kinds.map(|resource| Action::RequireEmpty { resource, namespace: name.to_owned() }.into()));
-            plan.then([finalize(namespace)]);
-            return plan;
-        }
-        let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) =
-            remaining.iter().partition(|v| v.target.resource == Resource::POD);
-        let next = if pods.is_empty() { others } else { pods };
-        plan.then(next.into_iter().filter(|v| !v.terminating).map(deletion));
-        plan
+fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Timestamp) -> Plan {
+    let name = namespace.name();
+    let mut plan = Plan::nothing();
+    let remaining: Vec<&Vertex> = cluster.graph.in_namespace(name).collect();
+    let conditions = conditions(namespace, &remaining, attempt, now);
+    if namespace.status.as_ref().and_then(|s| s.conditions.as_ref()) != conditions.as_ref() {
+        let patch = object::guarded(namespace, json!({"status": {"conditions": conditions}}));
+        let target = object::target(&Resource::NAMESPACE, namespace);
+        plan.then([Action::Patch { target, subresource: Some("status"), patch }.into()]);
     }
+    if remaining.is_empty() {
+        let kinds = cluster.namespaced_kinds.iter().flatten().cloned();
+        plan.then(kinds.map(|resource| Action::RequireEmpty { resource, namespace: name.to_owned() }.into()));
+        plan.then([finalize(namespace)]);
+        return plan;
+    }
+    let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) =
+        remaining.iter().partition(|v| v.target.resource == Resource::POD);
+    let next = if pods.is_empty() { others } else { pods };
+    plan.then(next.into_iter().filter(|v| !v.terminating).map(deletion));
+    plan
 }
 
 fn deletion(vertex: &Vertex) -> Step {

@@ -2,15 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Endpoints, Namespace, Node, NodeCondition, ObjectReference, Pod, ReplicationController, Service,
-    ServiceAccount,
+    ConfigMap, Endpoints, Namespace, Node, NodeCondition, ObjectReference, PersistentVolume, PersistentVolumeClaim,
+    Pod, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::resource::{Key, Resource, Target};
 
@@ -60,6 +68,12 @@ pub trait Object {
         self.owners().iter().find(|o| o.controller == Some(true))
     }
 
+    /// The controller's key, if it is of this kind.
+    fn controlled_by(&self, kind: &Resource) -> Option<Key> {
+        let owner = self.controller().filter(|owner| owner.kind == kind.kind)?;
+        Some(Key::new(self.namespace(), &owner.name))
+    }
+
     fn label(&self, name: &str) -> Option<&str> {
         self.metadata().labels.as_ref()?.get(name).map(String::as_str)
     }
@@ -89,17 +103,35 @@ macro_rules! objects {
     };
 }
 objects!(
+    CertificateSigningRequest,
+    ClusterRole,
     ConfigMap,
+    ControllerRevision,
+    CronJob,
+    DaemonSet,
+    Deployment,
+    ReplicaSet,
+    StatefulSet,
     Endpoints,
+    EndpointSlice,
+    HorizontalPodAutoscaler,
+    Ingress,
+    IngressClass,
     Job,
     Lease,
     Namespace,
     Node,
     Partial,
+    PersistentVolume,
+    PersistentVolumeClaim,
     Pod,
+    PodDisruptionBudget,
     ReplicationController,
+    ResourceQuota,
+    Secret,
     Service,
-    ServiceAccount
+    ServiceAccount,
+    StorageClass
 );
 
 /// The reference by which events refer to an object.
@@ -142,6 +174,54 @@ pub fn guarded(object: &impl Object, mut patch: Value) -> Value {
     metadata["resourceVersion"] = object.resource_version().into();
     metadata["uid"] = object.uid().into();
     patch
+}
+
+/// Counts that clients expect even if they are zero.
+const ALWAYS_PRESENT: [&str; 9] = [
+    "replicas",
+    "currentNumberScheduled",
+    "desiredNumberScheduled",
+    "numberMisscheduled",
+    "numberReady",
+    "currentHealthy",
+    "desiredHealthy",
+    "disruptionsAllowed",
+    "expectedPods",
+];
+
+/// The merge patch from the stored status to the wanted one; `None` if they are equal. Zeros and empty lists are absent.
+#[must_use]
+pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
+    let is_absent = |value: &Value| match value {
+        Value::Null => true,
+        Value::Number(number) => number.as_i64() == Some(0),
+        Value::Array(items) => items.is_empty(),
+        _ => false,
+    };
+    let fields = wanted.as_object_mut().expect("a status is an object");
+    let mut is_changed = false;
+    for (name, value) in fields.iter_mut() {
+        let old = stored.get(name).unwrap_or(&Value::Null);
+        let is_same = old == value || (is_absent(old) && is_absent(value));
+        is_changed |= !is_same;
+        if is_absent(value) && !ALWAYS_PRESENT.contains(&name.as_str()) {
+            *value = Value::Null;
+        }
+    }
+    is_changed.then_some(wanted)
+}
+
+/// The merge patch that turns `old` into `new`.
+#[must_use]
+pub fn merge_patch(old: &Value, new: Value) -> Value {
+    let (Value::Object(old), Value::Object(new)) = (old, &new) else { return new };
+    let removed = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name.clone(), Value::Null));
+    let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
+    let patched = |(name, value): (&String, &Value)| {
+        let old = old.get(name).unwrap_or(&Value::Null);
+        (name.clone(), merge_patch(old, value.clone()))
+    };
+    removed.chain(changed.map(patched)).collect::<Map<_, _>>().into()
 }
 
 /// Whether the labels match the selector. An empty selector matches nothing.

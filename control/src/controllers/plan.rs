@@ -5,11 +5,15 @@
 //! removing a finalizer. Every write is conditional on the uid or resourceVersion that the decision was based on, so a
 //! plan from a stale cache fails without side effects.
 
-use k8s_openapi::api::core::v1::ObjectReference;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-use super::resource::{Resource, Target};
+use super::resource::{Key, Resource, Target};
+use super::signer::CertificateOrder;
 
 /// How dependents of a deleted object are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +59,32 @@ pub enum Action {
         resource: Resource,
         namespace: String,
     },
+    /// Fails with [`Failure::NotAllowed`] unless the spec of a SubjectAccessReview describes something that is allowed.
+    RequireAllowed {
+        review: Value,
+    },
+    /// Signs a certificate with the cluster's CA, and adds it to a merge patch of the request's status.
+    Certify {
+        target: Target,
+        order: CertificateOrder,
+        patch: Value,
+    },
+    /// Requests a token of a ServiceAccount that is bound to a Secret, and adds it to a merge patch of this Secret.
+    AddToken {
+        account: Key,
+        target: Target,
+        uid: String,
+        patch: Value,
+    },
+    /// Queries the API, and fails with [`Failure::StillExists`] if a pod on a node uses the PersistentVolumeClaim.
+    RequireUnused {
+        claim: Arc<PersistentVolumeClaim>,
+    },
+    /// Has the node's agent delete a directory of a local volume.
+    RemoveDirectory {
+        node: String,
+        name: String,
+    },
     Event(EventRecord),
 }
 
@@ -66,7 +96,7 @@ pub struct OutcomeEvents {
     /// Reason, and the message up to the name of the written object.
     pub success: Option<(&'static str, &'static str)>,
     /// Reason, and the message up to the error.
-    pub failure: Option<(&'static str, &'static str)>,
+    pub failure: Option<(&'static str, Cow<'static, str>)>,
 }
 
 /// An action, and the events that report its outcome.
@@ -149,6 +179,9 @@ pub enum Failure {
     /// An object that has to be gone still exists.
     #[error("still exists: {0}")]
     StillExists(String),
+    /// A user may not do what a controller would do in its place.
+    #[error("not allowed: {0}")]
+    NotAllowed(String),
     /// The API rejected the request; a retry needs a change first.
     #[error("{message}")]
     Rejected { code: u16, reason: String, message: String },
@@ -163,7 +196,7 @@ impl Failure {
     pub fn is_stale_cache(&self) -> bool {
         match self {
             Self::Conflict(_) | Self::NotFound(_) | Self::AlreadyExists(_) | Self::StillExists(_) => true,
-            Self::Rejected { .. } | Self::NoResponse(_) => false,
+            Self::NotAllowed(_) | Self::Rejected { .. } | Self::NoResponse(_) => false,
         }
     }
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -14,6 +16,7 @@ use super::object::{self, Object};
 use super::plan::{Action, OutcomeEvents, Step};
 use super::resource::{Key, Resource};
 
+pub mod claims;
 pub mod names;
 
 /// `status.phase`, `Pending` by default.
@@ -53,6 +56,12 @@ pub fn is_ready(pod: &Pod) -> bool {
 pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let condition = condition(pod, "Ready").filter(|c| c.status == "True")?;
     condition.last_transition_time.as_ref().map(|t| t.0)
+}
+
+/// Whether the pod has been ready for this long.
+#[must_use]
+pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
+    is_ready(pod) && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
 }
 
 /// The pod's conditions, with this one added or updated. The transition time only changes with the status.
@@ -112,6 +121,19 @@ pub fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
     counts
 }
 
+/// A number, or a percentage of `total`.
+#[must_use]
+pub fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 {
+    match value {
+        None => 0,
+        Some(IntOrString::Int(number)) => i64::from(*number),
+        Some(IntOrString::String(text)) => {
+            let percent: i64 = text.trim_end_matches('%').parse().unwrap_or(0);
+            (total * percent + if rounds_up { 99 } else { 0 }) / 100
+        }
+    }
+}
+
 /// Splits steps into batches of 1, 2, 4, …, so that a persistent error causes few requests.
 pub fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
     let mut batches = Vec::new();
@@ -153,7 +175,7 @@ pub fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
     let action = Action::Create { resource: Resource::POD, namespace: pod.namespace().to_owned(), object };
     let events = OutcomeEvents {
         success: Some(("SuccessfulCreate", "Created pod: ")),
-        failure: Some(("FailedCreate", "Error creating: ")),
+        failure: Some(("FailedCreate", "Error creating: ".into())),
         ..outcome_events
     };
     Step { action, outcome_events: Some(events) }
@@ -164,7 +186,7 @@ pub fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
 pub fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
     let events = OutcomeEvents {
         success: Some(("SuccessfulDelete", "Deleted pod: ")),
-        failure: Some(("FailedDelete", "Error deleting: ")),
+        failure: Some(("FailedDelete", "Error deleting: ".into())),
         ..outcome_events
     };
     Step { action: delete_action(pod, None), outcome_events: Some(events) }

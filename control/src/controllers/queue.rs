@@ -112,7 +112,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
 /// A stale cache catches up within one watch event, whereas a rejected request needs a change first.
 fn backoff(failures: u32, failure: &Failure) -> Duration {
     let first = match failure {
-        Failure::Rejected { .. } => limits::RETRY_REJECTED_FIRST,
+        Failure::NotAllowed(_) | Failure::Rejected { .. } => limits::RETRY_REJECTED_FIRST,
         Failure::NoResponse(_) => limits::RETRY_NO_RESPONSE_FIRST,
         Failure::Conflict(_) | Failure::NotFound(_) | Failure::AlreadyExists(_) | Failure::StillExists(_) => {
             limits::RETRY_STALE_FIRST

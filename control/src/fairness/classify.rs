@@ -1,11 +1,12 @@
 //! Assigns requests to flows.
 
+use kontiki_kinds::catalog::User;
+
 use super::{Flow, Level};
 use crate::authentication::user::{
     self, CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
 };
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::catalog::User;
 
 /// The service accounts of controllers.
 const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";

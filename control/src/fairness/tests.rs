@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kontiki_kinds::catalog::User;
+
 use super::*;
 use crate::authentication::user::MASTERS;
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::catalog::User;
 use crate::limits;
 
 const NOW: Duration = Duration::from_secs(100);

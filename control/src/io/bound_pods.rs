@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use parking_lot::Mutex;
 
 use super::watch_cache::{Entry, WatchCache, WatchEvent, Watcher};
 use crate::authorization::node::BoundPods;
-use crate::verbs::selector::{FieldSelector, LabelSelector};
 
 pub struct BoundPodsView {
     cache: Arc<WatchCache>,

@@ -1,9 +1,8 @@
 //! Clock and randomness for requests.
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::catalog::{Context, User};
 use rand::Rng;
-
-use crate::catalog::{Context, User};
 
 /// Upstream's alphabet for generated names. It has no vowels, so no words appear.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -11,7 +10,7 @@ const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// `2026-01-31T12:00:00Z`.
 #[must_use]
 pub fn now() -> String {
-    crate::time::format(Timestamp::now())
+    kontiki_kinds::time::format(Timestamp::now())
 }
 
 /// Unix time in seconds.

@@ -6,6 +6,8 @@ pub mod api;
 pub mod bootstrap;
 pub mod bound_pods;
 pub mod clock;
+pub mod conversion;
+pub mod definitions;
 pub mod etcd;
 pub mod http;
 pub mod join;

@@ -117,7 +117,7 @@ impl JoinToken {
             "auth-extra-groups": group,
         });
         if let Some(expires) = expires {
-            data["expiration"] = crate::time::format(expires).into();
+            data["expiration"] = kontiki_kinds::time::format(expires).into();
         }
         if !description.is_empty() {
             data["description"] = description.into();

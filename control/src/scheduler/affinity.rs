@@ -2,9 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PreferredSchedulingTerm};
+use k8s_openapi::api::core::v1::{
+    Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PreferredSchedulingTerm,
+};
 
 use crate::controllers::object::Object;
+
+/// Whether the pod has a node selector or required affinity at all.
+#[must_use]
+pub fn is_selective(pod: &Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
+    spec.node_selector.iter().flatten().next().is_some()
+        || affinity.is_some_and(|a| a.required_during_scheduling_ignored_during_execution.is_some())
+}
 
 /// Whether the node satisfies the pod's node selector and required affinity.
 #[must_use]
@@ -17,10 +28,15 @@ pub fn accepts(pod: &Pod, node: &Node) -> bool {
     }
     let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
     match affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()) {
-        // The terms are alternatives, so an empty list matches no node.
-        Some(required) => required.node_selector_terms.iter().any(|term| matches(term, node)),
+        Some(required) => satisfies(required, node),
         None => true,
     }
+}
+
+/// Whether the node matches one of the selector's terms. They are alternatives, so an empty list matches no node.
+#[must_use]
+pub fn satisfies(selector: &NodeSelector, node: &Node) -> bool {
+    selector.node_selector_terms.iter().any(|term| matches(term, node))
 }
 
 /// The total weight of the preferred terms that the node matches.

@@ -1,12 +1,15 @@
 //! The scheduling decision, a pure function of the cluster's state and the pod.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
-use super::filter::{self, PodInfo};
-use super::score;
-use super::view::{ClusterView, NodeView};
+use super::incoming::Incoming;
+use super::limits;
+use super::neighbours::spread;
+use super::score::{self, Neighbours};
+use super::view::{Candidate, ClusterView};
 use crate::controllers::object::Object;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,40 +27,86 @@ pub enum Decision {
 /// schedulers do not all choose the same one.
 #[must_use]
 pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Decision {
-    let info = PodInfo::of(pod);
-    let mut candidates: Vec<(&Node, &NodeView)> = Vec::new();
-    let mut refusals: BTreeMap<String, usize> = BTreeMap::new();
-    let mut total = 0;
-    for (node, node_view) in view.nodes() {
-        total += 1;
-        let reasons = filter::reasons(&info, node, node_view);
-        if reasons.is_empty() {
-            candidates.push((node, node_view));
+    let nodes = view.node_count();
+    let mut incoming = match Incoming::of(pod, view) {
+        Ok(incoming) => incoming,
+        Err(why) => return Decision::Unschedulable { message: nowhere(nodes, &why) },
+    };
+    // Others had to leave this node for the pod.
+    let nominated = view.nomination(&pod.key()).and_then(|node| view.candidate(node));
+    if let Some(found) = nominated.filter(|found| incoming.refusal(*found).is_none()) {
+        return Decision::Bind { node: found.view.name.clone() };
+    }
+    let mut candidates = Vec::new();
+    let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
+    for position in visits(nodes, tie) {
+        let found = view.node_at(position);
+        match incoming.refusal(found) {
+            Some(refusal) => {
+                refusal.reasons.into_iter().for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
+            }
+            None => candidates.push(found),
         }
-        for reason in reasons {
-            *refusals.entry(reason).or_insert(0) += 1;
+        if candidates.len() >= compared(nodes) {
+            break;
         }
     }
     if candidates.is_empty() {
-        return Decision::Unschedulable { message: message(total, &refusals) };
+        return Decision::Unschedulable { message: message(nodes, &refusals) };
     }
-    let scores = score::scores(&info, &candidates);
+    let scores = scores(&incoming, &candidates);
     let best = scores.iter().copied().max().unwrap_or(0);
-    let winners: Vec<&str> =
-        candidates.iter().zip(&scores).filter(|(_, score)| **score == best).map(|((node, _), _)| node.name()).collect();
+    let winners: Vec<&Candidate<'_>> =
+        candidates.iter().zip(&scores).filter(|(_, score)| **score == best).map(|(found, _)| found).collect();
     let chosen = tie(winners.len()) % winners.len();
-    Decision::Bind { node: winners[chosen].to_owned() }
+    Decision::Bind { node: winners[chosen].view.name.clone() }
+}
+
+/// The score of each candidate, compared with the others.
+pub(super) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
+    let neighbours = Neighbours {
+        attraction: &incoming.surroundings.attraction(),
+        spread: &spread::scores(&incoming.info, incoming.view, candidates),
+    };
+    score::scores(&incoming.info, candidates, &neighbours)
+}
+
+/// How many possible nodes are compared.
+fn compared(nodes: usize) -> usize {
+    let percentage = 50_usize.saturating_sub(nodes / 125).max(5);
+    (nodes * percentage / 100).max(limits::NODES_COMPARED_MIN)
+}
+
+/// The order in which the nodes are examined. In large clusters it begins anywhere and goes round in large steps, so that
+/// nodes with similar names, which often share a zone, are not compared with each other only.
+pub(super) fn visits(nodes: usize, tie: &mut dyn FnMut(usize) -> usize) -> impl Iterator<Item = usize> + use<> {
+    let is_small = nodes <= limits::NODES_COMPARED_MIN;
+    let start = if is_small { 0 } else { tie(nodes) };
+    // With a step that has no divisor in common with their number, each node gets its turn.
+    let step =
+        if is_small { 1 } else { (nodes * 5 / 8..).find(|step| greatest_divisor(*step, nodes) == 1).unwrap_or(1) };
+    (0..nodes).map(move |turn| (start + turn * step) % nodes)
+}
+
+fn greatest_divisor(a: usize, b: usize) -> usize {
+    if b == 0 { a } else { greatest_divisor(b, a % b) }
 }
 
 /// `0/3 nodes are available: 1 node(s) were unschedulable, 2 Insufficient cpu.`
-fn message(nodes: usize, refusals: &BTreeMap<String, usize>) -> String {
+pub(super) fn message(nodes: usize, refusals: &BTreeMap<Cow<'static, str>, usize>) -> String {
+    let mut reasons: Vec<String> = refusals.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+    reasons.sort();
+    nowhere(nodes, &reasons.join(", "))
+}
+
+fn nowhere(nodes: usize, why: &str) -> String {
     if nodes == 0 {
         return "no nodes available to schedule pods".into();
     }
-    let mut reasons: Vec<String> = refusals.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    reasons.sort();
-    format!("0/{nodes} nodes are available: {}.", reasons.join(", "))
+    format!("0/{nodes} nodes are available: {why}.")
 }
 
+#[cfg(test)]
+pub(super) mod script;
 #[cfg(test)]
 mod tests;

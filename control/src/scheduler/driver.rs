@@ -1,10 +1,12 @@
-//! The scheduler's event loop: reads pods and nodes, and writes bindings.
+//! The scheduler's event loop: reads pods, nodes and volumes, and writes bindings.
 //!
-//! A pod is assumed to run on its node while the binding is in flight. If the binding fails, the assumption is dropped
-//! and the pod retried. Concurrent schedulers are safe, because the API binds a pod only once.
+//! A pod is assumed to run on its node while its volumes are being bound and its own binding is in flight. If one of them
+//! fails, the assumption is dropped and the pod retried. Concurrent schedulers are safe, because the API binds a pod only
+//! once.
 
 #![allow(clippy::disallowed_methods, reason = "the driver supplies randomness")]
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -12,29 +14,52 @@ use http::Method;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use kube::Client;
 use rand::Rng;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
+use super::preempt::{Preemption, preempt};
 use super::queue::PendingQueue;
 use super::view::ClusterView;
+use super::volumes::Progress;
 use super::{NAME, limits};
 use crate::controllers::informers::Watched;
-use crate::controllers::informers::cache::{Change, ObjectCache};
+use crate::controllers::informers::cache::ObjectCache;
 use crate::controllers::io::clock::Clock;
 use crate::controllers::io::events::EventRecorder;
 use crate::controllers::io::execute::{JSON, MERGE_PATCH, request};
 use crate::controllers::object::{self, Object};
-use crate::controllers::plan::{EventRecord, Failure};
+use crate::controllers::plan::{Action, EventRecord, Failure};
 use crate::controllers::pods;
-use crate::controllers::resource::{Resource, Target};
+use crate::controllers::resource::{Key, Resource, Target};
+
+mod changes;
+mod preemption;
 
 /// A completed request.
 enum Done {
-    Bound { pod: Arc<Pod>, node: String, result: Result<(), Failure> },
-    ConditionWritten,
+    Bound {
+        pod: Arc<Pod>,
+        node: String,
+        result: Result<(), Failure>,
+    },
+    StatusWritten,
+    Evicted(preemption::Evicted),
+    /// The pod's volumes are being bound by the controllers. The responses are objects as written.
+    VolumesRequested {
+        pod: Arc<Pod>,
+        node: String,
+        result: Result<Vec<(Resource, Value)>, Failure>,
+    },
+    /// `claim` is `None` if it does not exist.
+    ClaimRead {
+        pod: Arc<Pod>,
+        claim: Option<Value>,
+        message: String,
+        cycle: u64,
+    },
 }
 
 pub(super) struct Driver {
@@ -47,6 +72,8 @@ pub(super) struct Driver {
     queue: PendingQueue,
     running: JoinSet<Done>,
     binding: usize,
+    /// Pods whose volumes are being bound, with their nodes.
+    waiting: BTreeMap<Key, (Arc<Pod>, String)>,
 }
 
 impl Driver {
@@ -61,6 +88,7 @@ impl Driver {
             queue: PendingQueue::default(),
             running: JoinSet::new(),
             binding: 0,
+            waiting: BTreeMap::new(),
         }
     }
 
@@ -86,7 +114,10 @@ impl Driver {
                 },
                 Some(done) = self.running.join_next() => match done {
                     Ok(Done::Bound { pod, node, result }) => self.bound(&pod, &node, result),
-                    Ok(Done::ConditionWritten) => {}
+                    Ok(Done::StatusWritten) => {}
+                    Ok(Done::Evicted(evicted)) => self.evicted(evicted),
+                    Ok(Done::VolumesRequested { pod, node, result }) => self.volumes_requested(pod, node, result),
+                    Ok(Done::ClaimRead { pod, claim, message, cycle }) => self.claim_read(&pod, claim, message, cycle),
                     Err(error) => panic!("a request panicked: {error}"),
                 },
                 () = timer => {}
@@ -102,54 +133,10 @@ impl Driver {
         }
     }
 
-    fn feed(&mut self, event: Watched) {
-        match event {
-            Watched::Pod(feed) => {
-                for change in self.pods.feed(feed) {
-                    self.pod_changed(&change);
-                }
-            }
-            Watched::Node(feed) => {
-                for change in self.nodes.feed(feed) {
-                    self.node_changed(&change);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn pod_changed(&mut self, change: &Change<Pod>) {
-        let now = self.clock.now();
-        let pod = change.object();
-        let key = pod.key();
-        let is_deleted = change.new.is_none();
-        if self.view.update(pod, is_deleted) {
-            self.queue.cluster_changed(now);
-        }
-        if is_deleted || !is_ours(pod) {
-            self.queue.remove(&key);
-            return;
-        }
-        let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
-        let is_changed = change.old.as_ref().is_some_and(|old| old.spec != pod.spec);
-        self.queue.add(&key, pod.uid(), priority, is_changed, now);
-    }
-
-    fn node_changed(&mut self, change: &Change<Node>) {
-        match &change.new {
-            Some(node) => {
-                self.view.set_node(Arc::clone(node));
-                if change.old.as_ref().is_none_or(|old| may_help(old, node)) {
-                    self.queue.cluster_changed(self.clock.now());
-                }
-            }
-            None => self.view.remove_node(change.object().name()),
-        }
-    }
-
     /// Schedules queued pods. Returns whether more may be left.
     fn decide(&mut self) -> bool {
-        if !self.pods.is_listed() || !self.nodes.is_listed() {
+        let is_listed = self.pods.is_listed() && self.nodes.is_listed() && self.view.is_listed();
+        if !is_listed {
             return false;
         }
         for _ in 0..limits::DECISIONS_IN_A_ROW_MAX {
@@ -161,17 +148,120 @@ impl Driver {
                 self.queue.remove(&key);
                 continue;
             };
-            let mut tie = |count: usize| if count > 1 { rand::rng().random_range(0..count) } else { 0 };
             match schedule(&self.view, &pod, &mut tie) {
-                Decision::Bind { node } => self.bind(pod, node),
-                Decision::Unschedulable { message } => self.mark_unschedulable(&pod, message),
+                Decision::Bind { node } => self.request_volumes(pod, node),
+                Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
+                    Some(claim) => self.read_claim(pod, &claim, message),
+                    None => self.mark_unschedulable(&pod, message, self.queue.cycle()),
+                },
             }
         }
         true
     }
 
-    fn bind(&mut self, pod: Arc<Pod>, node: String) {
+    /// Reads a claim that the view lacks. It may have been created just before the pod.
+    fn read_claim(&mut self, pod: Arc<Pod>, claim: &Key, message: String) {
+        let (client, cycle) = (self.client.clone(), self.queue.cycle());
+        let path = Target::new(Resource::PERSISTENT_VOLUME_CLAIM, &claim.namespace, &claim.name).path();
+        self.running.spawn(async move {
+            let claim = request(&client, Method::GET, &path, None, JSON).await.ok();
+            Done::ClaimRead { pod, claim, message, cycle }
+        });
+    }
+
+    fn claim_read(&mut self, pod: &Arc<Pod>, claim: Option<Value>, message: String, cycle: u64) {
+        if self.pods.get(&pod.key()).is_none_or(|current| current.uid() != pod.uid()) {
+            return;
+        }
+        match claim {
+            Some(claim) => {
+                self.record_volume(&Resource::PERSISTENT_VOLUME_CLAIM, claim);
+                self.queue.again(&pod.key());
+            }
+            // It may have been created since.
+            None if self.view.storage.missing_claim(pod).is_none() => self.queue.again(&pod.key()),
+            None => self.mark_unschedulable(pod, message, cycle),
+        }
+    }
+
+    /// Applies a response to the view, because its watch event may arrive later.
+    fn record_volume(&mut self, resource: &Resource, object: Value) {
+        let now = self.clock.now();
+        if *resource == Resource::PERSISTENT_VOLUME_CLAIM {
+            if let Ok(claim) = serde_json::from_value(object) {
+                // The watch event will change nothing, so other pods are notified now.
+                for change in self.view.storage.claims.record_write(Arc::new(claim), now) {
+                    self.claim_changed(&change);
+                }
+            }
+        } else if let Ok(volume) = serde_json::from_value(object) {
+            self.view.storage.volumes.record_write(Arc::new(volume), now);
+        }
+    }
+
+    /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
+    fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
+        if self.view.nomination(&pod.key()).is_some_and(|nominated| nominated != node) {
+            // The room that was kept for the pod is free.
+            self.queue.cluster_changed(self.clock.now());
+        }
         self.view.place(&pod, &node);
+        let writes = self.view.node(&node).map(|found| self.view.storage.binding(&pod, found)).unwrap_or_default();
+        if writes.is_empty() {
+            return self.bind_when_complete(pod, node);
+        }
+        let client = self.client.clone();
+        self.running.spawn(async move {
+            let result = futures::future::try_join_all(writes.into_iter().map(|write| execute(&client, write))).await;
+            Done::VolumesRequested { pod, node, result }
+        });
+    }
+
+    fn volumes_requested(&mut self, pod: Arc<Pod>, node: String, result: Result<Vec<(Resource, Value)>, Failure>) {
+        let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current);
+        let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
+        match result {
+            Ok(written) => {
+                written.into_iter().for_each(|(resource, object)| self.record_volume(&resource, object));
+                if is_wanted {
+                    self.bind_when_complete(pod, node);
+                }
+            }
+            Err(failure) => {
+                tracing::debug!(pod = %pod.key(), node, %failure, "cannot request the pod's volumes");
+                // Otherwise the name may belong to another pod by now.
+                if is_wanted {
+                    self.retry(&pod);
+                }
+            }
+        }
+    }
+
+    /// Binds the pods whose volumes are complete.
+    fn bind_waiting(&mut self) {
+        for (pod, node) in std::mem::take(&mut self.waiting).into_values() {
+            self.bind_when_complete(pod, node);
+        }
+    }
+
+    fn bind_when_complete(&mut self, pod: Arc<Pod>, node: String) {
+        let found = self.view.node(&node);
+        match found.map_or(Progress::Undone, |found| self.view.storage.progress(&pod, found)) {
+            Progress::Bound => self.bind(pod, node),
+            Progress::Pending => drop(self.waiting.insert(pod.key(), (pod, node))),
+            Progress::Undone => self.retry(&pod),
+        }
+    }
+
+    /// Drops the assumption that the pod has a node.
+    fn retry(&mut self, pod: &Pod) {
+        let (key, now) = (pod.key(), self.clock.now());
+        self.view.displace(&key);
+        self.queue.cluster_changed(now);
+        self.queue.failed(&key, now);
+    }
+
+    fn bind(&mut self, pod: Arc<Pod>, node: String) {
         self.binding += 1;
         let client = self.client.clone();
         self.running.spawn(async move {
@@ -207,14 +297,36 @@ impl Driver {
         }
     }
 
-    /// Reports why the pod is pending, and puts it aside until the cluster changes.
-    fn mark_unschedulable(&mut self, pod: &Arc<Pod>, message: String) {
+    /// Makes room for the pod by preemption, or puts it aside until the cluster changes. Reports why it is pending.
+    fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
         let now = self.clock.now();
-        self.queue.unschedulable(&pod.key(), self.queue.cycle(), now);
+        let preemption = preempt(&self.view, pod, &mut tie);
+        if self.view.node_count() > 0 {
+            message = format!("{message} {}", preemption.message());
+        }
+        let mut nominated = nominated_node(pod).map(str::to_owned);
+        match preemption {
+            Preemption::Victims { node, victims } => {
+                nominated = Some(node.clone());
+                self.evict(pod, node, victims, cycle);
+            }
+            Preemption::Ineligible { .. } => self.queue.unschedulable(&pod.key(), cycle, now),
+            Preemption::Futile { .. } => {
+                nominated = None;
+                if self.view.forget_nomination(&pod.key()) {
+                    self.queue.cluster_changed(now);
+                }
+                if self.view.storage.of_pod(pod, |_| false).is_err() {
+                    self.queue.incomplete(&pod.key(), now);
+                } else {
+                    self.queue.unschedulable(&pod.key(), cycle, now);
+                }
+            }
+        }
         self.record_event(pod, true, "FailedScheduling", message.clone());
         let known = pods::condition(pod, "PodScheduled");
         let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message));
-        if is_known {
+        if is_known && nominated.as_deref() == nominated_node(pod) {
             return;
         }
         let condition = PodCondition {
@@ -225,16 +337,20 @@ impl Driver {
             ..PodCondition::default()
         };
         let conditions = pods::with_condition(pod, condition, now);
-        let patch = object::guarded(pod.as_ref(), json!({"status": {"conditions": conditions}}));
-        let target: Target = object::target(&Resource::POD, pod.as_ref());
+        let status = json!({"conditions": conditions, "nominatedNodeName": nominated});
+        self.patch_status(pod, object::guarded(pod.as_ref(), json!({"status": status})));
+    }
+
+    fn patch_status(&mut self, pod: &Pod, patch: Value) {
+        let target: Target = object::target(&Resource::POD, pod);
         let client = self.client.clone();
         self.running.spawn(async move {
-            // If the pod has changed, the next attempt sets the condition.
+            // If the pod has changed, the next attempt writes the status.
             let path = format!("{}/status", target.path());
             if let Err(failure) = request(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await {
-                tracing::debug!(pod = %target.key, %failure, "cannot write the condition PodScheduled");
+                tracing::debug!(pod = %target.key, %failure, "cannot write the status");
             }
-            Done::ConditionWritten
+            Done::StatusWritten
         });
     }
 
@@ -244,6 +360,20 @@ impl Driver {
     }
 }
 
+async fn execute(client: &Client, write: Action) -> Result<(Resource, Value), Failure> {
+    let Action::Patch { target, subresource: None, patch } = write else { panic!("volumes are requested by patches") };
+    let written = request(client, Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+    Ok((target.resource, written))
+}
+
+fn tie(count: usize) -> usize {
+    if count > 1 { rand::rng().random_range(0..count) } else { 0 }
+}
+
+fn nominated_node(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.nominated_node_name.as_deref().filter(|node| !node.is_empty())
+}
+
 /// Whether the pod is pending, has no scheduling gates and requests this scheduler.
 fn is_ours(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
@@ -251,10 +381,4 @@ fn is_ours(pod: &Pod) -> bool {
         && pods::is_active(pod)
         && spec.scheduling_gates.iter().flatten().next().is_none()
         && spec.scheduler_name.as_deref().unwrap_or(NAME) == NAME
-}
-
-/// Whether the change may allow more pods on the node, unlike a heartbeat.
-fn may_help(old: &Node, new: &Node) -> bool {
-    let allocatable = |node: &Node| node.status.as_ref().and_then(|s| s.allocatable.clone());
-    old.spec != new.spec || old.metadata.labels != new.metadata.labels || allocatable(old) != allocatable(new)
 }

@@ -1,10 +1,12 @@
 //! The scheduler's filters, with upstream's order and messages.
 
+use std::borrow::Cow;
+
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
 use super::affinity;
 use super::resources::Request;
-use super::view::{HostPort, NodeView, host_ports};
+use super::view::node::{HostPort, NodeView, host_ports};
 use crate::controllers::node::tolerates;
 use crate::controllers::object::Object;
 
@@ -25,33 +27,49 @@ impl<'a> PodInfo<'a> {
     }
 }
 
-/// Why the pod cannot run on the node, from the first filter that rejects it. Empty if it can.
-#[must_use]
-pub fn reasons(info: &PodInfo<'_>, node: &Node, view: &NodeView) -> Vec<String> {
-    if let Some(reason) = refusal(info, node, view) {
-        return vec![reason];
-    }
-    shortages(info, view)
+/// Why a node cannot run a pod.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// In upstream's words.
+    pub reasons: Vec<Cow<'static, str>>,
+    /// Whether the reasons remain if other pods leave the node.
+    pub is_final: bool,
 }
 
-fn refusal(info: &PodInfo<'_>, node: &Node, view: &NodeView) -> Option<String> {
+impl Refusal {
+    #[must_use]
+    pub fn always(reason: &'static str) -> Self {
+        Self { reasons: vec![reason.into()], is_final: true }
+    }
+
+    #[must_use]
+    pub fn for_now(reason: &'static str) -> Self {
+        Self { reasons: vec![reason.into()], is_final: false }
+    }
+}
+
+/// Why the pod cannot run on the node, apart from its volumes and other pods.
+#[must_use]
+pub fn refusal(info: &PodInfo<'_>, node: &Node, view: &NodeView) -> Option<Refusal> {
     let spec = info.pod.spec.as_ref()?;
-    if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
-        return Some("node(s) were unschedulable".into());
+    if view.is_restricted {
+        if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
+            return Some(Refusal::always("node(s) were unschedulable"));
+        }
+        if untolerated(info, node, &["NoSchedule", "NoExecute"]).next().is_some() {
+            return Some(Refusal::always("node(s) had untolerated taint(s)"));
+        }
     }
     if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
-        return Some("node(s) didn't match the requested node name".into());
+        return Some(Refusal::always("node(s) didn't match the requested node name"));
     }
-    if untolerated(info, node, &["NoSchedule", "NoExecute"]).next().is_some() {
-        return Some("node(s) had untolerated taint(s)".into());
-    }
-    if !affinity::accepts(info.pod, node) {
-        return Some("node(s) didn't match Pod's node affinity/selector".into());
+    if affinity::is_selective(info.pod) && !affinity::accepts(info.pod, node) {
+        return Some(Refusal::always("node(s) didn't match Pod's node affinity/selector"));
     }
     if info.ports.iter().any(|port| view.ports().any(|taken| taken.conflicts(port))) {
-        return Some("node(s) didn't have free ports for the requested pod ports".into());
+        return Some(Refusal::for_now("node(s) didn't have free ports for the requested pod ports"));
     }
-    None
+    shortages(info, view)
 }
 
 fn tolerates_unschedulable(info: &PodInfo<'_>) -> bool {
@@ -70,16 +88,18 @@ pub fn untolerated<'a>(info: &'a PodInfo<'_>, node: &'a Node, effects: &'a [&str
 }
 
 /// One message for each resource that the node lacks.
-fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Vec<String> {
-    let mut reasons = Vec::new();
+fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
+    let mut refusal = Refusal { reasons: Vec::new(), is_final: false };
     let pods = i64::try_from(view.pod_count()).unwrap_or(i64::MAX);
     if pods + 1 > view.allocatable.get("pods") {
-        reasons.push("Too many pods".to_owned());
+        refusal.reasons.push("Too many pods".into());
     }
     for (name, amount) in info.request.amounts.iter().filter(|(_, amount)| *amount > 0) {
-        if amount > view.allocatable.get(name) - view.requested.get(name) {
-            reasons.push(format!("Insufficient {name}"));
+        let has = view.allocatable.get(name);
+        if amount > has - view.requested.get(name) {
+            refusal.reasons.push(format!("Insufficient {name}").into());
+            refusal.is_final |= amount > has;
         }
     }
-    reasons
+    (!refusal.reasons.is_empty()).then_some(refusal)
 }

@@ -1,9 +1,9 @@
 //! The scheduler: assigns pending pods to nodes.
 //!
-//! [`decide::schedule`] is the pure decision over a [`view::ClusterView`], [`queue`] determines the order of pods and
-//! their retries, and the driver writes the bindings. Filters, scores, messages and backoffs are those of upstream's
-//! default profile, as far as they apply here. Pods are scheduled as soon as their watch event arrives, without
-//! batching.
+//! [`decide::schedule`] is the pure decision over a [`view::ClusterView`], and [`preempt::preempt`] the one about pods
+//! that have to go if there is no room. [`queue`] determines the order of pods and their retries, and the driver writes
+//! the bindings. Filters, scores, messages and backoffs are those of upstream's default profile, as far as they apply
+//! here. Pods are scheduled as soon as their watch event arrives, without batching.
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -15,17 +15,23 @@ use crate::controllers::io::events::EventRecorder;
 pub mod affinity;
 pub mod decide;
 mod driver;
+pub mod explain;
 pub mod filter;
+pub mod incoming;
+pub mod io;
 pub mod limits;
+pub mod neighbours;
+pub mod preempt;
 pub mod queue;
 pub mod resources;
 pub mod score;
 pub mod view;
+pub mod volumes;
 
 /// `spec.schedulerName` of the pods to schedule.
 pub const NAME: &str = "default-scheduler";
 
-/// Schedules pods until `shutdown`, with `watched` as the source of pods and nodes.
+/// Schedules pods until `shutdown`, with `watched` as the source of pods, nodes and all else that matters.
 pub(crate) async fn run(
     client: kube::Client,
     events: EventRecorder,

@@ -23,6 +23,10 @@ enum State {
     Unschedulable {
         until: Timestamp,
     },
+    /// Until the pod's claims change, or this time.
+    Incomplete {
+        until: Timestamp,
+    },
     /// Being scheduled or bound.
     InFlight,
 }
@@ -42,6 +46,7 @@ pub struct PendingQueue {
     entries: BTreeMap<Key, Entry>,
     ready: BTreeSet<((i64, u64), Key)>,
     timers: BTreeSet<(Timestamp, Key)>,
+    unschedulable: BTreeSet<Key>,
     arrivals: u64,
     /// Incremented by each change that may help unschedulable pods.
     cycle: u64,
@@ -54,7 +59,7 @@ impl PendingQueue {
             && entry.uid == uid
         {
             entry.priority = priority;
-            if is_changed && matches!(entry.state, State::Unschedulable { .. }) {
+            if is_changed && matches!(entry.state, State::Unschedulable { .. } | State::Incomplete { .. }) {
                 self.activate(key, now);
             }
             return;
@@ -100,6 +105,24 @@ impl PendingQueue {
         }
     }
 
+    /// Marks a pod whose claims are missing or not bound yet. It continues without a backoff once [`Self::claims_changed`]
+    /// accepts it, because nothing else can help.
+    pub fn incomplete(&mut self, key: &Key, now: Timestamp) {
+        self.transition(key, |_| State::Incomplete { until: now + limits::UNSCHEDULABLE_RETRY });
+    }
+
+    /// Retries the pods that wait for claims, if `is_affected`.
+    pub fn claims_changed(&mut self, is_affected: impl Fn(&Key) -> bool) {
+        let waiting = self.entries.iter().filter(|(_, entry)| matches!(entry.state, State::Incomplete { .. }));
+        let keys: Vec<Key> = waiting.map(|(key, _)| key.clone()).filter(|key| is_affected(key)).collect();
+        keys.iter().for_each(|key| self.again(key));
+    }
+
+    /// The attempt was based on an outdated view, so the pod is next.
+    pub fn again(&mut self, key: &Key) {
+        self.transition(key, |entry| State::Ready { order: (-i64::from(entry.priority), entry.arrival) });
+    }
+
     /// The attempt failed for other reasons than a lack of nodes.
     pub fn failed(&mut self, key: &Key, now: Timestamp) {
         self.back_off(key, now);
@@ -108,9 +131,13 @@ impl PendingQueue {
 
     /// Retries unschedulable pods, because a change may help them.
     pub fn cluster_changed(&mut self, now: Timestamp) {
+        self.changed_for(now, |_| true);
+    }
+
+    /// Retries the unschedulable pods that a change `may_help`.
+    pub fn changed_for(&mut self, now: Timestamp, may_help: impl Fn(&Key) -> bool) {
         self.cycle += 1;
-        let waiting = self.entries.iter().filter(|(_, e)| matches!(e.state, State::Unschedulable { .. }));
-        let keys: Vec<Key> = waiting.map(|(key, _)| key.clone()).collect();
+        let keys: Vec<Key> = self.unschedulable.iter().filter(|key| may_help(key)).cloned().collect();
         for key in keys {
             self.activate(&key, now);
         }
@@ -150,11 +177,14 @@ impl PendingQueue {
         let state = choose(entry);
         let old = std::mem::replace(&mut entry.state, state.clone());
         self.unlink(key, &old);
+        if matches!(state, State::Unschedulable { .. }) {
+            self.unschedulable.insert(key.clone());
+        }
         match state {
             State::Ready { order } => {
                 self.ready.insert((order, key.clone()));
             }
-            State::BackingOff { until } | State::Unschedulable { until } => {
+            State::BackingOff { until } | State::Unschedulable { until } | State::Incomplete { until } => {
                 self.timers.insert((until, key.clone()));
             }
             State::InFlight => {}
@@ -162,11 +192,12 @@ impl PendingQueue {
     }
 
     fn unlink(&mut self, key: &Key, state: &State) {
+        self.unschedulable.remove(key);
         match state {
             State::Ready { order } => {
                 self.ready.remove(&(*order, key.clone()));
             }
-            State::BackingOff { until } | State::Unschedulable { until } => {
+            State::BackingOff { until } | State::Unschedulable { until } | State::Incomplete { until } => {
                 self.timers.remove(&(*until, key.clone()));
             }
             State::InFlight => {}
@@ -214,6 +245,34 @@ mod tests {
         assert!(queue.pop(at(61)).is_none(), "the second backoff is two seconds");
         assert_eq!(queue.next_timer(), Some(at(62)));
         assert_eq!(queue.pop(at(62)), Some(key("a")));
+    }
+
+    #[test]
+    fn a_change_may_help_some_pods_only() {
+        let mut queue = PendingQueue::default();
+        for name in ["a", "b"] {
+            add(&mut queue, name, 0);
+            let popped = queue.pop(at(0)).unwrap();
+            queue.unschedulable(&popped, queue.cycle(), at(0));
+        }
+        queue.changed_for(at(5), |pod| pod.name == "b");
+        assert_eq!(queue.pop(at(5)), Some(key("b")));
+        assert!(queue.pop(at(5)).is_none());
+    }
+
+    #[test]
+    fn a_pod_continues_at_once_when_its_claims_have_changed() {
+        let mut queue = PendingQueue::default();
+        add(&mut queue, "a", 0);
+        for _ in 0..5 {
+            let popped = queue.pop(at(0)).unwrap();
+            queue.incomplete(&popped, at(0));
+            queue.cluster_changed(at(0));
+            queue.claims_changed(|pod| pod.name == "b");
+            assert!(queue.pop(at(0)).is_none(), "nothing has changed for this pod");
+            queue.claims_changed(|pod| pod.name == "a");
+        }
+        assert_eq!(queue.pop(at(0)), Some(key("a")));
     }
 
     #[test]

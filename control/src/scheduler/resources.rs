@@ -3,49 +3,75 @@
 //! CPU is measured in millicores, all else in whole units. A pod's request is its peak demand: all containers together,
 //! or an init container together with the sidecars started before it, plus the pod's overhead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-
-use crate::catalog::quantity;
-
-/// Amounts by resource name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resources(BTreeMap<String, i64>);
+use kontiki_rules::quantity;
 
 /// Assumed requests for scoring, so that pods without requests are spread as well.
 const ASSUMED_CPU_MILLI: i64 = 100;
 const ASSUMED_MEMORY: i64 = 200 << 20;
 
+/// Resources with a fixed place in [`Resources`].
+const USUAL: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
+
+/// Amounts by resource name. Those of all nodes are read for each pod, so the usual ones need no search.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    usual: [i64; USUAL.len()],
+    others: BTreeMap<String, i64>,
+}
+
 impl Resources {
+    /// The amount of a resource, 0 by default.
+    #[must_use]
+    pub fn get(&self, name: &str) -> i64 {
+        match USUAL.iter().position(|usual| *usual == name) {
+            Some(position) => self.usual[position],
+            None => self.others.get(name).copied().unwrap_or(0),
+        }
+    }
+
+    /// All resources of which there is more than nothing.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
+        let others = self.others.iter().map(|(name, amount)| (name.as_str(), *amount));
+        USUAL.into_iter().zip(self.usual).chain(others).filter(|(_, amount)| *amount != 0)
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.combine(other, i64::saturating_add);
+    }
+
+    pub fn subtract(&mut self, other: &Self) {
+        self.combine(other, i64::saturating_sub);
+    }
+
+    fn combine(&mut self, other: &Self, operation: fn(i64, i64) -> i64) {
+        for (mine, theirs) in self.usual.iter_mut().zip(other.usual) {
+            *mine = operation(*mine, theirs);
+        }
+        for (name, amount) in &other.others {
+            let mine = self.others.entry(name.clone()).or_insert(0);
+            *mine = operation(*mine, *amount);
+        }
+    }
+}
+
+/// The resources of a container, where an absent one is not the same as none.
+#[derive(Clone, Debug, Default)]
+struct Quantities(BTreeMap<String, i64>);
+
+impl Quantities {
     fn parse(quantities: Option<&BTreeMap<String, Quantity>>) -> Self {
         let amount = |(name, quantity): (&String, &Quantity)| Some((name.clone(), parse(name, quantity)?));
         Self(quantities.into_iter().flatten().filter_map(amount).collect())
     }
 
-    /// The amount of a resource, 0 by default.
-    #[must_use]
-    pub fn get(&self, name: &str) -> i64 {
-        self.0.get(name).copied().unwrap_or(0)
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
-        self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
-    }
-
-    pub fn add(&mut self, other: &Self) {
+    fn add(&mut self, other: &Self) {
         for (name, amount) in &other.0 {
             let sum = self.0.entry(name.clone()).or_insert(0);
             *sum = sum.saturating_add(*amount);
-        }
-    }
-
-    pub fn subtract(&mut self, other: &Self) {
-        for (name, amount) in &other.0 {
-            if let Some(rest) = self.0.get_mut(name) {
-                *rest = rest.saturating_sub(*amount);
-            }
         }
     }
 
@@ -54,6 +80,13 @@ impl Resources {
             let most = self.0.entry(name.clone()).or_insert(0);
             *most = (*most).max(*amount);
         }
+    }
+}
+
+impl From<Quantities> for Resources {
+    fn from(mut quantities: Quantities) -> Self {
+        let usual = USUAL.map(|name| quantities.0.remove(name).unwrap_or(0));
+        Self { usual, others: quantities.0 }
     }
 }
 
@@ -73,18 +106,20 @@ pub struct Request {
 impl Request {
     #[must_use]
     pub fn of(pod: &Pod) -> Self {
-        Self { amounts: sum(pod, container_request), for_scoring: sum(pod, scored_request) }
+        let present = present(pod);
+        let request = |container: &Container| container_request(container, present.get(container.name.as_str()));
+        Self { amounts: sum(pod, request), for_scoring: sum(pod, |container| scored(request(container))) }
     }
 }
 
-fn sum(pod: &Pod, request: impl Fn(&Container) -> Resources) -> Resources {
+fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
     let Some(spec) = &pod.spec else { return Resources::default() };
-    let mut total = Resources::default();
+    let mut total = Quantities::default();
     for container in &spec.containers {
         total.add(&request(container));
     }
-    let mut sidecars = Resources::default();
-    let mut peak = Resources::default();
+    let mut sidecars = Quantities::default();
+    let mut peak = Quantities::default();
     for container in spec.init_containers.iter().flatten() {
         let own = request(container);
         if container.restart_policy.as_deref() == Some("Always") {
@@ -98,22 +133,37 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Resources) -> Resources {
     }
     total.add(&sidecars);
     total.raise_to(&peak);
-    total.add(&Resources::parse(spec.overhead.as_ref()));
-    total
+    total.add(&Quantities::parse(spec.overhead.as_ref()));
+    total.into()
 }
 
-fn container_request(container: &Container) -> Resources {
+/// What the containers of a running pod have, by name. During a resize, it differs from what they are to get.
+fn present(pod: &Pod) -> HashMap<&str, Quantities> {
+    let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    let statuses = lists.flatten().flatten().filter(|status| status.resources.is_some());
+    let has = |status: &'_ ContainerStatus| {
+        let mut has = Quantities::parse(status.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+        has.raise_to(&Quantities::parse(status.allocated_resources.as_ref()));
+        has
+    };
+    statuses.map(|status| (status.name.as_str(), has(status))).collect()
+}
+
+/// What the container has or is to get, whichever is more.
+fn container_request(container: &Container, present: Option<&Quantities>) -> Quantities {
     let resources = container.resources.as_ref();
-    let mut request = Resources::parse(resources.and_then(|r| r.requests.as_ref()));
+    let mut request = Quantities::parse(resources.and_then(|r| r.requests.as_ref()));
     // Admission sets missing requests too, but not for objects written by other means.
-    for (name, limit) in Resources::parse(resources.and_then(|r| r.limits.as_ref())).0 {
+    for (name, limit) in Quantities::parse(resources.and_then(|r| r.limits.as_ref())).0 {
         request.0.entry(name).or_insert(limit);
+    }
+    if let Some(present) = present {
+        request.raise_to(present);
     }
     request
 }
 
-fn scored_request(container: &Container) -> Resources {
-    let mut request = container_request(container);
+fn scored(mut request: Quantities) -> Quantities {
     request.0.entry("cpu".into()).or_insert(ASSUMED_CPU_MILLI);
     request.0.entry("memory".into()).or_insert(ASSUMED_MEMORY);
     request
@@ -123,7 +173,7 @@ fn scored_request(container: &Container) -> Resources {
 #[must_use]
 pub fn allocatable(node: &Node) -> Resources {
     let status = node.status.as_ref();
-    Resources::parse(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref())))
+    Quantities::parse(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()))).into()
 }
 
 #[cfg(test)]
@@ -159,6 +209,19 @@ mod tests {
         sidecar["restartPolicy"] = "Always".into();
         let spec = json!({"containers": [cpu("1")], "initContainers": [sidecar, cpu("3")]});
         assert_eq!(asked(spec), [("cpu".into(), 4000)]);
+    }
+
+    #[test]
+    fn a_resize_counts_with_the_larger_amount() {
+        for (wanted, present, allocated, expected) in
+            [("1", "2", "1", 2000), ("3", "1", "2", 3000), ("1", "1", "2", 2000)]
+        {
+            let status = json!({"name": "c", "ready": true, "restartCount": 0, "image": "i", "imageID": "",
+                "resources": {"requests": {"cpu": present}}, "allocatedResources": {"cpu": allocated}});
+            let pod = json!({"spec": {"containers": [cpu(wanted)]}, "status": {"containerStatuses": [status]}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(Request::of(&pod).amounts.get("cpu"), expected, "{wanted} {present} {allocated}");
+        }
     }
 
     #[test]

@@ -1,35 +1,55 @@
 //! The scheduler's scores: those upstream plugins that apply here, with their default weights.
 //!
-//! Each score is between 0 and 100: least allocated (1), balanced allocation (1), preferred node affinity (2) and
-//! untolerated PreferNoSchedule taints (3).
-
-use k8s_openapi::api::core::v1::Node;
+//! Each score is between 0 and 100: least allocated (1), balanced allocation (1), preferred node affinity (2), affinity
+//! between pods (2), topology spread (2) and untolerated PreferNoSchedule taints (3).
 
 use super::affinity;
 use super::filter::{PodInfo, untolerated};
-use super::view::NodeView;
+use super::neighbours::tally::Tally;
+use super::view::Candidate;
+use super::view::node::NodeView;
 
 const MAX: i64 = 100;
 
+/// What other pods mean for the candidates.
+#[derive(Debug)]
+pub struct Neighbours<'a> {
+    /// The affinity between the pod and those on nodes, by topology.
+    pub attraction: &'a [Tally<'a>],
+    /// How evenly the pods are spread with each candidate, from 0 to 100.
+    pub spread: &'a [i64],
+}
+
 /// The total score of each candidate.
 #[must_use]
-pub fn scores(info: &PodInfo<'_>, candidates: &[(&Node, &NodeView)]) -> Vec<i64> {
-    let preferences: Vec<i64> = candidates.iter().map(|(node, _)| affinity::preference(info.pod, node)).collect();
-    let taints: Vec<i64> = candidates
-        .iter()
-        .map(|(node, _)| i64::try_from(untolerated(info, node, &["PreferNoSchedule"]).count()).unwrap_or(MAX))
-        .collect();
+pub fn scores(info: &PodInfo<'_>, candidates: &[Candidate<'_>], neighbours: &Neighbours<'_>) -> Vec<i64> {
+    let preferences: Vec<i64> = candidates.iter().map(|found| affinity::preference(info.pod, found.node)).collect();
+    let soft_taints = |found: &Candidate<'_>| match found.view.is_restricted {
+        true => i64::try_from(untolerated(info, found.node, &["PreferNoSchedule"]).count()).unwrap_or(MAX),
+        false => 0,
+    };
+    let taints: Vec<i64> = candidates.iter().map(soft_taints).collect();
     let most_preferred = preferences.iter().copied().max().unwrap_or(0);
     let most_taints = taints.iter().copied().max().unwrap_or(0);
+    let attraction = attraction(candidates, neighbours.attraction);
+    let others = attraction.iter().zip(neighbours.spread).map(|(attraction, spread)| 2 * attraction + 2 * spread);
     candidates
         .iter()
-        .zip(preferences.iter().zip(&taints))
-        .map(|((_, view), (preference, taints))| {
+        .zip(preferences.iter().zip(&taints).zip(others))
+        .map(|(found, ((preference, taints), others))| {
             let preferred = if most_preferred == 0 { 0 } else { MAX * preference / most_preferred };
             let untainted = if most_taints == 0 { MAX } else { MAX - MAX * taints / most_taints };
-            allocation(info, view) + 2 * preferred + 3 * untainted
+            allocation(info, found.view) + 2 * preferred + others + 3 * untainted
         })
         .collect()
+}
+
+/// Prefers nodes near pods with affinity, and far from those with anti-affinity.
+fn attraction(candidates: &[Candidate<'_>], attraction: &[Tally<'_>]) -> Vec<i64> {
+    let sum = |found: &Candidate<'_>| attraction.iter().filter_map(|tally| tally.at(found.id)).sum();
+    let sums: Vec<i64> = candidates.iter().map(sum).collect();
+    let (least, most) = (sums.iter().copied().min().unwrap_or(0), sums.iter().copied().max().unwrap_or(0));
+    sums.into_iter().map(|sum| if most == least { 0 } else { MAX * (sum - least) / (most - least) }).collect()
 }
 
 /// Prefers nodes with free resources, and an even use of CPU and memory.

@@ -1,163 +1,327 @@
-//! The scheduler's view of the cluster: nodes, and the resources used by their pods, including pods whose binding is in
+//! The scheduler's view of the cluster: nodes, volumes, and the pods on nodes, including those whose binding is in
 //! flight.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
-use super::resources::{self, Request, Resources};
+use self::node::{NodeView, PlacedPod};
+use self::owners::Owners;
+use self::register::{Register, Registered, Shared};
+use self::topology::Topology;
+use super::incoming::priority;
+use super::neighbours::{Look, Rule, Term};
+use super::resources::Request;
+use super::volumes::Storage;
+use super::{limits, resources};
+use crate::controllers::informers::cache::ObjectCache;
 use crate::controllers::object::Object;
 use crate::controllers::pods;
 use crate::controllers::resource::Key;
 
-/// A port on the node, used by a pod. The address `0.0.0.0` means all addresses.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HostPort {
-    pub protocol: String,
-    pub address: String,
-    pub port: i32,
-}
+pub mod node;
+pub mod owners;
+pub mod register;
+pub mod topology;
 
-impl HostPort {
-    /// Whether both ports cannot be used on the same node.
+/// The number of a node within one view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NodeId(usize);
+
+impl NodeId {
     #[must_use]
-    pub fn conflicts(&self, other: &Self) -> bool {
-        const ALL: &str = "0.0.0.0";
-        self.protocol == other.protocol
-            && self.port == other.port
-            && (self.address == other.address || self.address == ALL || other.address == ALL)
+    pub fn index(self) -> usize {
+        self.0
     }
 }
 
-#[must_use]
-pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
-    let containers = pod.spec.iter().flat_map(|s| {
-        let sidecars = s.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-        s.containers.iter().chain(sidecars)
-    });
-    let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    ports
-        .filter_map(|p| {
-            let address = p.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| "0.0.0.0".into());
-            let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());
-            Some(HostPort { protocol, address, port: p.host_port.filter(|p| *p > 0)? })
-        })
-        .collect()
-}
-
-/// What a pod uses on its node.
-#[derive(Clone, Debug)]
-struct PlacedPod {
-    uid: String,
-    request: Request,
-    ports: Vec<HostPort>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct NodeView {
-    /// `None` while pods refer to a node that does not exist.
-    pub node: Option<Arc<Node>>,
-    pub allocatable: Resources,
-    pub requested: Resources,
-    pub requested_for_scoring: Resources,
-    pods: BTreeMap<Key, PlacedPod>,
-}
-
-impl NodeView {
-    #[must_use]
-    pub fn pod_count(&self) -> usize {
-        self.pods.len()
-    }
-
-    pub fn ports(&self) -> impl Iterator<Item = &HostPort> {
-        self.pods.values().flat_map(|placed| &placed.ports)
-    }
-
-    fn remove(&mut self, key: &Key) -> bool {
-        let Some(placed) = self.pods.remove(key) else { return false };
-        self.requested.subtract(&placed.request.amounts);
-        self.requested_for_scoring.subtract(&placed.request.for_scoring);
-        true
-    }
+/// An existing node.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    pub id: NodeId,
+    pub node: &'a Arc<Node>,
+    pub view: &'a NodeView,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterView {
-    nodes: BTreeMap<String, NodeView>,
+    /// By id. Vacant ones are used again.
+    nodes: Vec<NodeView>,
+    vacant: Vec<NodeId>,
+    ids: HashMap<String, NodeId>,
+    /// Existing nodes, ordered by name.
+    existing: Vec<NodeId>,
     /// The node of each pod.
-    placed: BTreeMap<Key, String>,
-    known: BTreeSet<String>,
+    placed: HashMap<Key, NodeId>,
+    looks: Register<Look>,
+    rules: Register<Rule>,
+    /// The topologies that pods refer to, by label.
+    topologies: BTreeMap<String, Topology>,
+    pub namespaces: ObjectCache<Namespace>,
+    pub owners: Owners,
+    /// Pods for which others had to leave a node, by this node.
+    nominated: BTreeMap<String, BTreeMap<Key, PlacedPod>>,
+    pub budgets: ObjectCache<PodDisruptionBudget>,
+    pub storage: Storage,
+    /// How many pods on nodes have each priority.
+    priorities: BTreeMap<i32, usize>,
+    /// PersistentVolumeClaims of pods that have a node, with the number of these pods.
+    claims_in_use: BTreeMap<Key, usize>,
 }
 
 impl ClusterView {
+    /// Whether all objects but pods and nodes are known.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.storage.is_listed() && self.namespaces.is_listed() && self.owners.is_listed() && self.budgets.is_listed()
+    }
+
+    /// All node ids are below this number.
+    #[must_use]
+    pub fn id_end(&self) -> usize {
+        self.nodes.len()
+    }
+
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.existing.len()
+    }
+
+    #[must_use]
+    pub fn candidate(&self, name: &str) -> Option<Candidate<'_>> {
+        self.position(name).ok().map(|position| self.node_at(position))
+    }
+
     /// Existing nodes, ordered by name.
-    pub fn nodes(&self) -> impl Iterator<Item = (&Arc<Node>, &NodeView)> {
-        self.known.iter().filter_map(|name| {
-            let view = self.nodes.get(name)?;
-            view.node.as_ref().map(|node| (node, view))
-        })
+    pub fn nodes(&self) -> impl Iterator<Item = Candidate<'_>> {
+        (0..self.existing.len()).map(|position| self.node_at(position))
+    }
+
+    /// The node at this position in the order of names.
+    ///
+    /// # Panics
+    /// If there are not that many nodes.
+    #[must_use]
+    pub fn node_at(&self, position: usize) -> Candidate<'_> {
+        let id = self.existing[position];
+        let view = &self.nodes[id.0];
+        Candidate { id, node: view.node.as_ref().expect("existing nodes have an object"), view }
+    }
+
+    #[must_use]
+    pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
+        self.nodes[self.ids.get(name)?.0].node.as_ref()
+    }
+
+    /// Whether a pod on any node has a lower priority.
+    #[must_use]
+    pub fn has_below(&self, priority: i32) -> bool {
+        self.priorities.first_key_value().is_some_and(|(lowest, _)| *lowest < priority)
+    }
+
+    #[must_use]
+    pub fn is_claim_in_use(&self, claim: &Key) -> bool {
+        self.claims_in_use.contains_key(claim)
+    }
+
+    /// Pods on nodes that the term is about, grouped by what they look like.
+    pub fn pods_of(&self, term: &Term) -> impl Iterator<Item = &Shared<Look>> {
+        let handles = term.look_handles(&self.namespaces);
+        let found = handles.into_iter().flat_map(|handle| self.looks.find(&handle).collect::<Vec<_>>());
+        found.filter(|entry| term.selects(&entry.what, &self.namespaces))
+    }
+
+    /// Rules of pods on nodes about a pod that looks like this, with the number of these pods on each node.
+    pub fn rules_about(&self, look: &Look) -> impl Iterator<Item = (&Rule, &BTreeMap<NodeId, usize>)> {
+        let found = look.handles().into_iter().flat_map(|handle| self.rules.find(&handle).collect::<Vec<_>>());
+        let concerns = |entry: &&Shared<Rule>| entry.what.term.selects(look, &self.namespaces);
+        found.filter(concerns).map(|entry| (entry.what.as_ref(), &entry.pods))
+    }
+
+    /// The domains of a label. Those that pods on nodes refer to are at hand; others have to be computed.
+    #[must_use]
+    pub fn topology(&self, key: &str) -> Cow<'_, Topology> {
+        match self.topologies.get(key) {
+            Some(known) => Cow::Borrowed(known),
+            None => Cow::Owned(self.compute_topology(key)),
+        }
+    }
+
+    fn compute_topology(&self, key: &str) -> Topology {
+        let mut topology = Topology::default();
+        self.nodes().for_each(|found| topology.set(found.id, found.node.label(key)));
+        topology
+    }
+
+    /// Keeps the topologies at hand that the pod refers to.
+    fn remember_topologies(&mut self, pod: &Pod) {
+        for key in super::neighbours::topology_keys(pod) {
+            if !self.topologies.contains_key(key) && self.topologies.len() < limits::TOPOLOGIES_KEPT_MAX {
+                self.topologies.insert(key.to_owned(), self.compute_topology(key));
+            }
+        }
     }
 
     pub fn set_node(&mut self, node: Arc<Node>) {
-        let view = self.nodes.entry(node.name().to_owned()).or_default();
+        let id = self.id_of(node.name());
+        let is_relabelled =
+            self.nodes[id.0].node.as_ref().is_none_or(|old| old.metadata.labels != node.metadata.labels);
+        if is_relabelled {
+            self.topologies.iter_mut().for_each(|(key, topology)| topology.set(id, node.label(key)));
+        }
+        if let Err(position) = self.position(node.name()) {
+            self.existing.insert(position, id);
+        }
+        let view = &mut self.nodes[id.0];
         view.allocatable = resources::allocatable(&node);
-        self.known.insert(node.name().to_owned());
+        view.is_restricted = node
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.unschedulable == Some(true) || spec.taints.iter().flatten().next().is_some());
         view.node = Some(node);
     }
 
     pub fn remove_node(&mut self, name: &str) {
-        self.known.remove(name);
-        if let Some(view) = self.nodes.get_mut(name) {
-            view.node = None;
-        }
-        self.forget_if_empty(name);
+        let Ok(position) = self.position(name) else { return };
+        let id = self.existing.remove(position);
+        self.topologies.values_mut().for_each(|topology| topology.set(id, None));
+        self.nodes[id.0].node = None;
+        self.forget_if_empty(id);
     }
 
-    /// Assigns the pod to a node, replacing any previous assignment.
-    pub fn place(&mut self, pod: &Pod, node: &str) {
-        let key = pod.key();
-        let settled = self.placed.get(&key).map(String::as_str) == Some(node)
-            && self.nodes.get(node).and_then(|n| n.pods.get(&key)).is_some_and(|placed| placed.uid == pod.uid());
-        // The requests of an assigned pod cannot change, because in-place resize is not supported.
-        if settled {
-            return;
+    fn position(&self, name: &str) -> Result<usize, usize> {
+        self.existing.binary_search_by(|id| self.nodes[id.0].name.as_str().cmp(name))
+    }
+
+    /// The node's id, which is new for a new name.
+    fn id_of(&mut self, name: &str) -> NodeId {
+        if let Some(id) = self.ids.get(name) {
+            return *id;
+        }
+        let id = self.vacant.pop().unwrap_or_else(|| {
+            self.nodes.push(NodeView::default());
+            NodeId(self.nodes.len() - 1)
+        });
+        name.clone_into(&mut self.nodes[id.0].name);
+        self.ids.insert(name.to_owned(), id);
+        id
+    }
+
+    fn forget_if_empty(&mut self, id: NodeId) {
+        let view = &mut self.nodes[id.0];
+        if view.node.is_none() && view.pod_count() == 0 {
+            self.ids.remove(&view.name);
+            *view = NodeView::default();
+            self.vacant.push(id);
+        }
+    }
+
+    /// Keeps room on the node for the pod.
+    pub fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
+        if self.nomination(&pod.key()) != Some(node) {
+            self.forget_nomination(&pod.key());
+            self.nominated.entry(node.to_owned()).or_default().insert(pod.key(), PlacedPod::of(pod));
+        }
+    }
+
+    /// Returns whether the pod had a nomination.
+    pub fn forget_nomination(&mut self, key: &Key) -> bool {
+        let Some(node) = self.nomination(key).map(str::to_owned) else { return false };
+        if let Some(pods) = self.nominated.get_mut(&node) {
+            pods.remove(key);
+            if pods.is_empty() {
+                self.nominated.remove(&node);
+            }
+        }
+        true
+    }
+
+    /// The node for which the pod is nominated.
+    #[must_use]
+    pub fn nomination(&self, key: &Key) -> Option<&str> {
+        self.nominated.iter().find(|(_, pods)| pods.contains_key(key)).map(|(node, _)| node.as_str())
+    }
+
+    pub fn nominated_for(&self, node: &str) -> impl Iterator<Item = &PlacedPod> {
+        self.nominated.get(node).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// Assigns the pod to a node, replacing any previous assignment. Returns whether it needs less than before.
+    pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
+        let (key, request) = (pod.key(), Request::of(pod));
+        let mut frees = false;
+        if let Some(view) = self.ids.get(node).map(|id| &mut self.nodes[id.0])
+            && let Some(placed) = view.pod(&key).filter(|placed| placed.pod.uid() == pod.uid())
+        {
+            if placed.request == request && looks_the_same(&placed.pod, pod) {
+                view.renew(pod);
+                return false;
+            }
+            frees = placed.request.amounts.iter().any(|(name, amount)| request.amounts.get(name) < amount);
         }
         self.displace(&key);
-        let request = Request::of(pod);
-        let view = self.nodes.entry(node.to_owned()).or_default();
-        view.requested.add(&request.amounts);
-        view.requested_for_scoring.add(&request.for_scoring);
-        let placed = PlacedPod { uid: pod.uid().to_owned(), request, ports: host_ports(pod) };
-        view.pods.insert(key.clone(), placed);
-        self.placed.insert(key, node.to_owned());
+        self.forget_nomination(&key);
+        self.remember_topologies(pod);
+        let id = self.id_of(node);
+        let mut placed = PlacedPod::of(pod);
+        placed.look = self.looks.add(&placed.look, id);
+        placed.rules.iter_mut().for_each(|rule| *rule = self.rules.add(rule, id));
+        placed.claims.iter().for_each(|claim| *self.claims_in_use.entry(claim.clone()).or_insert(0) += 1);
+        *self.priorities.entry(priority(pod)).or_insert(0) += 1;
+        self.nodes[id.0].add(Arc::new(placed));
+        self.placed.insert(key, id);
+        frees
     }
 
     /// Removes the pod from its node. Returns whether it had one.
     pub fn displace(&mut self, key: &Key) -> bool {
-        let Some(node) = self.placed.remove(key) else { return false };
-        let removed = self.nodes.get_mut(&node).is_some_and(|view| view.remove(key));
-        self.forget_if_empty(&node);
-        removed
+        let Some(id) = self.placed.remove(key) else { return false };
+        let placed = self.nodes[id.0].remove(key).expect("the node has the pods that are placed on it");
+        if let Entry::Occupied(mut pods) = self.priorities.entry(priority(&placed.pod)) {
+            *pods.get_mut() -= 1;
+            if *pods.get() == 0 {
+                pods.remove();
+            }
+        }
+        self.looks.remove(&placed.look, id);
+        placed.rules.iter().for_each(|rule| self.rules.remove(rule, id));
+        for claim in &placed.claims {
+            if let Some(users) = self.claims_in_use.get_mut(claim) {
+                *users -= 1;
+                if *users == 0 {
+                    self.claims_in_use.remove(claim);
+                }
+            }
+        }
+        self.forget_if_empty(id);
+        true
     }
 
     /// Applies a change of a pod. Returns whether resources were freed.
-    pub fn update(&mut self, pod: &Pod, is_deleted: bool) -> bool {
+    pub fn update(&mut self, pod: &Arc<Pod>, is_deleted: bool) -> bool {
         match pods::node_name(pod) {
             // Finished pods use no resources.
             Some(_) if is_deleted || pods::is_finished(pod) => self.displace(&pod.key()),
-            Some(node) => {
-                self.place(pod, node);
+            Some(node) => self.place(pod, node),
+            None if is_deleted => self.forget_nomination(&pod.key()) | self.displace(&pod.key()),
+            None => {
+                self.remember_topologies(pod);
+                let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
+                let is_waiting = pods::is_active(pod) && !self.placed.contains_key(&pod.key());
+                if let Some(node) = nominated.filter(|node| !node.is_empty() && is_waiting) {
+                    self.nominate(pod, node);
+                }
                 false
             }
-            None if is_deleted => self.displace(&pod.key()),
-            None => false,
         }
     }
+}
 
-    fn forget_if_empty(&mut self, name: &str) {
-        if self.nodes.get(name).is_some_and(|view| view.node.is_none() && view.pods.is_empty()) {
-            self.nodes.remove(name);
-        }
-    }
+/// Whether a new version of a pod makes no difference to the rules of others.
+fn looks_the_same(old: &Pod, new: &Pod) -> bool {
+    old.metadata.labels == new.metadata.labels && old.is_terminating() == new.is_terminating()
 }

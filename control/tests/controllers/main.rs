@@ -244,7 +244,8 @@ async fn an_unschedulable_pod_reports_why_and_is_retried() {
         "spec": {"nodeSelector": {"kubernetes.io/hostname": "n2"}, "containers": [{"name": "c", "image": "busybox"}]},
     });
     cluster.create::<Pod>(pod).await;
-    let expected = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector.";
+    let expected = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector. \
+        preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
     eventually("the condition reports why", async || {
         let pod = cluster.api::<Pod>().get("picky").await.unwrap();
         let conditions = pod.status.unwrap().conditions.unwrap_or_default();
@@ -259,6 +260,53 @@ async fn an_unschedulable_pod_reports_why_and_is_retried() {
     })
     .await;
     assert!(reasons(&cluster).await.iter().any(|r| r == "FailedScheduling"));
+}
+
+#[tokio::test]
+async fn a_pod_follows_another_to_its_node() {
+    let cluster = TestCluster::start(|_| {}).await;
+    let _nodes = [FakeNode::start(&cluster, "n1").await, FakeNode::start(&cluster, "n2").await];
+    let term = json!({"labelSelector": {"matchLabels": {"app": "db"}}, "topologyKey": "kubernetes.io/hostname"});
+    let near = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let containers = json!([{"name": "c", "image": "busybox"}]);
+    let web = json!({"metadata": {"name": "web"}, "spec": {"affinity": near, "containers": containers}});
+    cluster.create::<Pod>(web).await;
+    eventually("nothing is near the first pod", async || {
+        let web = cluster.api::<Pod>().get("web").await.unwrap();
+        let condition =
+            web.status.unwrap().conditions.unwrap_or_default().into_iter().find(|c| c.type_ == "PodScheduled");
+        condition.is_some_and(|c| c.message.unwrap_or_default().contains("2 node(s) didn't match pod affinity rules"))
+    })
+    .await;
+    let labels = json!({"app": "db"});
+    cluster
+        .create::<Pod>(json!({"metadata": {"name": "db", "labels": labels}, "spec": {"containers": containers}}))
+        .await;
+    eventually("both pods have the same node", async || {
+        let node = node_of(&cluster.api::<Pod>().get("web").await.unwrap()).to_owned();
+        !node.is_empty() && node_of(&cluster.api::<Pod>().get("db").await.unwrap()) == node
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_important_pod_takes_the_place_of_another() {
+    let cluster = TestCluster::start(|_| {}).await;
+    let _node = FakeNode::start(&cluster, "n1").await;
+    let pod = |name: &str, class: Option<&str>| {
+        let container = json!({"name": "c", "image": "busybox", "resources": {"requests": {"cpu": "5"}}});
+        json!({"metadata": {"name": name}, "spec": {"priorityClassName": class, "containers": [container]}})
+    };
+    cluster.create::<Pod>(pod("batch", None)).await;
+    eventually("the first pod has a node", async || node_of(&cluster.api::<Pod>().get("batch").await.unwrap()) == "n1")
+        .await;
+    cluster.create::<Pod>(pod("urgent", Some("system-cluster-critical"))).await;
+    eventually("the important pod has the node", async || {
+        node_of(&cluster.api::<Pod>().get("urgent").await.unwrap()) == "n1"
+    })
+    .await;
+    assert!(cluster.api::<Pod>().get_opt("batch").await.unwrap().is_none());
+    assert!(reasons(&cluster).await.iter().any(|reason| reason == "Preempted"));
 }
 
 #[tokio::test]

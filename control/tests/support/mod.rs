@@ -11,6 +11,9 @@ use kontiki_control::io::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use tokio::sync::watch;
 
+/// Timeout for every operation, generous enough for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+
 pub struct Etcd {
     process: Child,
     pub endpoint: String,
@@ -60,6 +63,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start(run_controllers: bool) -> Self {
+        Self::configured(move |config| config.run_controllers = run_controllers)
+    }
+
+    pub fn configured(configure: impl FnOnce(&mut ControlConfig) + Send + 'static) -> Self {
         let etcd = Etcd::start();
         let home = tempfile::tempdir().expect("create a temporary directory");
         let kubeconfig = home.path().join("kubeconfig");
@@ -71,7 +78,7 @@ impl Cluster {
             runtime.block_on(async move {
                 let (_leader, leadership) = watch::channel(true);
                 let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), data_dir);
-                config.run_controllers = run_controllers;
+                configure(&mut config);
                 let storage = Storage::connect(&[endpoint]).expect("valid endpoint");
                 let running: Running =
                     ControlPlane::start(config, storage, leadership).await.expect("start the control plane");
@@ -83,7 +90,7 @@ impl Cluster {
                 running.shutdown().await;
             });
         });
-        started.recv_timeout(Duration::from_secs(30)).expect("control plane started in time");
+        started.recv_timeout(PATIENCE).expect("control plane started in time");
         let cluster = Self { home, kubeconfig, stop: Some(stop), thread: Some(thread), _etcd: etcd };
         let kubectl = kubectls().pop().expect("kubectl is installed");
         cluster.wait("the cluster's own objects", || {
@@ -160,7 +167,7 @@ impl Cluster {
     }
 
     pub fn wait(&self, what: &str, mut held: impl FnMut() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + PATIENCE;
         while !held() {
             assert!(Instant::now() < deadline, "timed out waiting for {what}");
             std::thread::sleep(Duration::from_millis(20));
@@ -188,7 +195,7 @@ pub struct Watching {
 impl Watching {
     /// Waits until the output contains `part`.
     pub fn until(&mut self, part: &str) {
-        let deadline = Instant::now() + Duration::from_secs(15);
+        let deadline = Instant::now() + PATIENCE;
         while !self.text.contains(part) {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.seen.recv_timeout(left) {

@@ -10,7 +10,9 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::sync::watch;
 
 use super::AgentError;
+use crate::eviction::threshold::Thresholds;
 use crate::limits::PODS_MAX_DEFAULT;
+use crate::pod_network::routes::Mode;
 
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -24,21 +26,28 @@ pub struct AgentConfig {
     pub cgroup_parent: PathBuf,
     /// Changes when certificates are renewed and when servers come and go.
     pub cluster: watch::Receiver<ClusterAccess>,
-    /// Address of the log server. Port 0 selects a free port, which the Node object reports.
+    /// Address of the kubelet's API. Port 0 selects a free port, which the Node object reports.
     pub listen: SocketAddr,
     /// The Node's `InternalIP`, at which API servers reach this agent.
     pub address: IpAddr,
-    /// Name of the pod network's bridge, at most 15 bytes.
+    /// Name of the pod network's bridge, at most 12 bytes.
     pub bridge: String,
-    /// Overrides the Node's `spec.podCIDR`.
-    pub pod_cidr: Option<String>,
-    /// If empty, pods with cluster DNS get the node's resolv.conf.
+    /// How the pods of other nodes are reached.
+    pub network: Mode,
+    /// The servers of cluster DNS, instead of the address of its Service.
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
+    /// Where Ingresses are served over HTTP and HTTPS, while there are any.
+    pub ingress_http: Option<SocketAddr>,
+    pub ingress_https: Option<SocketAddr>,
     pub capacity: CapacityOverrides,
+    /// How much of each resource must stay available. Otherwise pods are evicted.
+    pub eviction_hard: Thresholds,
     /// Additional labels of the Node object.
     pub labels: BTreeMap<String, String>,
     pub lease_renew_interval: Duration,
+    /// Time without a renewal after which the node's lease expires.
+    pub lease_duration: Duration,
     pub status_interval: Duration,
     /// Program and leading arguments of the shim. Defaults to this program.
     pub shim_command: Option<Vec<String>>,
@@ -61,20 +70,26 @@ impl AgentConfig {
         cluster: watch::Receiver<ClusterAccess>,
     ) -> Self {
         let node_name = node_name.into();
+        let data_dir = data_dir.into();
         Self {
             cgroup_parent: Path::new("kontiki").join(&node_name),
-            data_dir: data_dir.into(),
+            // Persistent volumes are known to the cluster by their path.
+            data_dir: std::path::absolute(&data_dir).unwrap_or(data_dir),
             run_dir: run_dir.into(),
             cluster,
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             address: IpAddr::from([127, 0, 0, 1]),
             bridge: "kontiki0".to_owned(),
-            pod_cidr: None,
+            network: Mode::default(),
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
+            ingress_http: None,
+            ingress_https: None,
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
+            eviction_hard: Thresholds::default(),
             labels: BTreeMap::new(),
-            lease_renew_interval: Duration::from_secs(10),
+            lease_renew_interval: Duration::from_secs(1),
+            lease_duration: Duration::from_secs(20),
             status_interval: Duration::from_secs(300),
             shim_command: None,
             node_name,
@@ -82,12 +97,12 @@ impl AgentConfig {
     }
 }
 
-/// The cluster's API servers, and the TLS identity of the log server.
+/// The cluster's API servers, and the TLS identity of the agent's server.
 #[derive(Debug, Clone)]
 pub struct ClusterAccess {
     /// One per API server. When a connection fails, the next server is tried at once.
     pub servers: Vec<kube::Config>,
-    /// The log server's certificate and key, and the authority that signs its clients' certificates, as PEM.
+    /// The agent's server certificate and key, and the authority that signs its clients' certificates, as PEM.
     pub certificate: Vec<u8>,
     pub key: Vec<u8>,
     pub client_authority: Vec<u8>,

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
+use super::pod_rules::PodRules;
 use super::pod_table::PodTable;
 use crate::image::Images;
 use crate::io::files::Files;
@@ -15,8 +16,8 @@ use crate::pod::downward_api::Facts;
 use crate::pod::name_resolution::NodeNames;
 use crate::pod::references::{Objects, References};
 use crate::pod::resources::Allocatable;
-use crate::runtime::plan::{ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started};
-use crate::runtime::{Runtime, RuntimeError, StartError, User};
+use crate::runtime::plan::{CgroupLimits, ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started};
+use crate::runtime::{CommandResult, Runtime, RuntimeError, StartError, User};
 
 pub struct Context {
     pub api: Arc<dyn PodApi>,
@@ -27,6 +28,7 @@ pub struct Context {
     pub host_ips: Vec<String>,
     pub allocatable: Allocatable,
     pub pod_table: Arc<PodTable>,
+    pub pod_rules: PodRules,
 }
 
 impl Context {
@@ -59,10 +61,21 @@ impl Context {
 /// The container runtime, implemented by [`Runtime`].
 #[async_trait]
 pub trait Containers: Send + Sync {
+    /// The current period of the node's lease.
+    fn lease_period(&self) -> u64;
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError>;
     async fn start(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError>;
     /// Sends the stop signal, and SIGKILL after `grace`. Returns immediately; the exit is reported as an event.
     async fn stop(&self, pod_uid: &str, container: &str, grace: std::time::Duration) -> Result<(), RuntimeError>;
+    /// Changes the limits of a running pod, and of some of its containers, by id.
+    async fn resize(
+        &self,
+        pod_uid: &str,
+        limits: CgroupLimits,
+        containers: Vec<(String, CgroupLimits)>,
+    ) -> Result<(), RuntimeError>;
+    /// Runs a command in a running container until it ends. Dropping the future kills it.
+    async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError>;
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
     async fn remove_sandbox(&self, pod_uid: &str) -> Result<(), RuntimeError>;
     async fn ack(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
@@ -73,6 +86,10 @@ pub trait Containers: Send + Sync {
 
 #[async_trait]
 impl Containers for Runtime {
+    fn lease_period(&self) -> u64 {
+        Self::lease_period(self)
+    }
+
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError> {
         Self::create_sandbox(self, plan).await
     }
@@ -83,6 +100,19 @@ impl Containers for Runtime {
 
     async fn stop(&self, pod_uid: &str, container: &str, grace: std::time::Duration) -> Result<(), RuntimeError> {
         Self::stop(self, pod_uid, container, grace).await
+    }
+
+    async fn resize(
+        &self,
+        pod_uid: &str,
+        limits: CgroupLimits,
+        containers: Vec<(String, CgroupLimits)>,
+    ) -> Result<(), RuntimeError> {
+        Self::resize(self, pod_uid, limits, containers).await
+    }
+
+    async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
+        Self::run(self, pod_uid, container, argv).await
     }
 
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
@@ -121,6 +151,10 @@ pub enum ApiFailure {
 pub trait PodApi: Send + Sync {
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure>;
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure>;
+    async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure>;
+    /// Whether the pod still exists and is not being deleted.
+    async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure>;
     /// Requests a token for the pod's service account, bound to the pod. Returns it with its expiry.
     async fn token(
         &self,

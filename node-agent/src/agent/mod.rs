@@ -8,12 +8,19 @@
 mod api_backoff;
 mod config;
 pub mod context;
+pub mod eviction;
+mod hooks;
 mod image_pull;
+mod ingress;
+mod lease;
 mod node;
+mod pod_network;
+pub mod pod_rules;
 pub mod pod_table;
 mod pods;
-mod pre_stop;
+mod policies;
 mod probes;
+pub mod services;
 mod start;
 mod status_sync;
 #[cfg(test)]
@@ -25,25 +32,33 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
-use futures::StreamExt as _;
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kube::runtime::{WatchStreamExt as _, reflector, watcher};
+use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::image::Images;
+use crate::io::dns::DnsListener;
 use crate::io::files::Files;
-use crate::io::log_server::LogServer;
+use crate::io::kubelet_api::KubeletApi;
+use crate::io::usage::UsageMonitor;
 use crate::io::{api::KubeApi, failover, machine, recorder};
-use crate::limits::{API_RETRY_FIRST, POD_CIDR_DEFAULT, POD_CIDR_PATIENCE, WATCH_TIMEOUT_S};
+use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
 use crate::pod::machine::{Note, Restored, RestoredContainer, RestoredState};
 use crate::pod::name_resolution::NodeNames;
+use crate::pod_network::Network;
 use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
-use api_backoff::ApiBackoff;
+use crate::services::routes::NodeView;
 use context::Context;
+use eviction::Evictor;
+use lease::NodeLease;
 use node::NodeReporter;
+use pod_network::Outcome;
+use pod_rules::PodRules;
 use pod_table::PodTable;
+use services::{Router, Services};
 
 pub use config::{AgentConfig, CapacityOverrides, ClusterAccess};
 
@@ -95,7 +110,6 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig {
         run_dir: config.run_dir.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
         bridge: config.bridge.clone(),
-        pod_network: None,
         shim_command: config.shim_command.clone(),
     }
 }
@@ -114,13 +128,38 @@ impl Agent {
         let allocatable = node::allocatable(config);
         let pod_table = Arc::new(PodTable::default());
         let files = Files::new(config.data_dir.clone(), config.run_dir.clone());
-        let server = LogServer::bind(config.listen, config.cluster.clone(), pod_table.clone(), files.clone()).await?;
-        let reporter =
-            NodeReporter::new(self.client.clone(), config.clone(), self.images.clone(), allocatable, server.port());
+        let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
+        let usage = UsageMonitor::new(&config.node_name, Arc::new(self.runtime.clone()), pod_table.clone());
+        let usage = Arc::new(usage);
+        let server =
+            KubeletApi::bind(config.listen, access, pod_table.clone(), files.clone(), sessions, usage.clone()).await?;
+        let network = watch::Sender::new(None);
+        let (pressures, pressures_now) = watch::channel(Vec::new());
+        let reporter = NodeReporter::new(
+            self.client.clone(),
+            config.clone(),
+            self.images.clone(),
+            allocatable,
+            server.port(),
+            network.subscribe(),
+            pressures_now.clone(),
+        );
         let (recorder, recording) = recorder::recorder(self.client.clone(), config.node_name.clone());
-        let (services, store) = self.services();
+        let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
+        let evictor = Evictor {
+            config: config.clone(),
+            files: files.clone(),
+            images: self.images.clone(),
+            usage: usage.clone(),
+            pod_table: pod_table.clone(),
+            recorder: recorder.clone(),
+            orders,
+            pressures,
+        };
+        let services = Arc::new(Services::default());
+        let (pod_rules, own_pods, host_ports) = PodRules::new();
         let context = Arc::new(Context {
-            api: Arc::new(KubeApi::new(self.client.clone(), store, recorder.clone())),
+            api: Arc::new(KubeApi::new(self.client.clone(), services.clone(), recorder.clone())),
             images: self.images.clone(),
             containers: Arc::new(self.runtime.clone()),
             files,
@@ -128,6 +167,7 @@ impl Agent {
             host_ips: vec![config.address.to_string()],
             allocatable,
             pod_table,
+            pod_rules,
         });
         let work = async {
             let node = reporter.register().await;
@@ -138,28 +178,35 @@ impl Agent {
                 field_path: None,
             };
             recorder.record_node(&config.node_name, note);
-            let lease = node::keep_lease(self.client.clone(), node.clone(), config.lease_renew_interval);
+            let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
             let pods = async {
-                self.set_up_network(node).await;
-                pods::Pods::new(context, restored).run(self.client.clone(), &config.node_name, events).await;
+                let range = self.set_up_network(&node, &network).await;
+                let (dns, view) = self.listen_for_dns().await;
+                let router = Router::new(view, &config.bridge);
+                let pods = pods::Pods::new(context, restored, evictions, pressures_now).run(
+                    self.client.clone(),
+                    &config.node_name,
+                    events,
+                );
+                let dns = async {
+                    if let Some(dns) = dns {
+                        dns.serve(services.clone(), &config.cluster_domain).await;
+                    }
+                };
+                let routes = async {
+                    if let Some(range) = range {
+                        pod_network::follow(self.client.clone(), config, &node, range, &network).await;
+                    }
+                };
+                let policies = policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods);
+                let ingress = ingress::serve(self.client.clone(), config, services.clone());
+                let services = services.follow(self.client.clone(), router, host_ports);
+                tokio::join!(services, routes, policies, pods, dns, ingress);
             };
-            tokio::join!(lease, pods, reporter.keep_reporting());
+            tokio::join!(lease.keep(), pods, reporter.keep_reporting(), evictor.run());
         };
-        tokio::join!(work, recording, services, server.serve());
+        tokio::join!(work, recording, server.serve(), usage.keep_sampling());
         Ok(())
-    }
-
-    /// A cache of the Services of all namespaces, kept up to date by the returned future.
-    fn services(&self) -> (impl Future<Output = ()> + use<>, reflector::Store<Service>) {
-        let (store, writer) = reflector::store::<Service>();
-        let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
-        let watch = watcher(Api::<Service>::all(self.client.clone()), config).backoff(ApiBackoff::default());
-        let update = reflector::reflector(writer, watch).for_each(|event| async move {
-            if let Err(error) = event {
-                tracing::debug!(%error, "restarting the watch on services");
-            }
-        });
-        (update, store)
     }
 
     fn names(&self) -> NodeNames {
@@ -172,23 +219,61 @@ impl Agent {
         }
     }
 
-    /// Sets the pods' address range: the configured one, else the Node's `podCIDR`, else a default for single-node
-    /// clusters.
-    async fn set_up_network(&self, node: Node) {
-        let assigned =
-            |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()).filter(|cidr| !cidr.is_empty());
-        let mut cidr = self.config.pod_cidr.clone().or_else(|| assigned(&node));
-        let nodes = Api::<Node>::all(self.client.clone());
-        let started = Timestamp::now();
-        while cidr.is_none() && Timestamp::now().duration_since(started).unsigned_abs() < POD_CIDR_PATIENCE {
-            tokio::time::sleep(API_RETRY_FIRST * 2).await;
-            cidr = nodes.get(&self.config.node_name).await.ok().as_ref().and_then(assigned);
-        }
-        let cidr = cidr.unwrap_or_else(|| POD_CIDR_DEFAULT.to_owned());
-        if let Err(error) = self.runtime.set_pod_cidr(&cidr).await {
-            tracing::error!(%error, cidr, "cannot set up the pod network");
+    /// Opens the node's DNS server, to which the rules of Services then lead.
+    async fn listen_for_dns(&self) -> (Option<DnsListener>, NodeView) {
+        let listener = match self.runtime.gateway() {
+            Some(address) => DnsListener::bind(address).await.map(Some),
+            None => Ok(None),
+        };
+        let listener = listener.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot serve DNS to pods");
+            None
+        });
+        let dns = listener.as_ref().and_then(|listener| listener.backends().ok());
+        (listener, NodeView { name: self.config.node_name.clone(), dns })
+    }
+
+    /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.
+    async fn set_up_network(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> Option<Network> {
+        let range = self.await_range(node, outcome).await;
+        match self.runtime.set_pod_cidr(&range).await {
+            Ok(()) => Network::parse_range(&range),
+            Err(error) => {
+                tracing::error!(%error, range, "cannot set up the pod network");
+                outcome.send_replace(Some(Err(error.to_string())));
+                None
+            }
         }
     }
+
+    /// Waits as long as it takes: any other range would belong to another node.
+    async fn await_range(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> String {
+        let mut node = Some(node.clone());
+        loop {
+            if let Some(range) = node.as_ref().and_then(assigned_range) {
+                return range;
+            }
+            let nodes = Api::<Node>::all(self.client.clone());
+            let is_assigned = |node: Option<&Node>| node.and_then(assigned_range).is_some();
+            let found = await_condition(nodes, &self.config.node_name, is_assigned);
+            match tokio::time::timeout(POD_CIDR_PATIENCE, found).await {
+                Ok(Ok(found)) => node = found,
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "cannot watch the node, retrying");
+                    tokio::time::sleep(API_RETRY_MAX).await;
+                }
+                Err(_) => {
+                    let why = "the cluster has not assigned a podCIDR to the node: pods cannot start";
+                    tracing::warn!("{why}");
+                    outcome.send_replace(Some(Err(why.to_owned())));
+                }
+            }
+        }
+    }
+}
+
+fn assigned_range(node: &Node) -> Option<String> {
+    node.spec.as_ref()?.pod_cidr.clone().filter(|range| !range.is_empty())
 }
 
 /// Converts a recovered pod for [`crate::pod::machine::Machine::restore`].

@@ -1,29 +1,36 @@
-//! Maintains this machine's Node object and node lease.
+//! Maintains this machine's Node object.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams, PostParams};
+use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
 use serde_json::json;
+use tokio::sync::watch;
 
 use super::api_backoff::retry;
 use super::config::AgentConfig;
+use super::pod_network::{Outcome, has_bad_link, published_link};
+use crate::eviction::pressure::{Pressure, Texts};
 use crate::image::Images;
+use crate::io::files::Files;
 use crate::io::machine;
-use crate::limits::{API_RETRY_FIRST, NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
+use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
 use crate::pod::resources::Allocatable;
+use crate::pod_network::LINK;
+use crate::pod_network::routes::Mode;
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
-const LEASE_DURATION_S: i32 = 40;
+/// Tells the control plane where the directories of persistent volumes go.
+const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 
 /// The resources available to pods, as detected or overridden.
 pub fn allocatable(config: &AgentConfig) -> Allocatable {
@@ -42,8 +49,10 @@ pub struct NodeReporter {
     config: Arc<AgentConfig>,
     images: Arc<dyn Images>,
     allocatable: Allocatable,
-    /// Port of the log server.
+    /// Port of the kubelet's API.
     port: u16,
+    network: watch::Receiver<Outcome>,
+    pressures: watch::Receiver<Vec<Pressure>>,
 }
 
 impl NodeReporter {
@@ -53,8 +62,10 @@ impl NodeReporter {
         images: Arc<dyn Images>,
         allocatable: Allocatable,
         port: u16,
+        network: watch::Receiver<Outcome>,
+        pressures: watch::Receiver<Vec<Pressure>>,
     ) -> Self {
-        Self { client, config, images, allocatable, port }
+        Self { client, config, images, allocatable, port, network, pressures }
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
@@ -65,15 +76,26 @@ impl NodeReporter {
     async fn try_register(&self) -> Result<Node, kube::Error> {
         let nodes = Api::<Node>::all(self.client.clone());
         let name = &self.config.node_name;
-        let node = Node {
-            metadata: ObjectMeta { name: Some(name.clone()), labels: Some(self.labels()), ..ObjectMeta::default() },
-            ..Node::default()
+        let directory = Files::new(self.config.data_dir.clone(), self.config.run_dir.clone()).persistent_dir();
+        let link = published_link(&self.config).map(|link| link.to_string());
+        let annotations = [(VOLUME_DIRECTORY, Some(directory.display().to_string())), (LINK, link)];
+        let mut annotations = BTreeMap::from(annotations);
+        let present = annotations.iter().filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
+        let metadata = ObjectMeta {
+            name: Some(name.clone()),
+            labels: Some(self.labels()),
+            annotations: Some(present.collect()),
+            ..ObjectMeta::default()
         };
+        let node = Node { metadata, ..Node::default() };
         match nodes.create(&PostParams::default(), &node).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {
-                let labels = json!({"metadata": {"labels": self.labels()}});
-                nodes.patch(name, &PatchParams::default(), &Patch::Merge(labels)).await?;
+                if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
+                    annotations.remove(LINK);
+                }
+                let metadata = json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
+                nodes.patch(name, &PatchParams::default(), &Patch::Merge(metadata)).await?;
             }
             Err(error) => return Err(error),
         }
@@ -87,11 +109,25 @@ impl NodeReporter {
         nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status}))).await
     }
 
-    /// Updates the Node's status periodically. Never returns.
+    /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
+    /// cluster took it for dead. Never returns.
     pub async fn keep_reporting(&self) {
+        let mut network = self.network.clone();
+        let mut pressures = self.pressures.clone();
         let nodes = Api::<Node>::all(self.client.clone());
+        let changes = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
+        let mut taken_for_dead = pin!(changes.filter(|node| {
+            let is_unready = matches!(node, Ok(Some(node)) if !is_ready(node));
+            async move { is_unready }
+        }));
         loop {
-            tokio::time::sleep(self.config.status_interval).await;
+            tokio::select! {
+                () = tokio::time::sleep(self.config.status_interval) => {}
+                _ = taken_for_dead.next() => {}
+                // The agent keeps the senders.
+                Ok(()) = network.changed() => {}
+                Ok(()) = pressures.changed() => {}
+            }
             match self.report(&nodes).await {
                 Ok(_) => {}
                 // The Node was deleted although its machine is alive.
@@ -130,7 +166,7 @@ impl NodeReporter {
             ]),
             allocatable: Some(amounts.clone()),
             capacity: Some(amounts),
-            conditions: Some(conditions(existing, now)),
+            conditions: Some(conditions(existing, &self.network.borrow(), &self.pressures.borrow(), now)),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
             }),
@@ -139,6 +175,11 @@ impl NodeReporter {
             ..NodeStatus::default()
         }
     }
+}
+
+fn is_ready(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
@@ -158,15 +199,25 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
     amounts.into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect()
 }
 
-/// The four conditions of a kubelet, plus the existing ones of other components.
-fn conditions(existing: Option<&NodeStatus>, now: Timestamp) -> Vec<NodeCondition> {
+/// The conditions of a kubelet and that of its network, plus the existing ones of other components.
+fn conditions(
+    existing: Option<&NodeStatus>,
+    network: &Outcome,
+    pressures: &[Pressure],
+    now: Timestamp,
+) -> Vec<NodeCondition> {
     let existing = existing.and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let own = [
-        ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
-        ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
-        ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
-        ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
-    ];
+    let network = network.as_ref().map(|outcome| match outcome {
+        Ok(()) => ("NetworkUnavailable", "False", "RouteCreated", "the node has routes to the pods of all others"),
+        Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
+    });
+    let pressure = |pressure: Pressure| {
+        let is_present = pressures.contains(&pressure);
+        let Texts { reason, message, .. } = pressure.texts(is_present);
+        (pressure.condition(), if is_present { "True" } else { "False" }, reason, message)
+    };
+    let ready = ("Ready", "True", "KubeletReady", "kubelet is posting ready status");
+    let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).collect();
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
         let before = existing.iter().find(|condition| condition.type_ == type_ && condition.status == status);
         NodeCondition {
@@ -178,54 +229,8 @@ fn conditions(existing: Option<&NodeStatus>, now: Timestamp) -> Vec<NodeConditio
             last_transition_time: before.and_then(|before| before.last_transition_time.clone()).or(Some(Time(now))),
         }
     };
-    let mut out: Vec<NodeCondition> = own.into_iter().map(condition).collect();
+    let mut out: Vec<NodeCondition> = own.iter().copied().map(condition).collect();
     let of_others = |condition: &NodeCondition| own.iter().all(|(type_, ..)| condition.type_ != *type_);
     out.extend(existing.iter().filter(|condition| of_others(condition)).cloned());
     out
-}
-
-/// Renews the node lease periodically. Never returns. The cluster considers a node without a current lease dead.
-pub async fn keep_lease(client: Client, node: Node, interval: Duration) {
-    let leases = Api::<Lease>::namespaced(client, LEASE_NAMESPACE);
-    let mut wait = Duration::ZERO;
-    loop {
-        tokio::time::sleep(wait).await;
-        wait = match renew(&leases, &node).await {
-            Ok(()) => interval,
-            Err(error) => {
-                tracing::warn!(%error, "cannot renew the node lease");
-                (wait / 8).clamp(API_RETRY_FIRST * 4, interval)
-            }
-        };
-    }
-}
-
-async fn renew(leases: &Api<Lease>, node: &Node) -> Result<(), kube::Error> {
-    let name = node.metadata.name.clone().unwrap_or_default();
-    let renew_time = Some(MicroTime(Timestamp::now()));
-    let patch = Patch::Merge(
-        json!({"spec": {"renewTime": renew_time, "holderIdentity": name, "leaseDurationSeconds": LEASE_DURATION_S}}),
-    );
-    match leases.patch(&name, &PatchParams::default(), &patch).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => {}
-        other => return other.map(drop),
-    }
-    let owner = OwnerReference {
-        api_version: "v1".to_owned(),
-        kind: "Node".to_owned(),
-        name: name.clone(),
-        uid: node.metadata.uid.clone().unwrap_or_default(),
-        ..OwnerReference::default()
-    };
-    let spec = LeaseSpec {
-        holder_identity: Some(name.clone()),
-        lease_duration_seconds: Some(LEASE_DURATION_S),
-        renew_time,
-        ..LeaseSpec::default()
-    };
-    let lease = Lease {
-        metadata: ObjectMeta { name: Some(name), owner_references: Some(vec![owner]), ..ObjectMeta::default() },
-        spec: Some(spec),
-    };
-    leases.create(&PostParams::default(), &lease).await.map(drop)
 }

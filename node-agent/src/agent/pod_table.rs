@@ -1,4 +1,4 @@
-//! The pods of this node with their current status, for the log server.
+//! The pods of this node with their current status, for the kubelet's API.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,11 +6,14 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Default)]
 pub struct PodTable {
     /// By namespace and name. A newer pod replaces an older one of the same name.
     pods: RwLock<HashMap<(String, String), Entry>>,
+    /// Cancelled when the first list of pods is complete.
+    complete: CancellationToken,
 }
 
 #[derive(Debug, Clone)]
@@ -25,6 +28,15 @@ impl PodTable {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
         self.pods.write().insert(key(&pod), Entry { pod, status });
         sender
+    }
+
+    /// Tells that no pod of this node is missing any more.
+    pub fn complete(&self) {
+        self.complete.cancel();
+    }
+
+    pub async fn wait_until_complete(&self) {
+        self.complete.cancelled().await;
     }
 
     /// Removes a pod, unless a newer one has replaced it.

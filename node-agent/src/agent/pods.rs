@@ -12,23 +12,31 @@ use k8s_openapi::jiff::Timestamp;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::api_backoff::ApiBackoff;
 use super::context::Context;
+use super::eviction::Order;
+use super::pod_rules::OwnPod;
 use super::worker::{Message, Worker};
+use crate::eviction::EVICTED;
+use crate::eviction::pressure::{Pressure, refusal};
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
-use crate::pod::admission::{Usage, rejection};
+use crate::pod::admission::{Grant, Usage, other_os, rejection};
+use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Machine, Restored, containers_of};
 use crate::runtime::RuntimeEvent;
 
 struct Handle {
     inbox: mpsc::Sender<Message>,
-    usage: Usage,
+    grant: Grant,
 }
 
 pub struct Pods {
+    evictions: mpsc::Receiver<Order>,
+    /// Shortages of the node, because of which it refuses pods.
+    pressures: watch::Receiver<Vec<Pressure>>,
     context: Arc<Context>,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
@@ -41,8 +49,15 @@ pub struct Pods {
 }
 
 impl Pods {
-    pub fn new(context: Arc<Context>, restored: HashMap<String, Restored>) -> Self {
+    pub fn new(
+        context: Arc<Context>,
+        restored: HashMap<String, Restored>,
+        evictions: mpsc::Receiver<Order>,
+        pressures: watch::Receiver<Vec<Pressure>>,
+    ) -> Self {
         Self {
+            evictions,
+            pressures,
             context,
             restored,
             workers: HashMap::new(),
@@ -65,8 +80,14 @@ impl Pods {
                     Err(error) => tracing::debug!(%error, "restarting the watch on pods"),
                 },
                 Some(event) = events.recv() => self.handle_runtime_event(event).await,
+                Some(Order { uid, eviction, stopped }) = self.evictions.recv() => {
+                    self.send(&uid, Message::Evicted { eviction, stopped }).await;
+                }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
-                    Ok(uid) => drop(self.workers.remove(&uid)),
+                    Ok(uid) => {
+                        self.workers.remove(&uid);
+                        self.retry_resizes().await;
+                    }
                     Err(error) => std::panic::resume_unwind(error.into_panic()),
                 },
             }
@@ -93,14 +114,34 @@ impl Pods {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         let pod = Arc::new(pod);
         if self.workers.contains_key(&uid) {
-            return self.send(&uid, Message::Pod(pod)).await;
+            self.context.pod_rules.tell(OwnPod::Updated(pod.clone())).await;
+            let before = self.workers[&uid].grant.usage;
+            self.update(&uid, pod).await;
+            let after = self.workers[&uid].grant.usage;
+            if after.cpu_milli < before.cpu_milli || after.memory_bytes < before.memory_bytes {
+                self.retry_resizes().await;
+            }
+            return;
+        }
+        let ips = self.restored.get(&uid).and_then(|restored| restored.sandbox_ips.as_ref());
+        if let Some(address) = ips.and_then(|ips| ips.first()?.parse().ok()) {
+            self.context.pod_rules.reconnect(pod.clone(), address).await;
         }
         let is_new =
             pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(&uid);
         let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
-        let used = self.workers.values().fold(Usage::default(), |sum, handle| sum.plus(handle.usage));
-        let rejected = is_new.then(|| rejection(usage, used, &self.context.allocatable)).flatten();
-        self.spawn(&uid, pod, usage);
+        let used = self.used_by_others(&uid);
+        let rejected = is_new.then(|| {
+            let refusal = refusal(&pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
+            other_os(&pod).or(refusal).or_else(|| rejection(usage, used, &self.context.allocatable))
+        });
+        let rejected = rejected.flatten();
+        let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
+        let is_resized = allocation != Allocation::of(&pod);
+        self.spawn(&uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None });
+        if is_resized {
+            self.update(&uid, pod).await;
+        }
         if let Some((reason, message)) = rejected {
             self.send(&uid, Message::Rejected { reason, message }).await;
         }
@@ -111,12 +152,47 @@ impl Pods {
         }
     }
 
-    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, usage: Usage) {
+    fn used_by_others(&self, uid: &str) -> Usage {
+        let others = self.workers.iter().filter(|(other, _)| *other != uid);
+        others.fold(Usage::default(), |sum, (_, handle)| sum.plus(handle.grant.usage))
+    }
+
+    /// Passes on a changed pod, with the resources that the node can give it.
+    async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
+        let used = self.used_by_others(uid);
+        let Some(handle) = self.workers.get_mut(uid) else { return };
+        if is_terminal(&pod) {
+            handle.grant.usage = Usage::default();
+            handle.grant.deferred = None;
+            return self.send(uid, Message::Pod(pod)).await;
+        }
+        let reason = |grant: &Grant| grant.deferred.as_ref().map(|(_, reason)| reason.clone());
+        let before = reason(&handle.grant);
+        let pod = handle.grant.update(pod, used, &self.context.allocatable);
+        let after = reason(&handle.grant);
+        self.send(uid, Message::Pod(pod)).await;
+        if before != after {
+            self.send(uid, Message::ResizeDeferred(after)).await;
+        }
+    }
+
+    /// Tries again what had to wait for room.
+    async fn retry_resizes(&mut self) {
+        let deferred = |(uid, handle): (&String, &Handle)| Some((uid.clone(), handle.grant.deferred.clone()?.0));
+        let waiting: Vec<(String, Arc<Pod>)> = self.workers.iter().filter_map(deferred).collect();
+        for (uid, pod) in waiting {
+            self.update(&uid, pod).await;
+        }
+    }
+
+    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant) {
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
-        for (_, container) in pod.spec.iter().flat_map(containers_of) {
-            if let Some(attempt) = self.context.files.newest_attempt(&pod, &container.name) {
-                restored.log_attempts.insert(container.name.clone(), attempt);
+        let names = |spec| containers_of(spec).map(|(_, container)| &container.name);
+        let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+        for name in pod.spec.iter().flat_map(names).chain(ephemeral.map(|container| &container.name)) {
+            if let Some(attempt) = self.context.files.newest_attempt(&pod, name) {
+                restored.log_attempts.insert(name.clone(), attempt);
             }
         }
         // Pods on the host network have the node's addresses.
@@ -132,7 +208,7 @@ impl Pods {
             worker.run().await;
             name
         });
-        self.workers.insert(uid.to_owned(), Handle { inbox, usage });
+        self.workers.insert(uid.to_owned(), Handle { inbox, grant });
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
@@ -145,6 +221,8 @@ impl Pods {
             return;
         }
         self.is_listed = true;
+        self.context.pod_table.complete();
+        self.context.pod_rules.tell(OwnPod::Recovered).await;
         let files = &self.context.files;
         let orphans: HashSet<String> = self
             .restored
@@ -181,13 +259,7 @@ impl Pods {
         }
     }
 
-    async fn send(&mut self, uid: &str, message: Message) {
-        if let Message::Pod(pod) = &message
-            && is_terminal(pod)
-            && let Some(handle) = self.workers.get_mut(uid)
-        {
-            handle.usage = Usage::default();
-        }
+    async fn send(&self, uid: &str, message: Message) {
         if let Some(handle) = self.workers.get(uid) {
             // Fails only if the worker has just ended.
             let _ = handle.inbox.send(message).await;

@@ -1,19 +1,19 @@
 //! Probes the running containers of a pod, with one task per container.
 //!
-//! Liveness and readiness probes start once the startup probe has succeeded. `exec` and `grpc` probes are not supported
-//! yet and always succeed.
+//! Liveness and readiness probes start once the startup probe has succeeded.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Probe};
+use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::Context;
-use crate::io::http_probe;
-use crate::limits::POD_QUEUE_LEN;
+use crate::io::{grpc_probe, http_probe};
+use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
+use crate::pod::environment::expand;
 use crate::pod::machine::{Machine, Note, Verdict};
 use crate::pod::probe::Counter;
 
@@ -131,11 +131,9 @@ impl ProbeTask {
         loop {
             ticks.tick().await;
             let timeout = seconds(probe.timeout_seconds, 1).max(Duration::from_secs(1));
-            let result = tokio::time::timeout(timeout, self.once(probe))
-                .await
-                .unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-            if let Err(output) = &result {
-                let message = format!("{} probe failed: {output}", kind.title());
+            let result = self.with_retries(probe, timeout).await;
+            if let Err(failure) = &result {
+                let message = failure.message(kind);
                 let note =
                     Note { is_warning: true, reason: "Unhealthy", message, field_path: Some(self.field_path.clone()) };
                 self.context.api.record(&self.pod, note);
@@ -160,13 +158,100 @@ impl ProbeTask {
         }
     }
 
-    async fn once(&self, probe: &Probe) -> Result<(), String> {
-        if let Some(action) = &probe.http_get {
-            http_probe::get(action, &self.ip, Some(&self.container)).await
-        } else if let Some(action) = &probe.tcp_socket {
-            http_probe::connect(action, &self.ip, Some(&self.container)).await
-        } else {
-            Ok(())
+    /// Probes again if it was impossible to probe, as the kubelet does.
+    async fn with_retries(&self, probe: &Probe, timeout: Duration) -> Result<(), Failure> {
+        let mut result = self.once(probe, timeout).await;
+        for _ in 1..PROBE_ATTEMPTS {
+            if !matches!(result, Err(Failure::Impossible(_))) {
+                break;
+            }
+            result = self.once(probe, timeout).await;
         }
+        result
+    }
+
+    async fn once(&self, probe: &Probe, timeout: Duration) -> Result<(), Failure> {
+        if let Some(action) = &probe.exec {
+            return self.exec(action, timeout).await;
+        }
+        if let Some(action) = &probe.grpc {
+            return grpc_probe::check(action, &self.ip, timeout).await.map_err(Failure::Unhealthy);
+        }
+        let request = async {
+            if let Some(action) = &probe.http_get {
+                http_probe::probe(action, &self.ip, &self.container).await
+            } else if let Some(action) = &probe.tcp_socket {
+                http_probe::connect(action, &self.ip, &self.container).await
+            } else {
+                Err("missing probe handler".to_owned())
+            }
+        };
+        let result = tokio::time::timeout(timeout, request).await;
+        result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned())).map_err(Failure::Unhealthy)
+    }
+
+    /// Runs the command, and kills it after `timeout`.
+    async fn exec(&self, action: &ExecAction, timeout: Duration) -> Result<(), Failure> {
+        let argv = expanded(action, &self.container);
+        let command = argv.join(" ");
+        let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
+        let run = self.context.containers.run(uid, &self.container.name, argv);
+        match tokio::time::timeout(timeout, run).await {
+            Ok(Ok(result)) if result.code == 0 => Ok(()),
+            Ok(Ok(result)) => Err(Failure::Unhealthy(String::from_utf8_lossy(&result.output).into_owned())),
+            Ok(Err(error)) => Err(Failure::Impossible(error.to_string())),
+            Err(_) => {
+                let seconds = timeout.as_secs();
+                Err(Failure::Unhealthy(format!("command timed out: {command:?} timed out after {seconds}s")))
+            }
+        }
+    }
+}
+
+/// Why a probe did not succeed.
+#[derive(Debug)]
+enum Failure {
+    /// With the output of the probe.
+    Unhealthy(String),
+    /// The probe could not run, e.g. because its command does not exist.
+    Impossible(String),
+}
+
+impl Failure {
+    /// The message of the Event.
+    fn message(&self, kind: Kind) -> String {
+        match self {
+            Self::Unhealthy(output) => format!("{} probe failed: {output}", kind.title()),
+            Self::Impossible(error) => {
+                format!("{} probe errored and resulted in unknown state: {error}", kind.title())
+            }
+        }
+    }
+}
+
+/// The command, in which variables with a literal value are expanded.
+fn expanded(action: &ExecAction, container: &Container) -> Vec<String> {
+    let lookup = |name: &str| {
+        let variables = container.env.iter().flatten().rev();
+        variables
+            .filter(|variable| variable.value_from.is_none())
+            .find(|variable| variable.name == name)?
+            .value
+            .as_deref()
+    };
+    action.command.iter().flatten().map(|word| expand(word, lookup)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn literal_variables_are_expanded_in_commands() {
+        let env = json!([{"name": "A", "value": "1"}, {"name": "B", "valueFrom": {}}, {"name": "A", "value": "2"}]);
+        let container = serde_json::from_value(json!({"name": "c", "env": env})).unwrap();
+        let words = ["$(A)", "$(B)", "$$(A)", "$(C)x"].map(str::to_owned).to_vec();
+        assert_eq!(expanded(&ExecAction { command: Some(words) }, &container), ["2", "$(B)", "$(A)", "$(C)x"]);
     }
 }

@@ -22,6 +22,7 @@ use crate::runtime::plan::{
     ContainerPlan, LogLimits, Mount, MountSource, NetworkMode, Propagation, SandboxPlan, TerminationLog, TmpfsPlan,
     default_masked_paths, default_read_only_paths,
 };
+use crate::services::objects::cluster_dns;
 
 const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
 const MEMORY_VOLUME_MODE: u32 = 0o777;
@@ -31,6 +32,8 @@ pub struct Start {
     pub pod: Arc<Pod>,
     pub container: usize,
     pub spec: Container,
+    /// The container whose processes it sees, besides its own.
+    pub target: Option<String>,
     /// Which start of the container this is, from 0.
     pub attempt: u32,
     pub image: Image,
@@ -59,6 +62,9 @@ pub fn sandbox_plan(context: &Context, pod: &Pod) -> SandboxPlan {
         hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
         network: if spec.host_network == Some(true) { NetworkMode::Host } else { NetworkMode::Pod },
         host_ipc: spec.host_ipc == Some(true),
+        share_pids: spec.share_process_namespace == Some(true),
+        lease_period: None,
+        user_namespace: spec.host_users == Some(false),
         qos: resources::qos_class(spec),
         limits: resources::pod_limits(spec),
         shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
@@ -98,6 +104,10 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
     let links = spec.enable_service_links != Some(false);
+    let cluster_dns = match &context.names.cluster_dns {
+        none if none.is_empty() => cluster_dns(services.iter().map(|service| &**service)).into_iter().collect(),
+        fixed => fixed.clone(),
+    };
     let services = services::variables(services.iter().map(|service| &**service), &namespace, links);
     let user = image_user(context, spec, container, image).await?;
     let privileges = security::resolve(pod, container, &user).map_err(|error| config(error.to_string()))?;
@@ -130,7 +140,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         (
             "/etc/resolv.conf",
             context.files.resolv_conf(uid_of(pod)),
-            name_resolution::resolv_conf(spec, &namespace, &context.names),
+            name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns),
         ),
         ("/etc/hostname", context.files.hostname(uid_of(pod)), format!("{short}\n")),
     ];
@@ -221,17 +231,25 @@ fn assemble(
         no_new_privileges: privileges.no_new_privileges,
         privileged: privileges.privileged,
         mounts,
-        masked_paths: if privileges.privileged { Vec::new() } else { default_masked_paths() },
-        read_only_paths: if privileges.privileged { Vec::new() } else { default_read_only_paths() },
+        masked_paths: if privileges.unmasked_proc { Vec::new() } else { default_masked_paths() },
+        read_only_paths: if privileges.unmasked_proc { Vec::new() } else { default_read_only_paths() },
         rlimits: Vec::new(),
         oom_score_adj: Some(resources::oom_score_adj(resources::qos_class(spec), &amounts, memory_bytes)),
         host_pid: spec.host_pid == Some(true),
+        pid_namespace_of: start.target.clone(),
         limits: resources::container_limits(&amounts),
         log_path: context.files.log(pod, &container.name, start.attempt),
         log_limits: LogLimits::default(),
         termination_log: Some(termination_log),
         tty: container.tty == Some(true),
-        stop_signal: image.config.stop_signal.clone().unwrap_or_else(|| "SIGTERM".to_owned()),
+        stdin: container.stdin == Some(true),
+        stdin_once: container.stdin_once == Some(true),
+        stop_signal: container
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.stop_signal.clone())
+            .or_else(|| image.config.stop_signal.clone())
+            .unwrap_or_else(|| "SIGTERM".to_owned()),
         annotations: Default::default(),
         id,
     }

@@ -1,18 +1,19 @@
 //! Runs pod workers against a fake runtime, image store and API, and checks the order of their actions.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 
 use super::context::{ApiFailure, Containers, Context, PodApi};
+use super::pod_rules::{OwnPod, PodRules};
 use super::pod_table::PodTable;
 use super::worker::{Message, Worker};
 use crate::image::{Access, Credential, Image, ImageConfig, Images, Origin, PullError};
@@ -20,19 +21,25 @@ use crate::io::files::Files;
 use crate::pod::machine::{Machine, Note};
 use crate::pod::name_resolution::NodeNames;
 use crate::pod::resources::Allocatable;
-use crate::runtime::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
-use crate::runtime::{RuntimeError, StartError, User};
+use crate::runtime::plan::{
+    CgroupLimits, ContainerKey, ContainerPlan, Exit, MountSource, Sandbox, SandboxPlan, Started,
+};
+use crate::runtime::{CommandResult, RuntimeError, StartError, User};
 
 /// Fake runtime, image store and API with a log of all calls.
 #[derive(Default)]
 struct Fakes {
     log: Mutex<Vec<String>>,
+    /// Why the rules for the next pod are not in force.
+    rules_refusal: Mutex<Option<String>>,
     changed: Notify,
     plans: Mutex<Vec<ContainerPlan>>,
     statuses: Mutex<Vec<Value>>,
     is_api_down: Mutex<bool>,
     config_maps: Mutex<BTreeMap<String, ConfigMap>>,
     secrets: Mutex<BTreeMap<String, Secret>>,
+    claims: Mutex<BTreeMap<String, PersistentVolumeClaim>>,
+    volumes: Mutex<BTreeMap<String, PersistentVolume>>,
     is_imported: bool,
 }
 
@@ -72,12 +79,24 @@ impl Fakes {
 
 #[async_trait]
 impl PodApi for Fakes {
+    async fn is_wanted(&self, _: &Pod) -> Result<bool, ApiFailure> {
+        Ok(true)
+    }
+
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure> {
         Ok(self.config_maps.lock().get(name).cloned())
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
         Ok(self.secrets.lock().get(name).cloned())
+    }
+
+    async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+        Ok(self.claims.lock().get(name).cloned())
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
+        Ok(self.volumes.lock().get(name).cloned())
     }
 
     async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
@@ -150,10 +169,16 @@ impl Images for Fakes {
     async fn list(&self) -> Vec<Image> {
         Vec::new()
     }
+
+    async fn remove(&self, _: Vec<String>) {}
 }
 
 #[async_trait]
 impl Containers for Fakes {
+    fn lease_period(&self) -> u64 {
+        0
+    }
+
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError> {
         self.push_log(format!("sandbox {}", plan.hostname));
         Ok(Sandbox {
@@ -173,6 +198,26 @@ impl Containers for Fakes {
     async fn stop(&self, _: &str, container: &str, grace: Duration) -> Result<(), RuntimeError> {
         self.push_log(format!("stop {container} {}", grace.as_secs()));
         Ok(())
+    }
+
+    async fn resize(
+        &self,
+        _: &str,
+        pod: CgroupLimits,
+        containers: Vec<(String, CgroupLimits)>,
+    ) -> Result<(), RuntimeError> {
+        let quotas: Vec<_> = containers.iter().map(|(_, limits)| limits.cpu_quota_us).collect();
+        self.push_log(format!("resize {:?} {quotas:?}", pod.cpu_quota_us));
+        Ok(())
+    }
+
+    async fn run(&self, _: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
+        self.push_log(format!("run {container} {}", argv.join(" ")));
+        if argv == ["forever"] {
+            std::future::pending::<()>().await;
+        }
+        let code = i32::from(argv == ["false"]);
+        Ok(CommandResult { code, output: b"output".to_vec() })
     }
 
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
@@ -212,6 +257,17 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let fakes = Arc::new(fakes);
     let files = Files::new(dir.path().join("data"), dir.path().join("run"));
+    let (pod_rules, mut own_pods, _) = PodRules::new();
+    let log = fakes.clone();
+    tokio::spawn(async move {
+        while let Some(change) = own_pods.recv().await {
+            if let OwnPod::Connected { secured: Some(secured), .. } = change {
+                let refusal = log.rules_refusal.lock().take();
+                log.push_log("rules");
+                secured.send(refusal.map_or(Ok(()), Err)).unwrap();
+            }
+        }
+    });
     let context = Arc::new(Context {
         api: fakes.clone(),
         images: fakes.clone(),
@@ -225,6 +281,7 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable::default(),
         pod_table: Arc::new(PodTable::default()),
+        pod_rules,
     });
     let (inbox, messages) = mpsc::channel(8);
     let pod = Arc::new(pod(spec));
@@ -295,6 +352,17 @@ async fn an_exit_is_reported_to_the_api_before_it_is_acknowledged() {
     fixture.fakes.wait_for("worker ended").await;
     assert!(fixture.fakes.index_of("delete u1") > removed);
     assert!(!fixture.files.pod_dir("u1").exists());
+}
+
+#[tokio::test]
+async fn containers_start_when_the_rules_for_their_pod_are_in_force() {
+    let fakes = Fakes::default();
+    *fakes.rules_refusal.lock() = Some("cannot enforce".to_owned());
+    let fixture = fixture_with(fakes, debian("Never"));
+    fixture.fakes.wait_for("start c 0").await;
+    let order = ["sandbox", "rules", "remove sandbox", "start c 0"].map(|line| fixture.fakes.index_of(line));
+    assert!(order.is_sorted(), "{}", fixture.fakes.log());
+    assert!(fixture.fakes.log().contains("cannot enforce"), "in an event");
 }
 
 #[tokio::test]
@@ -409,6 +477,34 @@ async fn a_pod_waits_for_a_missing_config_map() {
     assert_eq!(std::fs::read_to_string(path).unwrap(), "v");
 }
 
+#[tokio::test]
+async fn a_claims_volume_is_mounted_once_the_claim_is_bound() {
+    let source = json!({"claimName": "disk", "readOnly": true});
+    let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+    let spec = json!({"containers": [{"name": "c", "image": "debian:12", "volumeMounts": mounts}],
+                      "volumes": [{"name": "v", "persistentVolumeClaim": source}]});
+    let fixture = fixture(spec);
+    let failed = "event FailedMount: MountVolume.SetUp failed for volume \"v\" : error processing PVC ns/disk: ";
+    fixture.fakes.wait_for(&format!("{failed}persistentvolumeclaim \"disk\" not found")).await;
+    let claim = |annotations: Value| {
+        let claim = json!({"metadata": {"uid": "u", "annotations": annotations}, "spec": {"volumeName": "pvc-u"}});
+        serde_json::from_value(claim).unwrap()
+    };
+    fixture.fakes.claims.lock().insert("disk".to_owned(), claim(json!({})));
+    fixture.fakes.wait_for(&format!("{failed}PVC is not bound")).await;
+
+    fixture.files.make_directories().unwrap();
+    let path = fixture.files.persistent_dir().join("pvc-u");
+    let volume = json!({"metadata": {"name": "pvc-u"}, "spec": {"claimRef": {"uid": "u"}, "local": {"path": path}}});
+    fixture.fakes.volumes.lock().insert("pvc-u".to_owned(), serde_json::from_value(volume).unwrap());
+    fixture.fakes.claims.lock().insert("disk".to_owned(), claim(json!({"pv.kubernetes.io/bind-completed": "yes"})));
+    fixture.fakes.wait_for("start c 0").await;
+    let plans = fixture.fakes.plans.lock();
+    let mount = plans[0].mounts.iter().find(|mount| mount.destination == Path::new("/v")).unwrap();
+    assert_eq!((&mount.source, mount.read_only), (&MountSource::Bind(path.clone()), true));
+    assert!(path.is_dir());
+}
+
 /// CVE-2024-10220, CVE-2025-1767: the kubelet ran git in a directory chosen by the pod, and git ran hooks from there.
 #[tokio::test]
 async fn volumes_that_would_run_programs_on_the_node_are_not_supported() {
@@ -436,4 +532,56 @@ async fn a_private_image_is_not_available_to_pods_without_its_credentials() {
     let with_secret = fixture_with(Fakes { secrets: Mutex::new(secrets), ..Fakes::default() }, spec("IfNotPresent"));
     with_secret.fakes.wait_for("start c 0").await;
     assert!(!with_secret.fakes.log().contains("pull"), "{}", with_secret.fakes.log());
+}
+
+fn with(container: Value) -> Value {
+    let mut spec = debian("Always");
+    for (key, value) in container.as_object().unwrap() {
+        spec["containers"][0][key] = value.clone();
+    }
+    spec
+}
+
+fn exec(command: &str) -> Value {
+    json!({"exec": {"command": [command]}})
+}
+
+#[tokio::test]
+async fn a_container_is_probed_and_shown_as_running_after_its_post_start_hook() {
+    let fixture = fixture(with(json!({"lifecycle": {"postStart": exec("hook")}, "readinessProbe": exec("probe")})));
+    fixture.fakes.wait_for("status Running running").await;
+    fixture.fakes.wait_for("run c probe").await;
+    let order = ["start c 0", "run c hook", "status Running running"].map(|text| fixture.fakes.index_of(text));
+    assert!(order.is_sorted(), "{}", fixture.fakes.log());
+    assert!(fixture.fakes.index_of("run c hook") < fixture.fakes.index_of("run c probe"), "{}", fixture.fakes.log());
+}
+
+#[tokio::test]
+async fn failed_hooks_are_reported_and_only_post_start_kills_the_container() {
+    let fixture = fixture(with(json!({"lifecycle": {"postStart": exec("false"), "preStop": exec("false")}})));
+    fixture.fakes.wait_for("stop c").await;
+    let events = [
+        "event FailedPostStartHook: PostStartHook failed",
+        "event Killing: FailedPostStartHook",
+        "event FailedPreStopHook: PreStopHook failed",
+        "stop c",
+    ];
+    let order = events.map(|text| fixture.fakes.index_of(text));
+    assert!(order.is_sorted(), "{}", fixture.fakes.log());
+}
+
+#[tokio::test]
+async fn failed_exec_probes_are_reported_with_their_output() {
+    let probe = |command: &str| {
+        let mut probe = exec(command);
+        (probe["failureThreshold"], probe["terminationGracePeriodSeconds"]) = (json!(1), json!(3));
+        probe
+    };
+    let failing = fixture(with(json!({"livenessProbe": probe("false")})));
+    failing.fakes.wait_for("stop c 3").await;
+    failing.fakes.wait_for("event Unhealthy: Liveness probe failed: output").await;
+    let hanging = fixture(with(json!({"startupProbe": probe("forever")})));
+    let expected = "event Unhealthy: Startup probe failed: command timed out: \"forever\" timed out after 1s";
+    hanging.fakes.wait_for(expected).await;
+    hanging.fakes.wait_for("stop c 3").await;
 }

@@ -12,10 +12,14 @@ use super::blocking;
 use super::context::Context;
 use crate::io::files::Files;
 use crate::io::volumes;
+use crate::pod::claim::{self, Source};
 use crate::pod::volume::{self, Place};
 
 /// Lifetime of a service account token, unless the pod specifies one.
 const TOKEN_LIFETIME_S: i64 = 3600;
+
+/// The directory of links to persistent volumes.
+const CLAIMS: &str = "kontiki~claim";
 
 /// Issued tokens with their renewal time, by volume and path.
 pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
@@ -52,12 +56,16 @@ pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     if let Some(source) = &volume.host_path {
         return Some(Place::Path(source.path.clone().into()));
     }
+    if let Some((_, is_read_only)) = claim::claim_of(pod, volume) {
+        let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
+        return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
+    }
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
     if is_secret {
-        return Some(Place::Objects(files.memory_volume_dir(uid, name)));
+        return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
     }
     let plugin = if volume.config_map.is_some() { "kubernetes.io~configmap" } else { "kubernetes.io~downward-api" };
-    volume::is_refreshed(volume).then(|| Place::Objects(files.volume_dir(uid, plugin, name)))
+    volume::is_refreshed(volume).then(|| Place::ReadOnly(files.volume_dir(uid, plugin, name)))
 }
 
 async fn prepare_volume(
@@ -66,14 +74,15 @@ async fn prepare_volume(
     volume: &Volume,
     tokens: &Tokens,
 ) -> Result<(), String> {
-    let group = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.security_context.as_ref()?.fs_group)
-        .and_then(|group| u32::try_from(group).ok());
+    if let Some((name, is_read_only)) = claim::claim_of(pod, volume) {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let failed = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
+        return prepare_claim(context, pod, volume, &name, is_read_only).await.map_err(failed);
+    }
+    let group = fs_group(pod);
     let place = place(&context.files, pod, &volume.name)
         .ok_or_else(|| volume::VolumeError::Unsupported(volume.name.clone()).to_string())?;
-    let (Place::Path(path) | Place::Objects(path)) = place else { return Ok(()) };
+    let (Place::Path(path) | Place::ReadOnly(path)) = place else { return Ok(()) };
     if volume.empty_dir.is_some() {
         return blocking(move || volumes::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))).await;
     }
@@ -89,6 +98,52 @@ async fn prepare_volume(
     let contents = contents.ok_or_else(|| volume::VolumeError::Unsupported(volume.name.clone()).to_string())?;
     blocking(move || {
         volumes::write_atomically(&path, &contents, group).map(drop).map_err(|error| with_path(&path, &error))
+    })
+    .await
+}
+
+fn fs_group(pod: &Pod) -> Option<u32> {
+    let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
+    group.and_then(|group| u32::try_from(group).ok())
+}
+
+/// Prepares the volume that the claim is bound to, and a link by which [`place`] finds it, even without the API.
+async fn prepare_claim(
+    context: &Arc<Context>,
+    pod: &Pod,
+    volume: &Volume,
+    name: &str,
+    is_read_only: bool,
+) -> Result<(), String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let found = context.api.claim(namespace, name).await;
+    let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
+    let claim = found.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
+    let name = claim::volume_of(pod, volume, &claim).map_err(|error| error.to_string())?;
+    let found = context.api.volume(name).await;
+    let found = found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
+    let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
+    let source = claim::source(&claim, &persistent).map_err(|error| error.to_string())?;
+
+    let group = fs_group(pod).filter(|_| !is_read_only);
+    let context_of = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let policy = context_of.and_then(|context| context.fs_group_change_policy.as_deref());
+    let if_needed = policy == Some("OnRootMismatch");
+    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
+    let own = context.files.persistent_dir();
+    blocking(move || {
+        let path = match source {
+            Source::HostPath { path, type_ } => {
+                volumes::prepare_host_path(&path, &type_).map_err(|error| error.to_string())?;
+                path
+            }
+            Source::Local(path) => {
+                let shared = |()| group.map_or(Ok(()), |group| volumes::share(&path, group, if_needed));
+                volumes::make_persistent(&path, &own).and_then(shared).map_err(|error| with_path(&path, &error))?;
+                path
+            }
+        };
+        volumes::link(&link, &path).map_err(|error| with_path(&link, &error))
     })
     .await
 }

@@ -5,6 +5,7 @@
 //! the runtime only after the API has it, and a sandbox is removed only after its exits are acknowledged.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,18 +17,22 @@ use kube::ResourceExt as _;
 use tokio::sync::{mpsc, watch};
 
 use super::api_backoff::retry;
+use super::blocking;
 use super::context::Context;
+use super::eviction::Stopped;
+use super::hooks::Hooks;
 use super::image_pull::{ensure_image, image_ref};
 use super::probes::Probes;
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
 use super::volumes::{self, Tokens};
-use super::{blocking, pre_stop};
+use crate::eviction::Eviction;
 use crate::image::Image;
 use crate::io::files::read_start;
 use crate::limits::{TERMINATION_LOG_BYTES_MAX, TERMINATION_MESSAGE_BYTES_MAX, VOLUME_REFRESH_S};
 use crate::pod::backoff::after;
 use crate::pod::machine::{Ending, Input, Machine, RunState, Step, Volumes};
+use crate::pod::resources::{Amounts, container_limits, pod_limits};
 use crate::pod::termination::{self, Termination};
 use crate::pod::volume::is_refreshed;
 use crate::runtime::RuntimeError;
@@ -38,9 +43,21 @@ use crate::runtime::plan::{ContainerKey, Exit};
 pub enum Message {
     Pod(Arc<Pod>),
     Gone,
-    Rejected { reason: &'static str, message: String },
-    Exited { container: ContainerKey, exit: Exit },
+    /// Why a resize has to wait; `None` if it no longer does.
+    ResizeDeferred(Option<String>),
+    Rejected {
+        reason: &'static str,
+        message: String,
+    },
+    Exited {
+        container: ContainerKey,
+        exit: Exit,
+    },
     SandboxLost,
+    Evicted {
+        eviction: Eviction,
+        stopped: Stopped,
+    },
 }
 
 /// The result of a finished step or request.
@@ -64,6 +81,8 @@ pub struct Worker {
     /// Steps that wait until the API is up to date.
     deferred: Vec<Step>,
     probes: Probes,
+    /// Whoever has evicted the pod waits for it.
+    evicted: Option<Stopped>,
 }
 
 impl Worker {
@@ -77,6 +96,7 @@ impl Worker {
             refresh_at: after(now, SignedDuration::from_secs(VOLUME_REFRESH_S)),
             deferred: Vec::new(),
             probes: Probes::default(),
+            evicted: None,
             published_status,
             context,
             machine,
@@ -97,6 +117,7 @@ impl Worker {
             if self.machine.is_over() {
                 break;
             }
+            self.evicted.take_if(|_| matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown));
             self.report_status(now);
             self.start_deferred();
             self.probe();
@@ -129,7 +150,12 @@ impl Worker {
         match message {
             Message::Pod(pod) => self.machine.handle(Input::Pod(pod), now),
             Message::Gone => self.machine.handle(Input::Gone, now),
+            Message::ResizeDeferred(reason) => self.machine.handle(Input::ResizeDeferred(reason), now),
             Message::Rejected { reason, message } => self.machine.handle(Input::Rejected { reason, message }, now),
+            Message::Evicted { eviction, stopped } => {
+                self.machine.handle(Input::Evicted(eviction), now);
+                self.evicted = Some(stopped);
+            }
             Message::SandboxLost => self.machine.handle(Input::SandboxLost, now),
             Message::Exited { container, exit } => self.handle_exit(container, exit),
         }
@@ -262,10 +288,24 @@ impl Worker {
             Step::CreateSandbox => input(create_sandbox(context, pod)),
             Step::EnsureImage { container } => self.ensure_image(container),
             Step::Start { container, attempt } => self.start(container, attempt),
+            Step::Resize { containers } => self.resize(uid, &containers),
+            Step::PostStart { container, attempt } => {
+                let hooks = Hooks::new(context, &self.machine, container);
+                input(async move { Input::PostStartEnded { container, attempt, is_success: hooks.post_start().await } })
+            }
             Step::Stop { container, grace_s } => self.stop(uid, container, grace_s),
             Step::RemoveSandbox => input(async move {
-                retry("remove the sandbox", || context.containers.remove_sandbox(&uid)).await;
+                remove_sandbox(&context, &uid).await;
                 Input::SandboxRemoved
+            }),
+            Step::RemoveVolumes => input(async move {
+                let files = context.files.clone();
+                let name = uid.clone();
+                let removed = blocking(move || files.remove_volumes(&name).map_err(|error| error.to_string())).await;
+                if let Err(error) = removed {
+                    tracing::warn!(pod = uid, error, "cannot remove all volumes of the pod");
+                }
+                Input::VolumesRemoved
             }),
             Step::TearDown => input(async move {
                 let files = context.files.clone();
@@ -302,6 +342,7 @@ impl Worker {
         let start = Start {
             pod: self.machine.pod.clone(),
             spec: self.machine.container_spec(container).clone(),
+            target: self.machine.target_of(container).map(str::to_owned),
             ips: self.machine.ips.clone(),
             container,
             attempt,
@@ -314,15 +355,27 @@ impl Worker {
         })
     }
 
+    fn resize(&self, uid: String, containers: &[usize]) -> BoxFuture<'static, Done> {
+        let limits = |container: &usize| {
+            let RunState::Running { container_id, .. } = &self.machine.containers[*container].run else { return None };
+            let amounts = Amounts::of(self.machine.container_spec(*container).resources.as_ref());
+            Some((container_id.clone(), container_limits(&amounts)))
+        };
+        let containers = containers.iter().filter_map(limits).collect();
+        let (context, pod) = (self.context.clone(), pod_limits(self.machine.spec()));
+        input(async move {
+            let result = context.containers.resize(&uid, pod, containers).await;
+            Input::Resized { error: result.err().map(|error| error.to_string()) }
+        })
+    }
+
     fn stop(&self, uid: String, container: usize, grace_s: i64) -> BoxFuture<'static, Done> {
         let context = self.context.clone();
         let name = self.machine.containers[container].name.clone();
         let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        let hook =
-            self.machine.container_spec(container).lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.clone());
-        let ip = self.machine.ips.first().cloned();
+        let hooks = Hooks::new(context.clone(), &self.machine, container);
         Box::pin(async move {
-            let left = pre_stop::run(hook, ip, grace).await;
+            let left = hooks.pre_stop(grace).await;
             if let Err(error) = context.containers.stop(&uid, &name, left).await {
                 tracing::warn!(pod = uid, container = name, %error, "cannot stop the container");
             }
@@ -351,11 +404,10 @@ impl Worker {
 
     /// Probes exactly the running containers, and none while the pod ends.
     fn probe(&mut self) {
-        let running = self.machine.containers.iter().enumerate().filter_map(|(container, record)| match record.run {
-            RunState::Running { .. } if self.machine.ending.is_none() => Some((container, record.attempt.unwrap_or(0))),
-            _ => None,
-        });
-        let running: Vec<(usize, u32)> = running.collect();
+        let running = self.machine.containers.iter().enumerate();
+        let running = running.filter(|(_, record)| record.is_up() && self.machine.ending.is_none());
+        let running: Vec<(usize, u32)> =
+            running.map(|(container, record)| (container, record.attempt.unwrap_or(0))).collect();
         self.probes.follow(&running, &self.machine, &self.context);
     }
 }
@@ -368,15 +420,39 @@ async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), Runt
     context.containers.remove_container(key).await
 }
 
+/// Whether the pod must never run twice: those of a StatefulSet have an identity.
+fn is_exclusive(pod: &Pod) -> bool {
+    pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true))
+}
+
 async fn create_sandbox(context: Arc<Context>, pod: Arc<Pod>) -> Input {
-    let plan = start::sandbox_plan(&context, &pod);
-    match context.containers.create_sandbox(plan).await {
-        Ok(sandbox) => {
-            let ips = sandbox.ip.map_or_else(|| context.host_ips.clone(), |ip| vec![ip.to_string()]);
-            Input::SandboxReady { ips }
+    let mut plan = start::sandbox_plan(&context, &pod);
+    if is_exclusive(&pod) {
+        // If the cluster replaces the pod after the second step, the period of the first one is over.
+        plan.lease_period = Some(context.containers.lease_period());
+        match context.api.is_wanted(&pod).await {
+            Ok(true) => {}
+            Ok(false) => return Input::SandboxFailed { message: "the pod is being replaced".to_owned() },
+            Err(error) => return Input::SandboxFailed { message: format!("cannot confirm the pod: {error}") },
         }
-        Err(error) => Input::SandboxFailed { message: error.to_string() },
     }
+    let address = match context.containers.create_sandbox(plan).await {
+        Ok(sandbox) => sandbox.ip,
+        Err(error) => return Input::SandboxFailed { message: error.to_string() },
+    };
+    // Before any container can send or receive a packet.
+    if let Some(IpAddr::V4(address)) = address
+        && let Err(message) = context.pod_rules.connect(pod.clone(), address).await
+    {
+        remove_sandbox(&context, &pod.uid().unwrap_or_default()).await;
+        return Input::SandboxFailed { message };
+    }
+    Input::SandboxReady { ips: address.map_or_else(|| context.host_ips.clone(), |ip| vec![ip.to_string()]) }
+}
+
+async fn remove_sandbox(context: &Context, uid: &str) {
+    retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
+    context.pod_rules.disconnect(uid).await;
 }
 
 fn input(work: impl Future<Output = Input> + Send + 'static) -> BoxFuture<'static, Done> {

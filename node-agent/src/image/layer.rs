@@ -26,6 +26,7 @@ use self::metadata::{modified, set_opaque, set_time, through_proc};
 use super::archive::{Allowance, Budget, HeaderLimit, check_room, decompressed};
 use super::digest::HashingReader;
 use super::limits::{LAYER_BYTES_MAX, PARENT_LINKS_MAX};
+use crate::io::confined::open_confined;
 use crate::io::removal::remove_tree;
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
@@ -242,9 +243,8 @@ impl Unpacker {
 
     fn existing(&self, path: &Path) -> io::Result<OwnedFd> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        let flags = OFlags::DIRECTORY | OFlags::PATH | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        Ok(rustix::fs::openat2(&self.root, path, flags, Mode::empty(), resolve)?)
+        let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        Ok(open_confined(&self.root, path, OFlags::DIRECTORY | OFlags::PATH, how)?)
     }
 
     fn finish_directories(&self) -> io::Result<()> {

@@ -104,4 +104,6 @@ pub trait Images: Send + Sync {
     async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PullError>;
     /// All local images, for the Node's status.
     async fn list(&self) -> Vec<Image>;
+    /// Removes images by id, with the layers that no other image uses. Containers must not need them any more.
+    async fn remove(&self, ids: Vec<String>);
 }

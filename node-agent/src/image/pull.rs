@@ -186,6 +186,13 @@ impl Images for PullingStore {
             Vec::new()
         })
     }
+
+    async fn remove(&self, ids: Vec<String>) {
+        let store = self.store.clone();
+        if let Err(error) = blocking(move || store.remove_images(&ids)).await {
+            tracing::error!(%error, "cannot remove images");
+        }
+    }
 }
 
 /// Fetches the manifest for this machine, directly or through an index. Returns the digest of the first document, which

@@ -176,12 +176,26 @@ impl ImageStore {
             None => index.names.remove(&name).map(|id| index.remove_unreachable(&id)).is_some(),
             Some(digest) => index.remove_digest(&format!("{}@{digest}", reference.name())),
         })?;
-        // While layers are being added, unused ones may be about to be used. They are left to the next removal.
+        self.clean()?;
+        Ok(known)
+    }
+
+    /// Removes images by id, with their names and the layers that no other image uses.
+    pub fn remove_images(&self, ids: &[String]) -> io::Result<()> {
+        self.change(|index| {
+            index.names.retain(|_, id| !ids.contains(id));
+            index.images.retain(|id, _| !ids.contains(id));
+        })?;
+        self.clean()
+    }
+
+    /// While layers are being added, unused ones may be about to be used. They are left to the next removal.
+    fn clean(&self) -> io::Result<()> {
         if let Some(_lock) = self.try_lock_layers()? {
             self.remove_unused_layers()?;
             self.clear_staging()?;
         }
-        Ok(known)
+        Ok(())
     }
 
     fn remove_unused_layers(&self) -> io::Result<()> {

@@ -4,35 +4,37 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::runtime::reflector::Store;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
 use super::recorder::Recorder;
 use crate::agent::context::{ApiFailure, PodApi};
+use crate::agent::services::Services;
 use crate::pod::machine::Note;
 use crate::pod::status::patch_body;
 
 pub struct KubeApi {
     client: Client,
-    services: Store<Service>,
+    services: Arc<Services>,
     recorder: Recorder,
 }
 
 impl KubeApi {
-    pub fn new(client: Client, services: Store<Service>, recorder: Recorder) -> Self {
+    pub fn new(client: Client, services: Arc<Services>, recorder: Recorder) -> Self {
         Self { client, services, recorder }
     }
 
-    /// Whether the pod has been deleted, or replaced by another one of the same name.
-    async fn is_gone(&self, namespace: &str, name: &str, uid: &str) -> Result<bool, ApiFailure> {
+    /// The pod, unless it has been deleted or replaced by another one of the same name.
+    async fn current(&self, namespace: &str, name: &str, uid: &str) -> Result<Option<Pod>, ApiFailure> {
         match Api::<Pod>::namespaced(self.client.clone(), namespace).get_opt(name).await {
-            Ok(found) => Ok(found.is_none_or(|pod| pod.metadata.uid.as_deref() != Some(uid))),
+            Ok(found) => Ok(found.filter(|pod| pod.metadata.uid.as_deref() == Some(uid))),
             // An agent may read only pods of its own node, so the name is free or belongs to another node.
-            Err(kube::Error::Api(status)) if status.code == 403 => Ok(true),
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
             Err(error) => Err(failure(error)),
         }
     }
@@ -42,9 +44,9 @@ impl KubeApi {
         let may_be_gone = matches!(&error, kube::Error::Api(status) if matches!(status.code, 403 | 409));
         match (may_be_gone, failure(error)) {
             (false, failure) => failure,
-            (true, failure) => match self.is_gone(namespace, name, uid).await {
-                Ok(true) => ApiFailure::Gone(failure.to_string()),
-                Ok(false) => match failure {
+            (true, failure) => match self.current(namespace, name, uid).await {
+                Ok(None) => ApiFailure::Gone(failure.to_string()),
+                Ok(Some(_)) => match failure {
                     ApiFailure::Refused(why) => ApiFailure::Refused(why),
                     other => ApiFailure::Unavailable(other.to_string()),
                 },
@@ -56,12 +58,26 @@ impl KubeApi {
 
 #[async_trait]
 impl PodApi for KubeApi {
+    async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure> {
+        let uid = pod.uid().unwrap_or_default();
+        let current = self.current(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid).await?;
+        Ok(current.is_some_and(|pod| pod.metadata.deletion_timestamp.is_none()))
+    }
+
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure> {
         Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
     }
 
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
         Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
+    }
+
+    async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
+        Api::all(self.client.clone()).get_opt(name).await.map_err(failure)
     }
 
     async fn token(
@@ -84,17 +100,19 @@ impl PodApi for KubeApi {
             uid: pod.metadata.uid.clone(),
         };
         let spec = TokenRequestSpec {
-            audiences: audience.map(str::to_owned).into_iter().collect(),
+            audiences: audience.map(|audience| vec![audience.to_owned()]),
             bound_object_ref: Some(bound),
             expiration_seconds: Some(expiration_s),
+            ..TokenRequestSpec::default()
         };
-        let request = TokenRequest { spec, ..TokenRequest::default() };
+        let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
         let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);
         let answer: TokenRequest =
             accounts.create_subresource("token", account, &PostParams::default(), &request).await.map_err(failure)?;
-        let status =
-            answer.status.ok_or_else(|| ApiFailure::Refused("the TokenRequest response has no token".to_owned()))?;
-        Ok((status.token, Some(status.expiration_timestamp.0)))
+        let status = answer.status.unwrap_or_default();
+        let token =
+            status.token.ok_or_else(|| ApiFailure::Refused("the TokenRequest response has no token".to_owned()))?;
+        Ok((token, status.expiration_timestamp.map(|time| time.0)))
     }
 
     async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure> {
@@ -124,9 +142,7 @@ impl PodApi for KubeApi {
     }
 
     async fn services(&self) -> Vec<Arc<Service>> {
-        // Fails only during shutdown, when the writer has been dropped; the cached Services are good enough then.
-        let _ = self.services.wait_until_ready().await;
-        self.services.state()
+        self.services.all().await
     }
 
     fn record(&self, pod: &Pod, note: Note) {
@@ -168,8 +184,7 @@ mod tests {
         };
         let client = Client::new(tower::service_fn(answer), "default");
         let (recorder, _writing) = recorder(client.clone(), "n".to_owned());
-        let (services, _writer) = kube::runtime::reflector::store();
-        let api = KubeApi::new(client, services, recorder);
+        let api = KubeApi::new(client, Arc::default(), recorder);
         api.patch_status("ns", "p", "own", &json!({"phase": "Running"})).await.unwrap_err()
     }
 

@@ -13,10 +13,12 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path};
 
-use rustix::fs::{CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags};
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags};
 use rustix::io::Errno;
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+/// Mode of a directory that belongs to a group, and whose new files do so too.
+pub(super) const SHARED_DIRECTORY: u32 = 0o2770;
 /// Buffer size for `getdents`.
 const ENTRIES_BYTES: usize = 32 * 1024;
 
@@ -142,6 +144,24 @@ impl Directory {
 
     pub fn set_group(&self, group: Option<u32>) -> io::Result<()> {
         Ok(rustix::fs::fchown(&self.fd, None, group.map(Gid::from_raw))?)
+    }
+
+    /// Lets a group read and write the entry `name`, also new files in a directory. Returns whether it is a directory.
+    pub fn share(&self, name: &OsStr, group: u32) -> io::Result<bool> {
+        // With these flags, a symlink is opened itself.
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let entry = self.open_beneath(Path::new(component(name)?), flags, ResolveFlags::empty())?;
+        let mode = rustix::fs::fstat(&entry)?.st_mode;
+        rustix::fs::chownat(&entry, "", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+        let added = match FileType::from_raw_mode(mode) {
+            FileType::Symlink => return Ok(false),
+            FileType::Directory => SHARED_DIRECTORY,
+            _ => 0o660,
+        };
+        // After `chown`, which clears the set-user-id and set-group-id bits. A descriptor of `O_PATH` has no `fchmod`.
+        let path = format!("/proc/self/fd/{}", entry.as_raw_fd());
+        rustix::fs::chmodat(CWD, path, Mode::from_raw_mode((mode & 0o7777) | added), AtFlags::empty())?;
+        Ok(added == SHARED_DIRECTORY)
     }
 
     pub fn names(&self) -> io::Result<Vec<OsString>> {

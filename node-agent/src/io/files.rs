@@ -1,6 +1,7 @@
 //! The directory layout of pods, and access to small files in it.
 //!
 //! - `<data>/pods/<uid>/`: volumes and other files with the lifetime of the pod.
+//! - `<data>/volumes/<name>/`: persistent volumes of the built-in provisioner.
 //! - `<run>/volumes/<uid>/`: volumes that must not reach a disk, such as Secrets.
 //! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs.
 
@@ -30,7 +31,7 @@ impl Files {
     /// # Errors
     /// Those of [`directory::make_private`], with the path.
     pub fn make_directories(&self) -> io::Result<()> {
-        let parts = ["pods", "logs", "scratch"].map(|part| self.data_dir.join(part));
+        let parts = ["pods", "volumes", "logs", "scratch"].map(|part| self.data_dir.join(part));
         for path in [&self.data_dir, &self.run_dir].into_iter().chain(&parts) {
             let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
             directory::make_private(path).map_err(with_path)?;
@@ -44,6 +45,19 @@ impl Files {
 
     pub fn volume_dir(&self, uid: &str, plugin: &str, volume: &str) -> PathBuf {
         self.pod_dir(uid).join("volumes").join(plugin).join(volume)
+    }
+
+    /// Parent of the persistent volumes.
+    pub fn persistent_dir(&self) -> PathBuf {
+        self.data_dir.join("volumes")
+    }
+
+    /// Deletes a persistent volume. Succeeds if there is none.
+    ///
+    /// # Errors
+    /// As for [`remove_pod`](Self::remove_pod).
+    pub fn remove_persistent(&self, name: &str) -> io::Result<()> {
+        remove_from(&self.persistent_dir(), name.as_ref())
     }
 
     /// On the tmpfs of the run directory.
@@ -129,6 +143,20 @@ impl Files {
         removed.into_iter().collect()
     }
 
+    /// Deletes the volumes of a pod, but keeps its logs.
+    ///
+    /// # Errors
+    /// As for [`remove_pod`](Self::remove_pod).
+    pub fn remove_volumes(&self, uid: &str) -> io::Result<()> {
+        let memory = remove_from(&self.run_dir.join("volumes"), uid.as_ref());
+        match Directory::open(&self.data_dir.join("pods"))?.enter(directory::component(uid.as_ref())?) {
+            Ok(pod) => pod.remove("volumes".as_ref())?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        memory
+    }
+
     /// The uids of pods with files on this node.
     pub fn known_pods(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.data_dir.join("pods")).into_iter().flatten().flatten();
@@ -205,14 +233,37 @@ mod tests {
             std::fs::create_dir_all(files.memory_volume_dir(uid, "secret")).unwrap();
             std::fs::create_dir_all(files.log(&pod(uid), "c", 0).parent().unwrap()).unwrap();
         }
+        files.remove_volumes("u3").unwrap();
+        assert!(!files.volume_dir("u3", "kubernetes.io~empty-dir", "v").exists());
+        assert!(!files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists());
+        std::fs::create_dir_all(files.memory_volume_dir("u3", "secret")).unwrap();
         files.remove_pod(&pod("u1")).unwrap();
         files.remove_unknown("u2").unwrap();
         for uid in ["", ".", "..", "../pods", "u3/volumes"] {
             assert!(files.remove_pod(&pod(uid)).is_err() && files.remove_unknown(uid).is_err(), "{uid:?}");
+            assert!(files.remove_volumes(uid).is_err(), "{uid:?}");
         }
         assert_eq!(files.known_pods(), ["u3"]);
         assert!(files.memory_volume_dir("u3", "secret").exists() && files.log_dir(&pod("u3")).exists());
         assert!(!files.memory_volume_dir("u1", "secret").exists() && !files.log_dir(&pod("u2")).exists());
+    }
+
+    #[test]
+    fn removing_a_persistent_volume_keeps_what_its_links_point_to() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files::new(dir.path().join("data"), dir.path().join("run"));
+        for name in ["pvc-1", "pvc-2"] {
+            std::fs::create_dir_all(files.persistent_dir().join(name).join("a")).unwrap();
+        }
+        std::fs::write(dir.path().join("outside"), "kept").unwrap();
+        std::os::unix::fs::symlink(dir.path(), files.persistent_dir().join("pvc-1/a/link")).unwrap();
+        files.remove_persistent("pvc-1").unwrap();
+        files.remove_persistent("pvc-1").unwrap();
+        for name in ["", ".", "..", "../pods", "pvc-2/a", "/"] {
+            assert!(files.remove_persistent(name).is_err(), "{name:?}");
+        }
+        assert_eq!(std::fs::read_to_string(dir.path().join("outside")).unwrap(), "kept");
+        assert!(files.persistent_dir().join("pvc-2/a").exists() && !files.persistent_dir().join("pvc-1").exists());
     }
 
     #[test]

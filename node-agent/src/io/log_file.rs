@@ -18,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 use super::directory::Directory;
 use super::files::Files;
 use crate::limits::{LOG_CHUNK_BYTES, LOG_LINE_BYTES_MAX};
+use crate::pod::status::all_containers;
 
 /// The supported options of `kubectl logs`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -170,8 +171,7 @@ pub struct Instance {
 
 impl Instance {
     fn is_running(&self, status: &PodStatus) -> bool {
-        let all = status.init_container_statuses.iter().flatten().chain(status.container_statuses.iter().flatten());
-        let own = all.into_iter().find(|status| status.name == self.container);
+        let own = all_containers(status).find(|status| status.name == self.container);
         own.is_some_and(|status| {
             status.restart_count == self.attempt && status.state.as_ref().is_some_and(|state| state.running.is_some())
         })

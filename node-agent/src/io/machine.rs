@@ -18,7 +18,7 @@ pub fn resources(data_dir: &Path) -> Resources {
     Resources { cpu_milli: cpus * 1000, memory_bytes: memory_bytes(&read("/proc/meminfo")), disk_bytes }
 }
 
-fn memory_bytes(meminfo: &str) -> u64 {
+pub fn memory_bytes(meminfo: &str) -> u64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
@@ -36,6 +36,7 @@ pub fn system_info() -> NodeSystemInfo {
         machine_id: read("/etc/machine-id").trim().to_owned(),
         operating_system: "linux".to_owned(),
         os_image: os_image(&read("/etc/os-release")),
+        running_in_user_namespace: None,
         swap: None,
         system_uuid: read("/sys/class/dmi/id/product_uuid").trim().to_owned(),
     }

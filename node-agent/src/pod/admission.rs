@@ -1,9 +1,12 @@
 //! Checks whether the node has room for a pod that was bound to it.
 //!
-//! The scheduler's view may have been stale, or the pod may have been bound by hand.
+//! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is resized needs room again.
+
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::allocation::Allocation;
 use super::resources::{Allocatable, Amounts, pod_amounts};
 
 /// Resources requested by one or more pods.
@@ -34,8 +37,44 @@ impl Usage {
     }
 }
 
+/// What the node has granted to a pod.
+#[derive(Debug, Clone, Default)]
+pub struct Grant {
+    pub usage: Usage,
+    pub allocation: Allocation,
+    /// The pod and the reason, while its resize waits for room.
+    pub deferred: Option<(Arc<Pod>, String)>,
+}
+
+impl Grant {
+    /// Grants what the pod asks for, if there is room beside what other pods have `used`. Returns the pod with what it has
+    /// been granted.
+    pub fn update(&mut self, pod: Arc<Pod>, used: Usage, node: &Allocatable) -> Arc<Pod> {
+        let wanted = Allocation::of(&pod);
+        let shortage = if wanted == self.allocation { None } else { shortage(Usage::of(&pod), used, node) };
+        self.deferred = shortage.map(|(_, why)| (pod.clone(), why));
+        if self.deferred.is_none() {
+            self.allocation = wanted;
+        }
+        let granted = self.allocation.apply(pod);
+        self.usage = Usage::of(&granted);
+        granted
+    }
+}
+
+/// Reason and message for a pod that is for another operating system.
+pub fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
+    let os = &pod.spec.as_ref()?.os.as_ref()?.name;
+    let message = "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS";
+    (os != "linux").then(|| ("PodOSNotSupported", message.to_owned()))
+}
+
 /// Reason and message of the rejection; `None` if the pod fits.
 pub fn rejection(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
+    shortage(pod, used, node).map(|(reason, why)| (reason, format!("Pod was rejected: {why}")))
+}
+
+fn shortage(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
     let checks = [
         ("OutOfpods", "pods", pod.pods, used.pods, node.pods),
         ("OutOfcpu", "cpu", pod.cpu_milli, used.cpu_milli, node.cpu_milli),
@@ -48,12 +87,14 @@ pub fn rejection(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'stati
         let why = format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
         );
-        (reason, format!("Pod was rejected: {why}"))
+        (reason, why)
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -68,5 +109,26 @@ mod tests {
             "Pod was rejected: Node didn't have enough resource: cpu, requested: 500, used: 1501, capacity: 2000"
         );
         assert_eq!(rejection(pod, Usage { pods: 2, ..Usage::default() }, &node).unwrap().0, "OutOfpods");
+    }
+
+    #[test]
+    fn a_resize_waits_for_room() {
+        let node = Allocatable { cpu_milli: 2000, memory_bytes: 1000, pods: 10, ..Allocatable::default() };
+        let pod = |cpu: &str| -> Arc<Pod> {
+            let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+            Arc::new(serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}})).unwrap())
+        };
+        let used = |cpu_milli| Usage { cpu_milli, memory_bytes: 0, pods: 1 };
+        let mut grant = Grant::default();
+        assert_eq!(grant.update(pod("1"), used(1000), &node), pod("1"));
+        // The pod keeps what it has.
+        assert_eq!(grant.update(pod("1500m"), used(1000), &node), pod("1"));
+        assert_eq!(grant.usage.cpu_milli, 1000);
+        assert_eq!(
+            grant.deferred.clone().unwrap().1,
+            "Node didn't have enough resource: cpu, requested: 1500, used: 1000, capacity: 2000"
+        );
+        assert_eq!(grant.update(pod("1500m"), used(500), &node), pod("1500m"));
+        assert!(grant.deferred.is_none() && grant.usage.cpu_milli == 1500);
     }
 }

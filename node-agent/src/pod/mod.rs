@@ -11,7 +11,9 @@ pub mod restart;
 pub mod termination;
 
 pub mod admission;
+pub mod allocation;
 pub mod argv;
+pub mod claim;
 pub mod downward_api;
 pub mod environment;
 pub mod go_duration;

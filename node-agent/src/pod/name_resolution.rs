@@ -11,7 +11,7 @@ pub struct NodeNames {
     /// Contents of the node's own files, for pods on the host network and `dnsPolicy: Default`.
     pub hosts: String,
     pub resolv_conf: String,
-    /// If empty, `ClusterFirst` falls back to the node's resolv.conf.
+    /// Overrides the address of cluster DNS.
     pub cluster_dns: Vec<String>,
     pub cluster_domain: String,
 }
@@ -20,6 +20,9 @@ pub struct NodeNames {
 pub fn names(spec: &PodSpec, pod_name: &str, namespace: &str, node: &NodeNames) -> (String, Option<String>) {
     if spec.host_network == Some(true) {
         return (node.hostname.clone(), None);
+    }
+    if let Some(name) = spec.hostname_override.as_ref().filter(|name| !name.is_empty()) {
+        return (name.clone(), None);
     }
     let wanted = spec.hostname.as_deref().filter(|name| !name.is_empty()).unwrap_or(pod_name);
     let cut: String = wanted.chars().take(HOSTNAME_BYTES_MAX).collect();
@@ -73,8 +76,14 @@ struct Resolver {
     options: Vec<String>,
 }
 
-/// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`.
-pub fn resolv_conf(spec: &PodSpec, namespace: &str, node: &NodeNames) -> String {
+/// The servers in a `resolv.conf`.
+pub fn nameservers(resolv_conf: &str) -> Vec<std::net::IpAddr> {
+    parse(resolv_conf).nameservers.iter().filter_map(|address| address.parse().ok()).collect()
+}
+
+/// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`. Without `cluster_dns`, `ClusterFirst` falls back to the
+/// node's own.
+pub fn resolv_conf(spec: &PodSpec, namespace: &str, node: &NodeNames, cluster_dns: &[String]) -> String {
     let host_network = spec.host_network == Some(true);
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     let cluster_first = match policy {
@@ -84,7 +93,7 @@ pub fn resolv_conf(spec: &PodSpec, namespace: &str, node: &NodeNames) -> String 
     };
     let mut resolver = match policy {
         "None" => Resolver::default(),
-        _ if cluster_first && !node.cluster_dns.is_empty() => cluster_resolver(namespace, node),
+        _ if cluster_first && !cluster_dns.is_empty() => cluster_resolver(namespace, node, cluster_dns),
         _ => parse(&node.resolv_conf),
     };
     if let Some(config) = &spec.dns_config {
@@ -101,11 +110,11 @@ pub fn resolv_conf(spec: &PodSpec, namespace: &str, node: &NodeNames) -> String 
     render(resolver)
 }
 
-fn cluster_resolver(namespace: &str, node: &NodeNames) -> Resolver {
+fn cluster_resolver(namespace: &str, node: &NodeNames, cluster_dns: &[String]) -> Resolver {
     let domain = &node.cluster_domain;
     let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
     append_new(&mut searches, parse(&node.resolv_conf).searches.iter());
-    Resolver { nameservers: node.cluster_dns.clone(), searches, options: vec!["ndots:5".to_owned()] }
+    Resolver { nameservers: cluster_dns.to_vec(), searches, options: vec!["ndots:5".to_owned()] }
 }
 
 fn parse(resolv_conf: &str) -> Resolver {
@@ -167,7 +176,7 @@ mod tests {
             hostname: "node-1".into(),
             hosts: "127.0.0.1 localhost node-1\n".into(),
             resolv_conf: "# local\nsearch example.org\nnameserver 192.0.2.53\noptions edns0\n".into(),
-            cluster_dns: vec!["10.96.0.10".into()],
+            cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".into(),
         }
     }
@@ -176,6 +185,8 @@ mod tests {
     fn the_hostname_is_the_truncated_pod_name() {
         assert_eq!(names(&spec(json!({})), "web-0", "ns", &node()).0, "web-0");
         assert_eq!(names(&spec(json!({"hostname": "h"})), "web-0", "ns", &node()).0, "h");
+        let overridden = spec(json!({"hostname": "h", "subdomain": "s", "hostnameOverride": "any.name"}));
+        assert_eq!(names(&overridden, "web-0", "ns", &node()), ("any.name".to_owned(), None));
         assert_eq!(names(&spec(json!({"hostNetwork": true})), "web-0", "ns", &node()).0, "node-1");
         let long = format!("{}-b", "a".repeat(62));
         assert_eq!(names(&spec(json!({})), &long, "ns", &node()).0, "a".repeat(62));
@@ -205,7 +216,7 @@ mod tests {
 
     #[test]
     fn dns_policies() {
-        let of = |value| resolv_conf(&spec(value), "ns", &node());
+        let of = |value| resolv_conf(&spec(value), "ns", &node(), &["10.96.0.10".into()]);
         expect![[r#"
             search ns.svc.cluster.local svc.cluster.local cluster.local example.org
             nameserver 10.96.0.10

@@ -9,11 +9,20 @@ use crate::image::Credential;
 /// The credentials in a Secret of type `kubernetes.io/dockerconfigjson` or `kubernetes.io/dockercfg`. Skips invalid
 /// entries.
 pub fn of(secret: &Secret) -> Vec<Credential> {
-    let parse = |key: &str| -> Option<Value> { serde_json::from_slice(&secret.data.as_ref()?.get(key)?.0).ok() };
-    let registries = match parse(".dockerconfigjson") {
-        Some(config) => config.get("auths").cloned(),
-        None => parse(".dockercfg"),
-    };
+    let data = |key: &str| Some(&*secret.data.as_ref()?.get(key)?.0);
+    match data(".dockerconfigjson") {
+        Some(config) => of_docker_config(config),
+        None => of_registries(data(".dockercfg").and_then(|text| serde_json::from_slice(text).ok())),
+    }
+}
+
+/// The credentials in the file that `docker login` writes.
+pub fn of_docker_config(text: &[u8]) -> Vec<Credential> {
+    let config: Option<Value> = serde_json::from_slice(text).ok();
+    of_registries(config.and_then(|config| config.get("auths").cloned()))
+}
+
+fn of_registries(registries: Option<Value>) -> Vec<Credential> {
     let Some(Value::Object(registries)) = registries else { return Vec::new() };
     registries.iter().filter_map(|(registry, entry)| credential(registry, entry)).collect()
 }

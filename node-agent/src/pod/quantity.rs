@@ -88,6 +88,27 @@ pub fn units(quantity: &str) -> Option<i64> {
     divided(quantity, "1")
 }
 
+/// A number of bytes with the largest binary suffix that keeps it exact.
+pub fn binary(bytes: u64) -> String {
+    shortest(bytes, 1024, ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"])
+}
+
+/// The same with decimal suffixes, for what is counted.
+pub fn decimal(count: u64) -> String {
+    shortest(count, 1000, ["k", "M", "G", "T", "P", "E"])
+}
+
+fn shortest(mut amount: u64, step: u64, suffixes: [&str; 6]) -> String {
+    let mut suffix = "";
+    for next in suffixes {
+        if amount == 0 || !amount.is_multiple_of(step) {
+            break;
+        }
+        (amount, suffix) = (amount / step, next);
+    }
+    format!("{amount}{suffix}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,5 +157,15 @@ mod tests {
         assert_eq!(divided("1001m", "1"), Some(2));
         assert_eq!(divided("64Mi", "1Mi"), Some(64));
         assert_eq!(divided("1", "0"), None);
+    }
+
+    #[test]
+    fn amounts_are_written_exactly() {
+        let cases =
+            [(0, "0"), (1000, "1000"), (1536, "1536"), (3 << 10, "3Ki"), (100 << 20, "100Mi"), (1 << 60, "1Ei")];
+        for (bytes, expected) in cases {
+            assert_eq!(binary(bytes), expected);
+        }
+        assert_eq!([0, 999, 1500, 32_000].map(decimal), ["0", "999", "1500", "32k"]);
     }
 }

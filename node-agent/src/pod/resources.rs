@@ -1,6 +1,9 @@
 //! Translates resource requests and limits into QoS class, cgroup limits and OOM score.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::quantity;
 use crate::runtime::plan::{CgroupLimits, QosClass};
@@ -27,13 +30,11 @@ impl Amounts {
     pub fn of(resources: Option<&ResourceRequirements>) -> Self {
         let requests = resources.and_then(|resources| resources.requests.as_ref());
         let limits = resources.and_then(|resources| resources.limits.as_ref());
-        let read =
-            |map: Option<&std::collections::BTreeMap<_, k8s_openapi::apimachinery::pkg::api::resource::Quantity>>,
-             name: &str| {
-                let text = &map?.get(name)?.0;
-                let value = if name == "cpu" { quantity::milli(text) } else { quantity::units(text) };
-                value.and_then(|value| u64::try_from(value).ok())
-            };
+        let read = |map: Option<&BTreeMap<String, Quantity>>, name: &str| {
+            let text = &map?.get(name)?.0;
+            let value = if name == "cpu" { quantity::milli(text) } else { quantity::units(text) };
+            value.and_then(|value| u64::try_from(value).ok())
+        };
         let limit = |name| read(limits, name).filter(|value| *value > 0);
         // A missing request defaults to the limit; an explicit 0 does not.
         let request = |name| read(requests, name).or(limit(name)).filter(|value| *value > 0);
@@ -100,22 +101,10 @@ pub fn pod_amounts(spec: &PodSpec) -> Amounts {
     let overhead = Amounts::of(Some(&ResourceRequirements { requests: spec.overhead.clone(), ..Default::default() }));
     let of = |pick: fn(&Amounts) -> Option<u64>, overhead: Option<u64>, needs_all: bool| -> Option<u64> {
         let value = |container: &Container| pick(&Amounts::of(container.resources.as_ref()));
-        let is_missing = |container: &Container| needs_all && value(container).is_none();
-        if all_containers(spec).any(is_missing) {
+        if needs_all && all_containers(spec).any(|container| value(container).is_none()) {
             return None;
         }
-        let mains = spec.containers.iter().filter_map(value).fold(0, u64::saturating_add);
-        let (mut sidecars, mut largest_init) = (0_u64, 0);
-        for init in spec.init_containers.iter().flatten() {
-            if init.restart_policy.as_deref() == Some("Always") {
-                sidecars = sidecars.saturating_add(value(init).unwrap_or(0));
-                largest_init = largest_init.max(sidecars);
-            } else {
-                largest_init = largest_init.max(sidecars.saturating_add(value(init).unwrap_or(0)));
-            }
-        }
-        let containers = mains.saturating_add(sidecars).max(largest_init);
-        Some(containers.saturating_add(overhead.unwrap_or(0))).filter(|total| *total > 0)
+        Some(total(spec, value).saturating_add(overhead.unwrap_or(0))).filter(|total| *total > 0)
     };
     Amounts {
         cpu_request_milli: of(|amounts| amounts.cpu_request_milli, overhead.cpu_request_milli, false),
@@ -123,6 +112,39 @@ pub fn pod_amounts(spec: &PodSpec) -> Amounts {
         memory_request_bytes: of(|amounts| amounts.memory_request_bytes, overhead.memory_request_bytes, false),
         memory_limit_bytes: of(|amounts| amounts.memory_limit_bytes, overhead.memory_request_bytes, true),
     }
+}
+
+/// What the containers need at most at the same time.
+fn total(spec: &PodSpec, value: impl Fn(&Container) -> Option<u64>) -> u64 {
+    let mains = spec.containers.iter().filter_map(&value).fold(0, u64::saturating_add);
+    let (mut sidecars, mut largest_init) = (0_u64, 0);
+    for init in spec.init_containers.iter().flatten() {
+        if init.restart_policy.as_deref() == Some("Always") {
+            sidecars = sidecars.saturating_add(value(init).unwrap_or(0));
+            largest_init = largest_init.max(sidecars);
+        } else {
+            largest_init = largest_init.max(sidecars.saturating_add(value(init).unwrap_or(0)));
+        }
+    }
+    mains.saturating_add(sidecars).max(largest_init)
+}
+
+/// A pod's total for `ephemeral-storage`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EphemeralStorage {
+    pub request_bytes: u64,
+    /// Containers without a limit count as nothing, so a single limit applies to the whole pod.
+    pub limit_bytes: Option<u64>,
+}
+
+pub fn ephemeral_storage(spec: &PodSpec) -> EphemeralStorage {
+    let read = |amounts: Option<&BTreeMap<String, Quantity>>| {
+        quantity::units(&amounts?.get("ephemeral-storage")?.0).and_then(|bytes| u64::try_from(bytes).ok())
+    };
+    let request = |container: &Container| read(container.resources.as_ref()?.requests.as_ref());
+    let limit = |container: &Container| read(container.resources.as_ref()?.limits.as_ref());
+    let limit_bytes = all_containers(spec).any(|container| limit(container).is_some()).then(|| total(spec, limit));
+    EphemeralStorage { request_bytes: total(spec, request), limit_bytes }
 }
 
 /// When memory runs out, the kernel kills processes with a high score first.

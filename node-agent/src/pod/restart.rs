@@ -1,5 +1,7 @@
 //! Decides whether a terminated container is restarted.
 
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+
 /// Determines start order and restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerKind {
@@ -8,6 +10,15 @@ pub enum ContainerKind {
     /// An init container with `restartPolicy: Always`. Keeps running, and is ignored when the pod completes.
     Sidecar,
     Main,
+    /// Added to a running pod for debugging. The pod does not depend on it.
+    Ephemeral,
+}
+
+impl ContainerKind {
+    /// Whether the pod waits for the container before it completes.
+    pub fn is_work(self) -> bool {
+        matches!(self, Self::Init | Self::Main)
+    }
 }
 
 /// `spec.restartPolicy`.
@@ -19,10 +30,19 @@ pub enum RestartPolicy {
 }
 
 impl RestartPolicy {
-    pub fn of(spec: &k8s_openapi::api::core::v1::PodSpec) -> Self {
-        match spec.restart_policy.as_deref() {
-            Some("Never") => Self::Never,
-            Some("OnFailure") => Self::OnFailure,
+    pub fn of(spec: &PodSpec) -> Self {
+        Self::named(spec.restart_policy.as_deref().unwrap_or_default())
+    }
+
+    /// That of a container, if it differs from the pod's.
+    pub fn of_container(container: &Container) -> Option<Self> {
+        container.restart_policy.as_deref().filter(|name| !name.is_empty()).map(Self::named)
+    }
+
+    fn named(name: &str) -> Self {
+        match name {
+            "Never" => Self::Never,
+            "OnFailure" => Self::OnFailure,
             _ => Self::Always,
         }
     }
@@ -34,9 +54,18 @@ impl RestartPolicy {
             (ContainerKind::Init, Self::Always | Self::OnFailure) => exit_code != 0,
             (ContainerKind::Main, Self::Always) => true,
             (ContainerKind::Main, Self::OnFailure) => exit_code != 0,
-            (ContainerKind::Main, Self::Never) => false,
+            (ContainerKind::Main, Self::Never) | (ContainerKind::Ephemeral, _) => false,
         }
     }
+}
+
+/// Whether one of the container's own rules restarts it after this exit code, whatever the policies say.
+pub fn has_restart_rule(container: &Container, exit_code: i32) -> bool {
+    let mut rules = container.restart_policy_rules.iter().flatten().filter_map(|rule| rule.exit_codes.as_ref());
+    rules.any(|codes| {
+        let is_listed = codes.values.iter().flatten().any(|value| *value == exit_code);
+        is_listed == (codes.operator == "In")
+    })
 }
 
 #[cfg(test)]
@@ -44,8 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rules_restart_a_container_by_its_exit_code() {
+        let cases = [("In", 42, true), ("In", 1, false), ("NotIn", 42, false), ("NotIn", 1, true)];
+        for (operator, exit_code, expected) in cases {
+            let exit_codes = serde_json::json!({"operator": operator, "values": [42, 43]});
+            let rules = serde_json::json!([{"action": "Restart", "exitCodes": exit_codes}]);
+            let container = serde_json::json!({"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules});
+            let container: Container = serde_json::from_value(container).unwrap();
+            assert_eq!(has_restart_rule(&container, exit_code), expected, "{operator} {exit_code}");
+            assert_eq!(RestartPolicy::of_container(&container), Some(RestartPolicy::Never));
+        }
+        assert!(!has_restart_rule(&Container::default(), 1));
+    }
+
+    #[test]
     fn restart_policies() {
-        use ContainerKind::{Init, Main, Sidecar};
+        use ContainerKind::{Ephemeral, Init, Main, Sidecar};
         use RestartPolicy::{Always, Never, OnFailure};
         let cases = [
             (Always, Main, true, true),
@@ -55,6 +98,7 @@ mod tests {
             (OnFailure, Init, false, true),
             (Never, Init, false, false),
             (Never, Sidecar, true, true),
+            (Always, Ephemeral, false, false),
         ];
         for (policy, kind, after_success, after_failure) in cases {
             assert_eq!(policy.restarts(kind, 0), after_success, "{policy:?} {kind:?} 0");

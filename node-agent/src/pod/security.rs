@@ -28,6 +28,8 @@ pub struct Privileges {
     pub seccomp: Seccomp,
     pub packet_sockets: bool,
     pub privileged: bool,
+    /// Nothing in `/proc` and `/sys` is hidden or read-only.
+    pub unmasked_proc: bool,
     pub no_new_privileges: bool,
     pub read_only_root: bool,
 }
@@ -45,9 +47,7 @@ pub enum SecurityError {
     Capability(String),
     #[error("seccomp profile {0} is not supported on this node")]
     Seccomp(String),
-    #[error("spec.hostUsers: user namespaces are not supported on this node")]
-    UserNamespace,
-    #[error("securityContext.procMount: Unmasked requires a user namespace")]
+    #[error("securityContext.procMount: Unmasked requires hostUsers: false")]
     Unmasked,
 }
 
@@ -63,10 +63,8 @@ pub fn resolve(pod: &Pod, container: &Container, image_user: &ImageUser) -> Resu
     let spec = spec_of(pod);
     let shared = spec.security_context.as_ref().unwrap_or(&pod_default);
     let own = container.security_context.as_ref().unwrap_or(&own_default);
-    if spec.host_users == Some(false) {
-        return Err(SecurityError::UserNamespace);
-    }
-    if own.proc_mount.as_deref() == Some("Unmasked") {
+    let wants_unmasked = own.proc_mount.as_deref() == Some("Unmasked");
+    if wants_unmasked && spec.host_users != Some(false) {
         return Err(SecurityError::Unmasked);
     }
     let user = user(shared, own, image_user)?;
@@ -93,6 +91,7 @@ pub fn resolve(pod: &Pod, container: &Container, image_user: &ImageUser) -> Resu
         seccomp,
         packet_sockets: adds_net_raw(own),
         privileged,
+        unmasked_proc: privileged || wants_unmasked,
         read_only_root: own.read_only_root_filesystem == Some(true),
     })
 }
@@ -216,11 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn options_that_need_a_user_namespace_are_rejected() {
+    fn only_a_pod_with_its_own_users_sees_all_of_proc() {
         let unmasked = check(json!({}), json!({"procMount": "Unmasked"}), ImageUser::default());
         assert_eq!(unmasked, Err(SecurityError::Unmasked));
         let pod = pod_with(json!({"containers": [], "hostUsers": false}));
-        assert_eq!(resolve(&pod, &Container::default(), &ImageUser::default()), Err(SecurityError::UserNamespace));
+        let container = json!({"name": "c", "securityContext": {"procMount": "Unmasked"}});
+        let container: Container = serde_json::from_value(container).unwrap();
+        assert!(resolve(&pod, &container, &ImageUser::default()).unwrap().unmasked_proc);
+        assert!(!resolve(&pod, &Container::default(), &ImageUser::default()).unwrap().unmasked_proc);
     }
 
     #[test]

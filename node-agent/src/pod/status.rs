@@ -5,13 +5,13 @@
 
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP,
-    PodCondition, PodIP, PodStatus,
+    PodCondition, PodIP, PodStatus, ResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::machine::{ContainerRecord, Machine, Phase, RunState, Sandbox};
+use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
 use super::resources::{qos_class, qos_name};
 use super::restart::ContainerKind;
 use super::termination::Termination;
@@ -19,8 +19,12 @@ use super::termination::Termination;
 /// Prefix of container ids in the API.
 pub const ID_SCHEME: &str = "kontiki://";
 
+const RESIZE_PENDING: &str = "PodResizePending";
+const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+
 /// The fields of `status` that this agent owns. Every patch contains all of them.
-const OWNED: [&str; 12] = [
+const OWNED: [&str; 14] = [
+    "observedGeneration",
     "phase",
     "reason",
     "message",
@@ -33,19 +37,21 @@ const OWNED: [&str; 12] = [
     "qosClass",
     "initContainerStatuses",
     "containerStatuses",
+    "ephemeralContainerStatuses",
 ];
 
 /// `previous` is the last result, which may be newer than the object from the API.
 pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], now: Timestamp) -> PodStatus {
-    let (init, main): (Vec<_>, Vec<_>) =
-        machine.containers.iter().enumerate().partition(|(_, record)| record.kind != ContainerKind::Main);
-    let statuses = |records: Vec<(usize, &ContainerRecord)>| -> Vec<ContainerStatus> {
-        records.into_iter().map(|(container, record)| container_status(machine, container, record)).collect()
+    let statuses = |kinds: &[ContainerKind]| -> Vec<ContainerStatus> {
+        let records = machine.containers.iter().enumerate().filter(|(_, record)| kinds.contains(&record.kind));
+        records.map(|(container, record)| container_status(machine, container, record)).collect()
     };
+    let some = |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
     let finished = machine.finished.as_ref();
     let phase = phase(machine);
     let ip = |ip: &String| ip.clone();
     PodStatus {
+        observed_generation: machine.pod.metadata.generation,
         phase: Some(phase_name(phase).to_owned()),
         reason: finished.and_then(|finished| finished.reason).map(str::to_owned),
         message: finished.and_then(|finished| finished.message.clone()),
@@ -57,10 +63,17 @@ pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], 
             .filter(|ips: &Vec<_>| !ips.is_empty()),
         start_time: Some(Time(machine.start_time)),
         qos_class: Some(qos_name(qos_class(machine.spec())).to_owned()),
-        init_container_statuses: Some(statuses(init)).filter(|statuses| !statuses.is_empty()),
-        container_statuses: Some(statuses(main)),
+        init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
+        container_statuses: Some(statuses(&[ContainerKind::Main])),
+        ephemeral_container_statuses: some(statuses(&[ContainerKind::Ephemeral])),
         ..PodStatus::default()
     }
+}
+
+/// The statuses of all containers, whatever their kind.
+pub fn all_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
+    lists.into_iter().flatten().flatten()
 }
 
 /// The merge patch that sets a pod's status.
@@ -80,7 +93,7 @@ pub fn phase(machine: &Machine) -> Phase {
     }
     let is_pod_initialized = machine.containers.iter().all(is_initialized);
     let was_ever_started =
-        |record: &ContainerRecord| record.is_running() || record.terminated().is_some() || record.last.is_some();
+        |record: &ContainerRecord| record.is_up() || record.terminated().is_some() || record.last.is_some();
     let mut mains = machine.containers.iter().filter(|record| record.kind == ContainerKind::Main);
     if is_pod_initialized && mains.all(was_ever_started) { Phase::Running } else { Phase::Pending }
 }
@@ -88,7 +101,7 @@ pub fn phase(machine: &Machine) -> Phase {
 /// Whether the container no longer delays the start of later ones.
 fn is_initialized(record: &ContainerRecord) -> bool {
     match record.kind {
-        ContainerKind::Main => true,
+        ContainerKind::Main | ContainerKind::Ephemeral => true,
         ContainerKind::Init => record.has_succeeded(),
         ContainerKind::Sidecar => record.is_started || record.last.is_some() || record.terminated().is_some(),
     }
@@ -115,6 +128,13 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
     let of = |status: Option<&PodStatus>| status.and_then(|status| status.conditions.clone()).unwrap_or_default();
     let (reported, existing) = (of(previous), of(machine.pod.status.as_ref()));
     let mut own: Vec<OwnCondition> = own_conditions(machine, phase).into();
+    own.extend(resize_conditions(machine));
+    own.extend(machine.disruption.clone().map(|message| OwnCondition {
+        type_: "DisruptionTarget",
+        is_true: true,
+        reason: Some("TerminationByKubelet"),
+        message: Some(message),
+    }));
     // The scheduler sets PodScheduled, unless the pod was bound without one.
     if existing.iter().all(|condition| condition.type_ != "PodScheduled") {
         own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
@@ -134,8 +154,30 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
         }
     };
     let mut out: Vec<PodCondition> = own.iter().map(condition).collect();
-    out.extend(existing.into_iter().filter(|condition| own.iter().all(|own| own.type_ != condition.type_)));
+    let is_foreign = |condition: &PodCondition| {
+        let is_over = matches!(condition.type_.as_str(), RESIZE_PENDING | RESIZE_IN_PROGRESS);
+        !is_over && own.iter().all(|own| own.type_ != condition.type_)
+    };
+    out.extend(existing.into_iter().filter(is_foreign));
     out
+}
+
+/// They only exist during a resize.
+fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
+    let Resizing { deferred, error, .. } = &machine.resizing;
+    let pending = deferred.clone().map(|message| OwnCondition {
+        type_: RESIZE_PENDING,
+        is_true: true,
+        reason: Some("Deferred"),
+        message: Some(message),
+    });
+    let in_progress = machine.is_resizing().then(|| OwnCondition {
+        type_: RESIZE_IN_PROGRESS,
+        is_true: true,
+        reason: error.as_ref().map(|_| "Error"),
+        message: error.clone(),
+    });
+    pending.into_iter().chain(in_progress)
 }
 
 fn own_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
@@ -148,7 +190,8 @@ fn own_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     if phase == Phase::Succeeded {
         uninitialized.clear();
     }
-    let unready = names(&|record| record.kind != ContainerKind::Init && !record.is_ready);
+    let unready =
+        names(&|record| matches!(record.kind, ContainerKind::Main | ContainerKind::Sidecar) && !record.is_ready);
     let is_ready = unready.is_empty() && phase == Phase::Running;
     let gate_message = readiness_gate_message(machine);
     let is_gate_closed = gate_message.is_some();
@@ -220,29 +263,30 @@ fn container_status(machine: &Machine, container: usize, record: &ContainerRecor
             ..ContainerState::default()
         }),
         ready: record.is_ready || is_completed_init,
-        started: Some(record.is_running() && record.is_started),
+        started: Some(record.is_up() && record.is_started).filter(|_| record.kind != ContainerKind::Ephemeral),
         restart_count: record.attempt.and_then(|attempt| i32::try_from(attempt).ok()).unwrap_or(0),
         image: record.image.as_ref().map_or_else(|| spec.image.clone().unwrap_or_default(), |image| image.name.clone()),
         image_id: record.image.as_ref().map(|image| image.id.clone()).unwrap_or_default(),
         container_id,
+        allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
+        resources: (record.kind != ContainerKind::Ephemeral).then(|| resources(machine, container, record)),
         ..ContainerStatus::default()
     }
 }
 
+/// The requests and limits that the container has, or will start with.
+fn resources(machine: &Machine, container: usize, record: &ContainerRecord) -> ResourceRequirements {
+    let present = record.resources.as_ref().filter(|_| machine.is_resized(container));
+    let resources = present.or(machine.container_spec(container).resources.as_ref());
+    let (requests, limits) = resources.map(|it| (it.requests.clone(), it.limits.clone())).unwrap_or_default();
+    ResourceRequirements { requests, limits, ..ResourceRequirements::default() }
+}
+
 fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
     match &record.run {
-        RunState::Waiting { reason, message } => {
-            // While init containers run, later containers wait with another reason.
-            let has_init = machine.containers.iter().any(|record| record.kind != ContainerKind::Main);
-            let is_held = has_init
-                && *reason == "ContainerCreating"
-                && (record.kind == ContainerKind::Main || matches!(machine.sandbox, Sandbox::Ready));
-            let reason = if is_held { "PodInitializing" } else { reason };
-            ContainerState {
-                waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message: message.clone() }),
-                ..ContainerState::default()
-            }
-        }
+        RunState::Waiting { reason, message } => waiting(machine, record, reason, message.as_ref()),
+        // Its `postStart` hook has not ended.
+        RunState::Running { .. } if !record.is_up() => waiting(machine, record, "ContainerCreating", None),
         RunState::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
             ..ContainerState::default()
@@ -250,6 +294,20 @@ fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
         RunState::Terminated(termination) => {
             ContainerState { terminated: Some(terminated(termination)), ..ContainerState::default() }
         }
+    }
+}
+
+fn waiting(machine: &Machine, record: &ContainerRecord, reason: &str, message: Option<&String>) -> ContainerState {
+    // While init containers run, later containers wait with another reason.
+    let is_init = |kind| matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
+    let has_init = machine.containers.iter().any(|record| is_init(record.kind));
+    let is_held = has_init
+        && reason == "ContainerCreating"
+        && (record.kind == ContainerKind::Main || (is_init(record.kind) && matches!(machine.sandbox, Sandbox::Ready)));
+    let reason = if is_held { "PodInitializing" } else { reason };
+    ContainerState {
+        waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message: message.cloned() }),
+        ..ContainerState::default()
     }
 }
 

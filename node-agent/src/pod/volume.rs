@@ -199,9 +199,9 @@ fn clean_path(path: String) -> Result<String, VolumeError> {
 pub enum Place {
     /// Writable, unless mounted read-only.
     Path(PathBuf),
-    /// Made of API objects and always read-only. A container could otherwise plant links for the agent's next refresh
-    /// (CVE-2017-1002102).
-    Objects(PathBuf),
+    /// Read-only, even if a mount asks for more. That includes all volumes made of API objects: a container could otherwise
+    /// plant links for the agent's next refresh (CVE-2017-1002102).
+    ReadOnly(PathBuf),
     /// Name of a tmpfs in the pod's sandbox.
     Memory(String),
 }
@@ -225,10 +225,10 @@ fn resolve_mount(mount: &VolumeMount, place: Option<Place>, env: &[(String, Stri
     {
         return Err(VolumeError::Path(path.clone()));
     }
-    let read_only = mount.read_only == Some(true) || matches!(place, Place::Objects(_));
+    let read_only = mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_));
     let source = match (place, sub_path) {
-        (Place::Path(root) | Place::Objects(root), None) => MountSource::Bind(root),
-        (Place::Path(root) | Place::Objects(root), Some(sub_path)) => {
+        (Place::Path(root) | Place::ReadOnly(root), None) => MountSource::Bind(root),
+        (Place::Path(root) | Place::ReadOnly(root), Some(sub_path)) => {
             MountSource::BindBelow { root, sub_path: sub_path.into() }
         }
         (Place::Memory(name), sub_path) => MountSource::SandboxTmpfs { name, sub_path: sub_path.map(PathBuf::from) },
@@ -354,7 +354,7 @@ mod tests {
             let mounts = mounts(&container, |_| Some(place.clone()), &[]).unwrap();
             mounts.into_iter().map(|mount| mount.read_only).collect()
         };
-        assert_eq!(is_read_only(Place::Objects("/x".into())), [true, true]);
+        assert_eq!(is_read_only(Place::ReadOnly("/x".into())), [true, true]);
         assert_eq!(is_read_only(Place::Path("/x".into())), [false, false]);
     }
 

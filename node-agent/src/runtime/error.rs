@@ -80,6 +80,9 @@ pub enum RuntimeError {
     NoFreeAddress(String),
     #[error("lost the shim of pod {pod_uid}: {reason}")]
     ShimLost { pod_uid: String, reason: String },
+    /// Uses the words of containerd and runc, which users and tools search for.
+    #[error("OCI runtime exec failed: exec failed: unable to start container process: {0}: unknown")]
+    Exec(StartError),
     #[error("{0}")]
     Refused(String),
     #[error("invalid plan: {0}")]

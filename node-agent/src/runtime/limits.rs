@@ -5,6 +5,24 @@ use std::time::Duration;
 /// A larger frame on a shim's socket can only be a bug; the connection is closed.
 pub(crate) const FRAME_SIZE_MAX: usize = 4 << 20;
 
+/// Descriptors that a shim passes with one frame: a process's standard streams.
+pub(crate) const FRAME_DESCRIPTORS_MAX: usize = 3;
+
+/// Commands that run in the containers of one pod at the same time, probes and `kubectl exec` together. Another one is
+/// refused.
+pub(crate) const EXECS_PER_POD_MAX: usize = 64;
+
+/// Clients that are attached to the containers of one pod. Another one is refused.
+pub(crate) const ATTACHMENTS_PER_POD_MAX: usize = 16;
+
+/// How long a command in a running container may take until `execve`. Then it is killed: a container can stop it, and a
+/// volume may not respond. Less than [`SHIM_REPLY_TIMEOUT`].
+pub(crate) const EXEC_START_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Output that is read after a container has exited: more than fits into a pipe. What writes more than that is not the
+/// container, but a process of another one that it has given its pipe to.
+pub(crate) const LAST_OUTPUT_SIZE_MAX: usize = 2 << 20;
+
 /// After this time without a reply to a request, the agent considers the shim lost.
 pub(crate) const SHIM_REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -36,6 +54,9 @@ pub(crate) const ADDRESS_REUSE_DELAY: Duration = Duration::from_secs(60);
 /// How long a killed cgroup may take to become empty.
 pub(crate) const CGROUP_EMPTY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long the processes of a container may take to stop while another one joins them. Then the other one fails to start.
+pub(crate) const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a shim may take to exit after its containers were killed, before it is killed itself.
 pub(crate) const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -46,10 +67,9 @@ pub(crate) const SHIM_DEATH_DELAY: Duration = Duration::from_secs(2);
 /// would silently truncate them and mount something else.
 pub(crate) const MOUNT_OPTIONS_SIZE_MAX: usize = 4095;
 
-/// Attempts to open a path in a container while files are being renamed. Then the start fails; a pod that renames files
-/// of a shared volume all the time could otherwise stall it forever.
-pub(crate) const OPEN_ATTEMPTS_MAX: u32 = 128;
-
 /// Default limit on processes and threads per pod. `fork` then fails with `EAGAIN`, so a fork bomb cannot exhaust the
 /// node's process ids (32,768 by default).
 pub(crate) const POD_PIDS_MAX: u64 = 4096;
+
+/// Clients whose endpoint a node remembers for `sessionAffinity: ClientIP`. Further ones are sent to any endpoint.
+pub(crate) const REMEMBERED_CLIENTS_MAX: u32 = 65_536;

@@ -11,10 +11,12 @@ mod capability;
 mod error;
 pub mod limits;
 pub mod plan;
+pub mod session;
 mod sysctl;
 
 mod client;
 mod journal;
+pub(crate) mod lease;
 mod protocol;
 mod shim;
 
@@ -23,9 +25,13 @@ mod container;
 mod network;
 mod sys;
 
-pub use client::{ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig, RuntimeEvent};
+pub use cgroup::Usage;
+pub use client::{
+    CommandResult, ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig, RuntimeEvent,
+};
 pub use container::{User, UserError, lookup_user};
+pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::Netlink;
+pub use network::{Links, Netlink, PodRoutes, PolicyRules, ServiceRules};
 pub use shim::shim_main;
 pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};

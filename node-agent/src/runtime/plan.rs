@@ -26,6 +26,15 @@ pub struct SandboxPlan {
     /// Share the node's IPC namespace (`spec.hostIPC`).
     #[serde(default)]
     pub host_ipc: bool,
+    /// All containers are in one PID namespace (`spec.shareProcessNamespace`).
+    #[serde(default)]
+    pub share_pids: bool,
+    /// The pod must never run twice, and so only during this period of the node's [lease](super::lease).
+    #[serde(default)]
+    pub lease_period: Option<u64>,
+    /// Root in the containers is an unprivileged user of the node (`spec.hostUsers: false`).
+    #[serde(default)]
+    pub user_namespace: bool,
     #[serde(default)]
     pub qos: QosClass,
     /// Limits of the whole pod.
@@ -155,6 +164,9 @@ pub struct ContainerPlan {
     /// Share the node's PID namespace (`spec.hostPID`).
     #[serde(default)]
     pub host_pid: bool,
+    /// Share the PID namespace of this running container (`targetContainerName`).
+    #[serde(default)]
+    pub pid_namespace_of: Option<String>,
     #[serde(default)]
     pub limits: CgroupLimits,
     /// Receives stdout and stderr in CRI format. Parent directories are created.
@@ -166,6 +178,12 @@ pub struct ContainerPlan {
     pub termination_log: Option<TerminationLog>,
     #[serde(default)]
     pub tty: bool,
+    /// Gives the container a stdin, to which clients can attach. It is `/dev/null` otherwise, or an idle terminal.
+    #[serde(default)]
+    pub stdin: bool,
+    /// Closes stdin after the first client has detached. Without effect on a terminal.
+    #[serde(default)]
+    pub stdin_once: bool,
     /// Signal that `stop` sends first: a name with or without `SIG`, or a number.
     #[serde(default = "default_stop_signal")]
     pub stop_signal: String,

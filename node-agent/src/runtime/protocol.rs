@@ -14,7 +14,11 @@ use super::journal::ShimState;
 use super::limits::FRAME_SIZE_MAX;
 use super::plan::{ContainerKey, ContainerPlan, Exit, SandboxPlan, Started};
 
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 3;
+/// The first version that knows [`Call::Exec`], [`Call::Attach`] and [`Call::EndSession`].
+pub(super) const HAS_SESSIONS: u32 = 2;
+/// The first version that knows [`ContainerPlan::pid_namespace_of`].
+pub(super) const SHARES_PIDS: u32 = 3;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
@@ -49,6 +53,22 @@ pub(super) enum Call {
     Acknowledge {
         container: ContainerKey,
     },
+    /// Runs a command in a running container. The request's number identifies the session until the connection ends.
+    Exec {
+        container: String,
+        argv: Vec<String>,
+        stdin: bool,
+        tty: bool,
+    },
+    /// Copies the output of a running container to new pipes.
+    Attach {
+        container: String,
+        stdin: bool,
+    },
+    /// Kills the command of [`Call::Exec`], or ends [`Call::Attach`].
+    EndSession {
+        session: u64,
+    },
     /// The shim kills all containers, replies and exits.
     RemoveSandbox,
 }
@@ -60,6 +80,8 @@ pub(super) struct CreateSandbox {
     pub(super) state_dir: PathBuf,
     pub(super) cgroup_parent: PathBuf,
     pub(super) address: Option<Address>,
+    /// The file with the node's lease.
+    pub(super) lease: PathBuf,
 }
 
 /// Address configuration of the pod's `eth0`.
@@ -72,8 +94,30 @@ pub(super) struct Address {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Message {
-    Reply { number: u64, answer: Answer },
-    Exited { container: ContainerKey, exit: Exit },
+    Reply {
+        number: u64,
+        answer: Answer,
+    },
+    Exited {
+        container: ContainerKey,
+        exit: Exit,
+    },
+    /// The command of [`Call::Exec`] or the container of [`Call::Attach`] has exited.
+    SessionEnded {
+        session: u64,
+        exit: Exit,
+    },
+}
+
+/// A descriptor that the shim passes with [`Answer::Session`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Stream {
+    /// The write end of the process's stdin.
+    Stdin,
+    Stdout,
+    Stderr,
+    /// The master of the process's terminal.
+    Terminal,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,6 +135,13 @@ pub(super) enum Answer {
     },
     Started(Started),
     NotStarted(StartError),
+    /// The descriptors of `streams` arrive, in this order, with the message.
+    Session {
+        streams: Vec<Stream>,
+        /// Whether an attachment ends when its client closes stdin.
+        #[serde(default)]
+        ends_with_stdin: bool,
+    },
     NoContainer,
     Failed(String),
 }

@@ -55,32 +55,37 @@ fn the_shims_binary_cannot_be_executed() {
     });
 }
 
-/// The exploit of CVE-2019-5736: a script with the interpreter `/proc/self/exe` runs the shim's binary with the image's
-/// dynamic loader. The loader opens the binary, executes another program so that the binary is no longer busy, and
-/// overwrites it.
+/// Installs the exploit of CVE-2019-5736 as `/start`: a script with the interpreter `/proc/self/exe` runs the shim's binary
+/// with the image's dynamic loader. The loader opens the binary, executes another program so that the binary is no
+/// longer busy, and overwrites it.
+#[cfg(target_arch = "x86_64")]
+pub(crate) fn install_overwriting_program(pods: &Pods) {
+    use crate::elf::{Argument, Call, program};
+    let rootfs = pods.node.directory.join("rootfs");
+    let install = |path: &str, content: &[u8]| {
+        let path = rootfs.join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, content).unwrap();
+        std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+    };
+    let loader = program(&[
+        Call(libc::SYS_open, &[Argument::Bytes(b"/proc/self/exe\0"), Argument::Number(libc::O_PATH as i64)]),
+        Call(libc::SYS_execve, &[Argument::Bytes(b"/overwrite\0"), Argument::Number(0), Argument::Number(0)]),
+    ]);
+    install("lib64/ld-linux-x86-64.so.2", &loader);
+    install("start", b"#!/proc/self/exe\n");
+    let overwrite = b"#!/bin/sh
+        for fd in 3 4 5 6 7; do
+            case $(readlink /proc/self/fd/$fd) in *shim*) echo found it; echo overwritten >> /proc/self/fd/$fd;; esac
+        done\n";
+    install("overwrite", overwrite);
+}
+
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn the_shims_program_cannot_be_overwritten() {
-    use crate::elf::{Argument, Call, program};
     from_both_pods(|mut pods| async move {
-        let rootfs = pods.node.directory.join("rootfs");
-        let install = |path: &str, content: &[u8]| {
-            let path = rootfs.join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(&path, content).unwrap();
-            std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
-        };
-        let loader = program(&[
-            Call(libc::SYS_open, &[Argument::Bytes(b"/proc/self/exe\0"), Argument::Number(libc::O_PATH as i64)]),
-            Call(libc::SYS_execve, &[Argument::Bytes(b"/overwrite\0"), Argument::Number(0), Argument::Number(0)]),
-        ]);
-        install("lib64/ld-linux-x86-64.so.2", &loader);
-        install("start", b"#!/proc/self/exe\n");
-        let overwrite = b"#!/bin/sh
-            for fd in 3 4 5 6 7; do
-                case $(readlink /proc/self/fd/$fd) in *shim*) echo found it; echo overwritten >> /proc/self/fd/$fd;; esac
-            done\n";
-        install("overwrite", overwrite);
+        install_overwriting_program(&pods);
         let mut plan = pods.shell(Pod::Default, "");
         plan.argv = vec!["/start".to_owned()];
         let outcome = pods.run(Pod::Default, plan).await;

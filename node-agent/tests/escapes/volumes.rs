@@ -64,7 +64,7 @@ fn volumes_made_of_objects_cannot_be_changed() {
             for (script, refusal) in attacks {
                 let mut plan = pods.shell(pod, script);
                 // `readOnly: false` must have no effect.
-                plan.mounts = mount(Place::Objects(path.clone()), json!({"mountPath": "/v", "readOnly": false}));
+                plan.mounts = mount(Place::ReadOnly(path.clone()), json!({"mountPath": "/v", "readOnly": false}));
                 let outcome = pods.run(pod, plan).await;
                 assert!(outcome.code != 0 && outcome.output.contains(refusal), "{pod:?}: {script}: {outcome:?}");
             }

@@ -41,6 +41,46 @@ fn control(node: &Node, pod_uid: &str, id: &str, v2: &str, v1: (&str, &str)) -> 
 }
 
 #[test]
+fn limits_change_while_a_container_runs() {
+    on_a_node(|node| async move {
+        let mut plan = node.container("resized", &["sleep", "1000"]);
+        let limits = |memory_mib: u64, cpu_quota_us| CgroupLimits {
+            memory_bytes: Some(memory_mib << 20),
+            cpu_shares: Some(cpu_quota_us / 100),
+            cpu_quota_us: Some(cpu_quota_us),
+            pids: None,
+        };
+        plan.limits = limits(64, 50_000);
+        let id = plan.id.clone();
+        let mut pod = sandbox("resized");
+        pod.limits = plan.limits;
+        node.runtime.create_sandbox(pod).await.unwrap();
+        node.runtime.start_container("resized", plan).await.unwrap();
+        for (memory_mib, cpu_quota_us) in [(128, 80_000), (32, 20_000)] {
+            let limits = limits(memory_mib, cpu_quota_us);
+            node.runtime.resize("resized", limits, vec![(id.clone(), limits)]).await.unwrap();
+            for group in ["", &id] {
+                let control = |v2, v1| control(&node, "resized", group, v2, v1);
+                if has_controller(&node, "memory") {
+                    let expected = (memory_mib << 20).to_string();
+                    assert_eq!(control("memory.max", ("memory", "memory.limit_in_bytes")), expected);
+                }
+                if has_controller(&node, "cpu") {
+                    let quota = control("cpu.max", ("cpu", "cpu.cfs_quota_us"));
+                    assert_eq!(quota.split(' ').next().unwrap(), cpu_quota_us.to_string());
+                }
+            }
+        }
+        if has_controller(&node, "memory") {
+            let tiny = CgroupLimits { memory_bytes: Some(4096), ..CgroupLimits::default() };
+            let refused = node.runtime.resize("resized", CgroupLimits::default(), vec![(id, tiny)]).await;
+            let why = refused.unwrap_err().to_string();
+            assert!(why.starts_with("the memory limit of 4096 bytes is below the "), "{why}");
+        }
+    });
+}
+
+#[test]
 fn limits_reach_the_kernel() {
     on_a_node(|node| async move {
         let mut plan = node.container("limited", &["sleep", "1000"]);

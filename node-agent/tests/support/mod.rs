@@ -38,7 +38,6 @@ where
             run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
             cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
             bridge: format!("kt{:x}", std::process::id() * 256 + number),
-            pod_network: None,
             shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
         };
         let pod_cidr = format!("10.199.{number}.0/24");
@@ -106,10 +105,13 @@ pub(crate) fn sandbox(pod_uid: &str) -> SandboxPlan {
         hostname: format!("{pod_uid}-host"),
         network: NetworkMode::Pod,
         host_ipc: false,
+        lease_period: None,
         qos: QosClass::BestEffort,
         limits: CgroupLimits::default(),
         shm_size: 1 << 20,
         tmpfs: Default::default(),
+        share_pids: false,
+        user_namespace: false,
         sysctls: Default::default(),
         annotations: Default::default(),
     }
@@ -144,11 +146,14 @@ impl Node {
             rlimits: Vec::new(),
             oom_score_adj: None,
             host_pid: false,
+            pid_namespace_of: None,
             limits: CgroupLimits::default(),
             log_path: self.log_path(pod_uid),
             log_limits: LogLimits::default(),
             termination_log: None,
             tty: false,
+            stdin: false,
+            stdin_once: false,
             stop_signal: "SIGTERM".to_owned(),
             annotations: Default::default(),
         }

@@ -128,9 +128,9 @@ fn naming_openraft(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn only_this_module_names_openraft() {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let sources = Path::new("src");
     let (own, folder) = (sources.join("consensus.rs"), sources.join("consensus"));
-    let mut naming = naming_openraft(&sources);
+    let mut naming = naming_openraft(sources);
     assert!(naming.contains(&own), "the source directory is readable");
     naming.retain(|path| *path != own && !path.starts_with(&folder));
     assert_eq!(naming, [""; 0].map(PathBuf::from), "use `consensus::raft` instead");

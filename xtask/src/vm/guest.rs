@@ -17,7 +17,21 @@ const DISK_SIZE: &str = "2G";
 /// Modules for the disk.
 const EARLY_MODULES: &[&str] = &["virtio_pci", "virtio_blk"];
 /// Modules that the kernel loads on demand for the agent.
-const LATE_MODULES: &[&str] = &["overlay", "bridge", "veth", "nf_tables", "nft_chain_nat", "nft_masq"];
+const LATE_MODULES: &[&str] = &[
+    "overlay",
+    "bridge",
+    "veth",
+    "nf_tables",
+    "nf_conntrack_netlink",
+    "nft_chain_nat",
+    "nft_ct",
+    "nft_fib_ipv4",
+    "nft_masq",
+    "nft_nat",
+    "nft_numgen",
+    "nft_reject_ipv4",
+    "vxlan",
+];
 
 const BUSYBOX: &str = "/bin/busybox";
 const EARLY_INIT: &str = include_str!("early-init.sh");

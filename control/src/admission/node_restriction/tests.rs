@@ -7,7 +7,7 @@ use crate::authentication::user::{AUTHENTICATED, NODES};
 use crate::authorization::testing::user;
 
 fn object(yaml: &str) -> Value {
-    crate::schema::strict::plain_yaml(yaml.as_bytes()).unwrap()
+    kontiki_schema::strict::plain_yaml(yaml.as_bytes()).unwrap()
 }
 
 fn agent() -> User {
@@ -19,7 +19,7 @@ const POD: &str = "{metadata: {name: web, uid: u1}, spec: {nodeName: a, serviceA
     volumes: [{name: p, projected: {sources: [{serviceAccountToken: {path: t, audience: vault}}]}}]}}";
 
 fn kind(group: &str, resource: &str) -> &'static Kind {
-    crate::catalog::find(group, "v1", resource).unwrap()
+    kontiki_kinds::catalog::kind(group, resource)
 }
 
 fn why(result: Result<(), ApiError>) -> String {
@@ -55,6 +55,10 @@ fn agents_register_only_their_own_node_without_restricted_labels() {
             format!("node \"a\" is not allowed to set the following labels: {label}")
         };
         assert_eq!(created("nodes", &format!("{{metadata: {{name: a, labels: {{{label}: x}}}}}}")), expected);
+    }
+    for range in ["podCIDR: 10.1.2.0/24", "podCIDRs: [10.1.2.0/24]"] {
+        let node = format!("{{metadata: {{name: a}}, spec: {{{range}}}}}");
+        assert_eq!(created("nodes", &node), "node \"a\" is not allowed to choose spec.podCIDR");
     }
     assert_eq!(created("leases", "{metadata: {name: a, namespace: kube-node-lease}}"), "fine");
     assert_ne!(created("leases", "{metadata: {name: b, namespace: kube-node-lease}}"), "fine");
@@ -129,6 +133,7 @@ fn agents_update_only_their_own_objects_and_no_taints_or_restricted_labels() {
         ),
         (node.replace("NoExecute", "NoSchedule"), "node \"a\" is not allowed to modify taints"),
         (node.replace("{key: k, effect: NoExecute}", ""), "node \"a\" is not allowed to modify taints"),
+        (node.replace("spec: {", "spec: {podCIDR: 10.1.2.0/24, "), "node \"a\" is not allowed to choose spec.podCIDR"),
     ] {
         assert_eq!(changed("nodes", node, &new), expected, "{new}");
     }

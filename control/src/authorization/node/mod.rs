@@ -5,7 +5,7 @@
 
 mod pods;
 
-pub use pods::{BoundPods, MIRROR, Referent, first_reference, is_mirror};
+pub use pods::{BoundPods, Referent, first_reference};
 
 use super::roles::{BUILT_IN, NODE_ROLE};
 use super::{Attributes, Decision, ResourceRequest, rbac};
@@ -81,15 +81,11 @@ fn authorize_node(node: &str, request: &ResourceRequest<'_>) -> Decision {
     match (request.subresource, request.verb) {
         // The name is in the body, which NodeRestriction checks.
         ("", "create") => Decision::Allowed,
-        ("", "get" | "list" | "watch" | "update" | "patch") | ("status", "update" | "patch") => {
-            match (request.name, request.verb) {
-                (name, _) if name == node => Decision::Allowed,
-                ("", _) => denied(&format!("node '{node}' cannot read all nodes, only its own Node object")),
-                (name, "update" | "patch") => {
-                    denied(&format!("node \"{node}\" is not allowed to modify node \"{name}\""))
-                }
-                (name, _) => denied(&format!("node '{node}' cannot read '{name}', only its own Node object")),
-            }
+        // Upstream limits agents to their own node. Ours route packets to the pods of all others.
+        ("", "get" | "list" | "watch") => Decision::Allowed,
+        ("" | "status", "update" | "patch") if request.name == node => Decision::Allowed,
+        ("" | "status", "update" | "patch") => {
+            denied(&format!("node \"{node}\" is not allowed to modify node \"{}\"", request.name))
         }
         _ => denied(""),
     }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use kontiki_kinds::catalog::core::pod::is_mirror;
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::verbs::meta;
 use serde_json::Value;
-
-use crate::catalog::json_fields::{items, text};
-use crate::verbs::meta;
 
 /// Kinds of objects that a node may access because of its pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +22,6 @@ pub enum Referent {
     /// A PersistentVolumeClaim.
     Claim,
     ServiceAccount,
-}
-
-/// Marks mirror pods, the API's copies of static pods that an agent runs from files.
-pub const MIRROR: &str = "kubernetes.io/config.mirror";
-
-#[must_use]
-pub fn is_mirror(pod: &Value) -> bool {
-    pod["metadata"]["annotations"].get(MIRROR).is_some()
 }
 
 #[derive(Debug, Default)]

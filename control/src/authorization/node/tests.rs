@@ -1,16 +1,17 @@
 //! Node authorization for the agent of node `a`.
 
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::selector::FieldSelector;
 use serde_json::Value;
 
 use super::*;
 use crate::authentication::user::{AUTHENTICATED, NODES};
 use crate::authorization::authorize;
+use crate::authorization::rbac::Policy;
 use crate::authorization::testing::{on, path, user};
-use crate::catalog::User;
-use crate::verbs::selector::FieldSelector;
 
 fn object(yaml: &str) -> Value {
-    crate::schema::strict::plain_yaml(yaml.as_bytes()).unwrap()
+    kontiki_schema::strict::plain_yaml(yaml.as_bytes()).unwrap()
 }
 
 fn agent() -> User {
@@ -49,7 +50,7 @@ fn pods() -> BoundPods {
 
 /// `later`: a pod missing from the view could change the decision.
 fn answer(request: &Attributes<'_>) -> &'static str {
-    match authorize(&agent(), request, &pods()) {
+    match authorize(&agent(), request, &Policy::default(), &pods()) {
         Decision::Allowed => "yes",
         Decision::Denied(_) => "no",
         Decision::Unrelated(_) => "later",
@@ -104,8 +105,8 @@ fn agents_access_only_their_own_node_lease_and_pods() {
         ("create", "::nodes:", "yes"),
         ("patch", "::nodes:a", "yes"),
         ("patch", "::nodes/status:a", "yes"),
-        ("get", "::nodes:b", "no"),
-        ("list", "::nodes:", "no"),
+        ("get", "::nodes:b", "yes"),
+        ("list", "::nodes:", "yes"),
         ("patch", "::nodes:b", "no"),
         ("patch", "::nodes/status:b", "no"),
         ("delete", "::nodes:a", "no"),
@@ -127,6 +128,11 @@ fn agents_access_only_their_own_node_lease_and_pods() {
         ("patch", ":team:pods/status:web", "yes"),
         ("create", ":team:pods/eviction:web", "yes"),
         ("list", "::services:", "yes"),
+        ("watch", "networking.k8s.io::networkpolicies:", "yes"),
+        ("create", "networking.k8s.io:team:networkpolicies:", "no"),
+        ("watch", "networking.k8s.io::ingresses:", "yes"),
+        ("watch", "networking.k8s.io::ingressclasses:", "yes"),
+        ("patch", "networking.k8s.io:team:ingresses/status:web", "no"),
         ("create", ":team:events:", "yes"),
         ("create", "authentication.k8s.io::tokenreviews:", "yes"),
         ("list", "::namespaces:", "no"),
@@ -137,7 +143,10 @@ fn agents_access_only_their_own_node_lease_and_pods() {
     }
     assert_eq!(answer(&path("get", "/metrics")), "no");
     let stranger = user("system:node:a", &[AUTHENTICATED]);
-    assert!(matches!(authorize(&stranger, &on("get", "::nodes:a"), &pods()), Decision::Denied(_)), "not in the group");
+    assert!(
+        matches!(authorize(&stranger, &on("get", "::nodes:a"), &Policy::default(), &pods()), Decision::Denied(_)),
+        "not in the group"
+    );
 }
 
 #[test]

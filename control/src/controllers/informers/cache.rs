@@ -47,9 +47,11 @@ pub enum Index {
     Node(String),
     /// Uid of the controlling owner.
     Controller(String),
+    /// The PersistentVolumeClaim that a pod uses, or that a volume is reserved for.
+    Claim(Key),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ObjectCache<K> {
     objects: BTreeMap<Key, Arc<K>>,
     index: HashMap<Index, BTreeMap<Key, Arc<K>>>,

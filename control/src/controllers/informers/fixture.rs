@@ -45,6 +45,11 @@ impl Cluster {
         let root_cas: Vec<_> = self.root_cas.iter().cloned().collect();
         root_cas.into_iter().for_each(|o| drop(self.root_cas.feed(WatchEvent::InitApply(o))));
         self.root_cas.feed(WatchEvent::InitDone);
+        self.namespaced_kinds.get_or_insert_default();
+        self.token_secrets.feed(WatchEvent::Init);
+        let token_secrets: Vec<_> = self.token_secrets.iter().cloned().collect();
+        token_secrets.into_iter().for_each(|o| drop(self.token_secrets.feed(WatchEvent::InitApply(o))));
+        self.token_secrets.feed(WatchEvent::InitDone);
         self
     }
 
@@ -61,6 +66,7 @@ impl Cluster {
                         Watched::$variant(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap())))
                     })*
                     "ConfigMap" => Watched::RootCa(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap()))),
+                    "Secret" => Watched::TokenSecret(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap()))),
                     other => panic!("unsupported kind {other}"),
                 }
             };

@@ -60,9 +60,13 @@ pub struct OwnerGraph {
 }
 
 impl OwnerGraph {
-    /// Registers a kind with a watch.
-    pub fn add_kind(&mut self, resource: &Resource) {
-        self.kinds.insert((resource.api_version(), resource.kind.to_string()), resource.clone());
+    /// Registers a kind with a watch. Returns whether it is new.
+    pub fn add_kind(&mut self, resource: &Resource) -> bool {
+        self.kinds.insert((resource.api_version(), resource.kind.to_string()), resource.clone()).is_none()
+    }
+
+    pub fn remove_kind(&mut self, resource: &Resource) {
+        self.kinds.remove(&(resource.api_version(), resource.kind.to_string()));
     }
 
     /// The resource of an owner, if there is a watch for its kind.

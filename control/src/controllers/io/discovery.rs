@@ -4,17 +4,7 @@ use kube::Client;
 use kube::core::discovery::verbs;
 use kube::discovery::{Discovery, Scope};
 
-use crate::controllers::resource::Resource;
-
-/// A served kind.
-#[derive(Clone, Debug)]
-pub struct Served {
-    pub resource: Resource,
-    /// Supports `list` and `watch`.
-    pub watchable: bool,
-    /// Supports `list` and `delete`.
-    pub deletable: bool,
-}
+use crate::controllers::resource::{Resource, Served};
 
 /// Events are frequent, expire by themselves and own nothing, so they are not cached.
 fn is_events(plural: &str) -> bool {
@@ -23,7 +13,7 @@ fn is_events(plural: &str) -> bool {
 
 /// All kinds in their preferred version.
 pub async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
-    let discovery = Discovery::new(client.clone()).run().await?;
+    let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let mut all = Vec::new();
     for group in discovery.groups() {
         for (kind, capabilities) in group.recommended_resources() {

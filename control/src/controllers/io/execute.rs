@@ -1,14 +1,22 @@
 //! Executes plans: the steps of a batch concurrently, and one batch after the other until one fails.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use http::{Method, Request};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Client;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::events::EventRecorder;
 use crate::controllers::limits;
+use crate::controllers::object::Object;
 use crate::controllers::plan::{Action, EventRecord, Failure, OutcomeEvents, Plan, Propagation, Step};
 use crate::controllers::resource::{Key, Resource, Target};
+use crate::controllers::signer::{CertificateOrder, Signer};
+use crate::controllers::volumes;
+use crate::limits::TOKEN_EXPIRATION_S_MAX;
 
 /// The state of an object after a write.
 #[derive(Clone, Debug)]
@@ -27,12 +35,13 @@ pub struct Outcome {
 pub struct Executor {
     client: Client,
     events: EventRecorder,
+    signer: Option<Signer>,
 }
 
 impl Executor {
     #[must_use]
-    pub fn new(client: Client, events: EventRecorder) -> Self {
-        Self { client, events }
+    pub fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
+        Self { client, events, signer }
     }
 
     pub async fn run(&self, plan: Plan) -> Outcome {
@@ -111,11 +120,56 @@ impl Executor {
             Action::RequireEmpty { resource, namespace } => {
                 self.require_empty(&resource, &namespace).await.map(|()| None)
             }
+            Action::RequireAllowed { review } => self.require_allowed(review).await.map(|()| None),
+            Action::Certify { target, order, patch } => {
+                let patch = self.certify(&order, patch)?;
+                let path = format!("{}/status", target.path());
+                let response = self.request(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
+                Ok(Some(written(target, response)))
+            }
+            Action::AddToken { account, target, uid, mut patch } => {
+                patch["data"]["token"] = STANDARD.encode(self.token(&account, &target, &uid).await?).into();
+                let response = self.request(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+                Ok(Some(written(target, response)))
+            }
+            Action::RequireUnused { claim } => self.require_unused(&claim).await.map(|()| None),
+            Action::RemoveDirectory { node, name } => {
+                let agent = Target::new(Resource::NODE, "", node).path();
+                let path = format!("{agent}/proxy/volumes/{name}");
+                self.request(Method::DELETE, &path, None, JSON).await.map(|_| None)
+            }
             Action::Event(record) => {
                 self.events.record(record);
                 Ok(None)
             }
         }
+    }
+
+    fn certify(&self, order: &CertificateOrder, mut patch: Value) -> Result<Value, Failure> {
+        let signer = self.signer.as_ref().expect("controllers that certify run with a signer");
+        let refused = |message| Failure::Rejected { code: 422, reason: "Invalid".into(), message };
+        patch["status"]["certificate"] = STANDARD.encode(signer.sign(order).map_err(refused)?).into();
+        Ok(patch)
+    }
+
+    /// A token that is valid as long as a Secret exists.
+    async fn token(&self, account: &Key, secret: &Target, uid: &str) -> Result<String, Failure> {
+        let path = format!("{}/{}/token", Resource::SERVICE_ACCOUNT.path(&account.namespace), account.name);
+        let bound = json!({"apiVersion": "v1", "kind": "Secret", "name": secret.key.name, "uid": uid});
+        let spec = json!({"expirationSeconds": TOKEN_EXPIRATION_S_MAX, "boundObjectRef": bound});
+        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+        let answer = self.request(Method::POST, &path, Some(&request), JSON).await?;
+        Ok(answer["status"]["token"].as_str().unwrap_or_default().to_owned())
+    }
+
+    async fn require_allowed(&self, review: Value) -> Result<(), Failure> {
+        let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": review});
+        let answer = self.request(Method::POST, path, Some(&review), JSON).await?;
+        if answer["status"]["allowed"] == true {
+            return Ok(());
+        }
+        Err(Failure::NotAllowed(review["spec"]["resourceAttributes"].to_string()))
     }
 
     async fn require_absent(&self, target: &Target, uid: &str) -> Result<(), Failure> {
@@ -149,6 +203,15 @@ impl Executor {
             Ok(())
         } else {
             Err(Failure::StillExists(format!("{} {}", items.len(), resource.plural)))
+        }
+    }
+
+    async fn require_unused(&self, claim: &PersistentVolumeClaim) -> Result<(), Failure> {
+        let list = self.request(Method::GET, &Resource::POD.path(claim.namespace()), None, JSON).await?;
+        let pods = list["items"].as_array().into_iter().flatten().filter_map(|pod| Pod::deserialize(pod).ok());
+        match pods.into_iter().find(|pod| volumes::is_using(pod, claim)) {
+            Some(pod) => Err(Failure::StillExists(format!("pod {}", pod.key()))),
+            None => Ok(()),
         }
     }
 
@@ -221,11 +284,17 @@ fn is_namespace_terminating(status: &kube::core::Status) -> bool {
 fn target_name(action: &Action) -> String {
     match action {
         Action::Create { object, .. } => object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-        Action::Patch { target, .. } | Action::Delete { target, .. } | Action::RequireAbsent { target, .. } => {
-            target.key.name.clone()
-        }
+        Action::Patch { target, .. }
+        | Action::Delete { target, .. }
+        | Action::RequireAbsent { target, .. }
+        | Action::Certify { target, .. }
+        | Action::AddToken { target, .. } => target.key.name.clone(),
         Action::Finalize { name, .. } => name.clone(),
-        Action::RequireEmpty { .. } | Action::Event(_) => String::new(),
+        Action::RemoveDirectory { name, .. } => name.clone(),
+        Action::RequireEmpty { .. }
+        | Action::RequireAllowed { .. }
+        | Action::RequireUnused { .. }
+        | Action::Event(_) => String::new(),
     }
 }
 

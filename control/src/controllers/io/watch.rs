@@ -1,22 +1,22 @@
 //! Watches every kind once, and forwards the events to all subscribers.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::core::PartialObjectMeta;
+use kube::runtime::WatchStreamExt;
 use kube::runtime::utils::Backoff;
 use kube::runtime::watcher::{self, Event};
-use kube::runtime::{WatchStreamExt, watcher as watch};
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::untyped::Untyped;
 use crate::controllers::informers::cache::WatchEvent;
-use crate::controllers::informers::{ROOT_CA, Watched, with_kinds};
+use crate::controllers::informers::{ROOT_CA, TOKEN_SECRET, Watched, with_kinds};
 use crate::controllers::limits;
 use crate::controllers::object::Partial;
 use crate::controllers::resource::Resource;
@@ -26,99 +26,105 @@ use crate::controllers::resource::Resource;
 pub struct Subscribers {
     /// Receives all events.
     pub controllers: mpsc::Sender<Watched>,
-    /// Receives events of pods and nodes.
+    /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made of.
     pub scheduler: mpsc::Sender<Watched>,
 }
 
 impl Subscribers {
     /// Returns false once a receiver is closed.
-    async fn send(&self, watched: Watched) -> bool {
-        if matches!(watched, Watched::Pod(_) | Watched::Node(_)) && self.scheduler.send(watched.clone()).await.is_err()
-        {
+    pub(super) async fn send(&self, watched: Watched) -> bool {
+        let is_scheduled_by = matches!(
+            watched,
+            Watched::Pod(_)
+                | Watched::Namespace(_)
+                | Watched::Node(_)
+                | Watched::PodDisruptionBudget(_)
+                | Watched::Service(_)
+                | Watched::ReplicationController(_)
+                | Watched::ReplicaSet(_)
+                | Watched::StatefulSet(_)
+                | Watched::PersistentVolumeClaim(_)
+                | Watched::PersistentVolume(_)
+                | Watched::StorageClass(_)
+        );
+        if is_scheduled_by && self.scheduler.send(watched.clone()).await.is_err() {
             return false;
         }
         self.controllers.send(watched).await.is_ok()
     }
 }
 
-/// Starts the watches. Of `metadata_only` kinds, only the metadata is requested.
-pub fn start(client: &Client, metadata_only: &[Resource], subscribers: &Subscribers, tasks: &mut JoinSet<()>) {
-    macro_rules! spawn {
-        ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-            $(tasks.spawn(pump(
-                watch(Api::<$type>::all(client.clone()), watcher::Config::default()),
-                Watched::$variant,
-                subscribers.clone(),
-            ));)*
-        };
-    }
-    use k8s_openapi::api::batch::v1::Job;
-    use k8s_openapi::api::coordination::v1::Lease;
-    use k8s_openapi::api::core::v1::{Endpoints, Namespace, Node, Pod, ReplicationController, Service, ServiceAccount};
-    with_kinds!(spawn);
-    let root_ca = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
-    tasks.spawn(pump(watch(Api::<ConfigMap>::all(client.clone()), root_ca), Watched::RootCa, subscribers.clone()));
-    for resource in metadata_only {
-        let kind = ApiResource {
-            group: resource.group.to_string(),
-            version: resource.version.to_string(),
-            api_version: resource.api_version(),
-            kind: resource.kind.to_string(),
-            plural: resource.plural.to_string(),
-        };
-        let api = Api::<PartialObjectMeta<DynamicObject>>::all_with(client.clone(), &kind);
-        let resource = resource.clone();
-        let events = watch(api, watcher::Config::default()).map(|event| event.map(to_partial));
-        tasks.spawn(pump_feed(events, move |feed| Watched::Other(resource.clone(), feed), subscribers.clone()));
-    }
-}
-
-fn to_partial(event: Event<PartialObjectMeta<DynamicObject>>) -> Event<Partial> {
-    let partial = |object: PartialObjectMeta<DynamicObject>| {
-        let mut metadata = object.metadata;
-        metadata.managed_fields = None;
-        Partial { metadata }
+/// Watches all kinds that are cached in full.
+pub fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>) {
+    let mut watch = |resource: &Resource, config: watcher::Config, read: Read| {
+        let api = Api::<Untyped>::all_with(client.clone(), resource);
+        tasks.spawn(pump(watcher::watcher(api, config), read, subscribers.clone()));
     };
-    match event {
-        Event::Apply(object) => Event::Apply(partial(object)),
-        Event::Delete(object) => Event::Delete(partial(object)),
-        Event::Init => Event::Init,
-        Event::InitApply(object) => Event::InitApply(partial(object)),
-        Event::InitDone => Event::InitDone,
+    macro_rules! watch_all {
+        ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+            $(watch(&$resource, watcher::Config::default(), |event| Ok(Watched::$variant(read(event)?)));)*
+        };
     }
+    with_kinds!(watch_all);
+    let root_ca = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
+    watch(&Resource::CONFIG_MAP, root_ca, |event| Ok(Watched::RootCa(read(event)?)));
+    let tokens = watcher::Config::default().fields(&format!("type={TOKEN_SECRET}"));
+    watch(&Resource::SECRET, tokens, |event| Ok(Watched::TokenSecret(read(event)?)));
 }
 
-async fn pump<K>(
-    events: impl Stream<Item = watcher::Result<Event<K>>> + Send,
-    wrap: impl Fn(WatchEvent<K>) -> Watched + Send,
+/// Watches the metadata of a kind.
+pub fn watch_metadata(
+    client: &Client,
+    resource: &Resource,
     subscribers: Subscribers,
-) where
-    K: ResourceExt + DeserializeOwned + Clone + Debug + Send + Sync + 'static,
-{
-    let events = events.map(|event| event.map(|e| e.modify(|object| object.managed_fields_mut().clear())));
-    pump_feed(events, wrap, subscribers).await;
+) -> impl Future<Output = ()> + Send + use<> {
+    let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
+    let resource = resource.clone();
+    let read = move |event| Ok(Watched::Other(resource.clone(), map(event, |object| Ok(to_partial(object)))?));
+    pump(watcher::watcher(api, watcher::Config::default()), read, subscribers)
 }
 
-async fn pump_feed<K: Debug>(
-    events: impl Stream<Item = watcher::Result<Event<K>>> + Send,
-    wrap: impl Fn(WatchEvent<K>) -> Watched + Send,
+fn to_partial(object: PartialObjectMeta<Untyped>) -> Partial {
+    Partial { metadata: ObjectMeta { managed_fields: None, ..object.metadata } }
+}
+
+type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
+
+fn read<K: kube::Resource + DeserializeOwned>(event: Event<Untyped>) -> serde_json::Result<WatchEvent<K>> {
+    map(event, Untyped::read)
+}
+
+fn map<T, K>(event: Event<T>, convert: impl Fn(T) -> serde_json::Result<K>) -> serde_json::Result<WatchEvent<K>> {
+    let convert = |object| convert(object).map(Arc::new);
+    Ok(match event {
+        Event::Apply(object) => WatchEvent::Apply(convert(object)?),
+        Event::Delete(object) => WatchEvent::Delete(convert(object)?),
+        Event::Init => WatchEvent::Init,
+        Event::InitApply(object) => WatchEvent::InitApply(convert(object)?),
+        Event::InitDone => WatchEvent::InitDone,
+    })
+}
+
+async fn pump<T>(
+    events: impl Stream<Item = watcher::Result<Event<T>>> + Send,
+    read: impl Fn(Event<T>) -> serde_json::Result<Watched> + Send,
     subscribers: Subscribers,
 ) {
     let events = events.backoff(WatchBackoff::default());
     let mut events = std::pin::pin!(events);
     while let Some(event) = events.next().await {
-        let feed = match event {
-            Ok(Event::Apply(object)) => WatchEvent::Apply(Arc::new(object)),
-            Ok(Event::Delete(object)) => WatchEvent::Delete(Arc::new(object)),
-            Ok(Event::Init) => WatchEvent::Init,
-            Ok(Event::InitApply(object)) => WatchEvent::InitApply(Arc::new(object)),
-            Ok(Event::InitDone) => WatchEvent::InitDone,
+        let watched = match event.map(&read) {
+            Ok(Ok(watched)) => watched,
+            Ok(Err(error)) => {
+                tracing::error!(%error, "cannot read a watched object");
+                continue;
+            }
             Err(error) => {
-                tracing::debug!(kind = std::any::type_name::<K>(), %error, "watch failed, restarting");
+                tracing::debug!(%error, "watch failed, restarting");
                 continue;
             }
         };
-        if !subscribers.send(wrap(feed)).await {
+        if !subscribers.send(watched).await {
             return;
         }
     }
@@ -126,7 +132,7 @@ async fn pump_feed<K: Debug>(
 
 /// Starts at 50 ms, because most interruptions are short leader changes, and doubles up to 5 s.
 #[derive(Debug)]
-struct WatchBackoff(Duration);
+pub(super) struct WatchBackoff(Duration);
 
 impl Default for WatchBackoff {
     fn default() -> Self {

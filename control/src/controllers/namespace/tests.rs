@@ -23,9 +23,9 @@ fn object(kind: &str, name: &str, is_terminating: bool) -> Value {
 }
 
 fn decided(objects: impl IntoIterator<Item = Value>) -> Vec<String> {
-    let controller = Namespaces::new(vec![Resource::POD, Resource::EVENT]);
-    let cluster = Cluster::default().with(objects);
-    let plan = controller.reconcile(&cluster, &Key::cluster("a"), &Attempt::default(), now());
+    let mut cluster = Cluster::default().with(objects);
+    cluster.namespaced_kinds = Some(vec![Resource::POD, Resource::EVENT]);
+    let plan = Namespaces.reconcile(&cluster, &Key::cluster("a"), &Attempt::default(), now());
     let lines = plan.actions().map(|action| match action {
         Action::Delete { target, .. } => format!("delete {}", target.key.name),
         Action::RequireEmpty { resource, .. } => format!("require no {}", resource.plural),
@@ -72,6 +72,6 @@ fn a_deleted_object_triggers_its_terminating_namespace() {
     let mut cluster = Cluster::default().with([terminating(), object("Pod", "p", false)]);
     let changed = cluster.record_removal(&Resource::POD, &Key::new("a", "p"), "uid-p", now());
     let mut keys = Vec::new();
-    changed.iter().for_each(|c| Namespaces::new(Vec::new()).affected(&cluster, c, &mut keys));
+    changed.iter().for_each(|c| Namespaces.affected(&cluster, c, &mut keys));
     assert_eq!(keys, [Key::cluster("a")]);
 }

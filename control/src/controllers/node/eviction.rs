@@ -4,24 +4,27 @@
 //! agent of an unreachable node cannot confirm that deletion, so the pod is removed after a while. Upstream leaves that
 //! last step to an administrator, because the container may still be running on a partitioned node. Here it is safe,
 //! because an agent that reconnects stops all pods that the API no longer has. Pods of a StatefulSet must never run
-//! twice, so they wait for an administrator here as well.
+//! twice, so they are removed when the node's lease has expired: the node has ended them by then.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::admission::default_toleration_seconds::DEFAULT_TOLERATION_S;
 
 use super::health::ready_status;
 use super::{NOT_READY, OUT_OF_SERVICE, UNREACHABLE};
-use crate::catalog::pod::admission::DEFAULT_TOLERATION_S;
 use crate::controllers::ControllersConfig;
 use crate::controllers::controller::Controller;
 use crate::controllers::informers::cache::Index;
-use crate::controllers::informers::{Changed, Cluster};
+use crate::controllers::informers::{Changed, Cluster, NODE_LEASES};
 use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Attempt, EventRecord, Plan};
-use crate::controllers::pods;
 use crate::controllers::resource::{Key, Resource};
+use crate::controllers::{limits, pods};
+
+/// Marks the Lease of a node that ends its exclusive pods when the lease expires.
+const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
 
 #[derive(Debug)]
 pub struct Evictions {
@@ -65,7 +68,7 @@ impl Controller for Evictions {
         let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
         let Some(node) = node else { return Plan::nothing() };
         if pod.is_terminating() {
-            return self.remove(pod, node, now);
+            return self.remove(cluster, pod, node, now);
         }
         if pods::is_finished(pod) {
             return Plan::nothing();
@@ -110,7 +113,7 @@ impl Evictions {
     }
 
     /// Removes a terminating pod that no agent will confirm as stopped.
-    fn remove(&self, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
+    fn remove(&self, cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
         let taints = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
         let added = |key: &str| {
             let taint = taints.iter().find(|t| t.key == key && (t.effect == "NoExecute" || key == OUT_OF_SERVICE))?;
@@ -121,13 +124,27 @@ impl Evictions {
             return Plan::one(pods::force_delete(pod));
         }
         let (Some(wait), Some(since)) = (self.force_remove_after, added(UNREACHABLE)) else { return Plan::nothing() };
-        if ready_status(node) != "Unknown" || pod.owners().iter().any(|o| o.kind == "StatefulSet") {
+        if ready_status(node) != "Unknown" {
             return Plan::nothing();
         }
-        let deleted = pod.metadata.deletion_timestamp.as_ref().map_or(now, |t| t.0);
-        let due = deleted.max(since) + wait;
+        let due = if pod.owners().iter().any(|owner| owner.kind == "StatefulSet") {
+            let Some(ended) = exclusive_pods_ended_at(cluster, node) else { return Plan::nothing() };
+            ended
+        } else {
+            let deleted = pod.metadata.deletion_timestamp.as_ref().map_or(now, |t| t.0);
+            deleted.max(since) + wait
+        };
         if due <= now { Plan::one(pods::force_delete(pod)) } else { Plan { wake_at: Some(due), ..Plan::nothing() } }
     }
+}
+
+/// When an unreachable node has ended its pods that must not run twice; `None` if it never does.
+fn exclusive_pods_ended_at(cluster: &Cluster, node: &Node) -> Option<Timestamp> {
+    let lease = cluster.leases.get(&Key::new(NODE_LEASES, node.name()))?;
+    lease.annotation(ENDS_PODS).filter(|value| *value == "true")?;
+    let duration = u64::try_from(lease.spec.as_ref()?.lease_duration_seconds?).ok()?;
+    // The node counts from before the renewal that we have seen.
+    Some(cluster.heartbeat(node.name())?.seen_at + Duration::from_secs(duration) + limits::POD_END_TIME)
 }
 
 /// Whether the toleration matches the taint.

@@ -179,8 +179,14 @@ fn a_deleted_pod_on_a_failed_node_is_removed_without_its_agent() {
     let mut ordered = deleted;
     ordered["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "s", "uid": "s"}]);
-    let cluster = Cluster::default().with([node("failed", "Unknown", unreachable(0)), pod(ordered.clone())]);
-    assert_eq!(eviction(&cluster, at(9999)), Plan::nothing(), "waits for an administrator");
+    let mut cluster = Cluster::default().with([node("failed", "Unknown", unreachable(0)), pod(ordered.clone())]);
+    assert_eq!(eviction(&cluster, at(9999)), Plan::nothing(), "may still run, so it waits for an administrator");
+    let mut lease = lease("failed", 2, 10);
+    lease["metadata"]["annotations"] = json!({"kontiki/ends-exclusive-pods": "true"});
+    lease["spec"]["leaseDurationSeconds"] = 20.into();
+    cluster.put(lease, at(11));
+    assert_eq!(eviction(&cluster, at(31)).wake_at, Some(at(33)), "the node ends it within 2 s after the lease");
+    assert_eq!(summary(&eviction(&cluster, at(33))), ["delete Some(0)"]);
     let out = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute", "timeAdded": stamp(0)}]);
     let cluster = Cluster::default().with([node("failed", "Unknown", out), pod(ordered)]);
     assert_eq!(summary(&eviction(&cluster, now())), ["delete Some(0)"], "the taint is set by an administrator");

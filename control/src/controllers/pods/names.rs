@@ -4,6 +4,7 @@
 //! the highest counter among the cached pods, so two leaders with the same or a stale cache choose the same names, and
 //! the API rejects the duplicates. With random suffixes, they would create twice as many pods as wanted.
 
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sha2::{Digest, Sha256};
 
 /// Upstream's alphabet for generated names, without vowels and ambiguous characters.
@@ -12,6 +13,17 @@ const LENGTH: usize = 5;
 const VALUES: u64 = 27 * 27 * 27 * 27 * 27;
 /// Pod names are also host names, which must be DNS labels.
 const LABEL_LENGTH_MAX: usize = 63;
+
+/// Characters of a template's hash.
+const HASH_LENGTH: usize = 10;
+
+/// A short hash of a pod template. `collisions` yields another one when the name made from it is taken.
+#[must_use]
+pub fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
+    let text = serde_json::to_vec(template).expect("a template can be written as JSON");
+    let digest = Sha256::new().chain_update(text).chain_update(collisions.to_be_bytes()).finalize();
+    digest.iter().take(HASH_LENGTH).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
+}
 
 /// Name generator for the pods of one owner.
 #[derive(Clone, Debug)]

@@ -1,5 +1,7 @@
 use serde_json::{Value, json};
 
+use k8s_openapi::api::core::v1::ReplicationController;
+
 use super::*;
 use crate::controllers::informers::fixture::{at, now, stamp};
 
@@ -33,7 +35,7 @@ fn ready_since(seconds: i64) -> Value {
 }
 
 fn planned(cluster: &Cluster, attempt: &Attempt) -> Plan {
-    Replication.reconcile(cluster, &Key::new("a", "web"), attempt, now())
+    Replication::<ReplicationController>::default().reconcile(cluster, &Key::new("a", "web"), attempt, now())
 }
 
 /// One line for each action, without the names of new pods.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::{At, Continue, ListOptions, WatchOptions};
+use kontiki_schema::status::ApiError;
+
 use super::Api;
-use crate::catalog::Kind;
 use crate::io::etcd::StoreFailure;
 use crate::io::watch_cache::{Entry, Filter, Watcher};
 use crate::limits;
-use crate::status::ApiError;
-use crate::verbs::list::{At, Continue, ListOptions, WatchOptions};
 
 /// A page of a list.
 #[derive(Debug)]
@@ -31,7 +32,7 @@ impl Api {
     /// Lists objects.
     pub async fn list(
         &self,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         options: &ListOptions,
     ) -> Result<List, ApiError> {
@@ -72,7 +73,7 @@ impl Api {
     /// Lists from the store at a revision; 0 for the latest.
     async fn list_at(
         &self,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         options: &ListOptions,
         start: &str,
@@ -100,11 +101,10 @@ impl Api {
                 list.revision = page.revision;
             }
             let mut rest = page.remaining;
-            let mut stored = page.items.into_iter();
-            for stored in stored.by_ref() {
-                let key = String::from_utf8_lossy(&stored.key).into_owned();
-                from = format!("{key}\0");
-                let entry = Entry::from_stored(kind, &key, &stored.value, stored.mod_revision);
+            let entries = self.inner.converter.entries(kind, &page.items).await?;
+            let mut stored = page.items.into_iter().zip(entries);
+            for (stored, entry) in stored.by_ref() {
+                from = format!("{}\0", String::from_utf8_lossy(&stored.key));
                 list.items.extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
                 if limit > 0 && list.items.len() == limit {
                     break;
@@ -126,7 +126,7 @@ impl Api {
     /// Starts a watch.
     pub async fn watch(
         &self,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         options: &WatchOptions,
     ) -> Result<WatchStart, ApiError> {

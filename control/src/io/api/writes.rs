@@ -1,16 +1,87 @@
-//! Creates, updates and deletes objects.
+//! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults, let admission complete
+//! the object, set defaults again, validate, let admission check the result, and store it. After a conflict, all of them
+//! run again.
 
+use std::sync::Arc;
+
+use kontiki_kinds::admission::{Attributes, Operation, Warnings};
+use kontiki_kinds::catalog::{Context, Kind, User};
+use kontiki_kinds::verbs::{
+    self, DeleteOptions, Deletion, NamespaceState, Target, Update, check_namespace, meta, set_meta,
+};
+use kontiki_schema::apply;
+use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::{Api, ObjectKey, core_kind};
-use crate::admission::{Operation, node_restriction};
-use crate::catalog::{Context, Kind, User};
+use super::{Api, ObjectKey};
 use crate::io::clock;
-use crate::io::etcd::Written;
-use crate::io::watch_cache::encode;
+use crate::io::conversion::is_outdated;
+use crate::io::etcd::{Precondition, Written};
 use crate::limits;
-use crate::status::ApiError;
-use crate::verbs::{self, DeleteOptions, Deletion, NamespaceState, Target, Update, check_namespace, meta, set_meta};
+
+/// Who writes, and how.
+#[derive(Clone, Debug, Default)]
+pub struct WriteOptions {
+    pub user: User,
+    /// Recorded in managedFields.
+    pub manager: String,
+    /// The written object comes from [`apply::apply`], which has recorded its manager.
+    pub is_apply: bool,
+    /// Empty for the object itself.
+    pub subresource: String,
+    /// Decide, but do not store.
+    pub dry_run: bool,
+    pub warnings: Warnings,
+}
+
+impl WriteOptions {
+    /// A write of the API server itself, unless another manager is set.
+    #[must_use]
+    pub fn of(user: User) -> Self {
+        Self { user, manager: "kube-apiserver".to_owned(), ..Self::default() }
+    }
+
+    /// The writer as managedFields names it.
+    #[must_use]
+    pub fn writer<'a>(&'a self, kind: &Kind, api_version: &'a str, now: &'a str) -> apply::Writer<'a> {
+        let resets = match self.subresource.as_str() {
+            "" if kind.subresource("status").is_some() => apply::Writer::MAIN_RESETS,
+            "status" => apply::Writer::STATUS_RESETS,
+            _ => &[],
+        };
+        let Self { manager, subresource, .. } = self;
+        apply::Writer { manager, api_version, subresource, now, resets }
+    }
+
+    fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
+        if !self.is_apply {
+            apply::track_update(kind.type_ref(), old, new, &self.writer(kind, &kind.api_version(), now));
+        }
+    }
+
+    fn attributes<'a>(&'a self, operation: Operation, key: ObjectKey<'a>, old: Option<&'a Value>) -> Attributes<'a> {
+        Attributes {
+            operation,
+            kind: key.kind,
+            subresource: &self.subresource,
+            namespace: key.namespace,
+            name: key.name,
+            user: &self.user,
+            old,
+            dry_run: self.dry_run,
+            warnings: &self.warnings,
+        }
+    }
+}
+
+/// The right to allocate, until it is dropped.
+#[derive(Default)]
+struct Turn<'a> {
+    /// Excludes other writes of this server.
+    _here: Option<tokio::sync::MutexGuard<'a, ()>>,
+    /// Fails if another server was faster.
+    precondition: Option<Precondition>,
+}
 
 /// Result of a deletion.
 #[derive(Debug)]
@@ -22,21 +93,27 @@ pub enum Removed {
 }
 
 impl Api {
-    /// Creates an object. For `generateName`, retries with new suffixes while the name is taken.
+    /// Creates an object. For `generateName`, retries with new suffixes while the name is taken. Also retries when another
+    /// server allocates at the same time.
     pub async fn create(
         &self,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         body: Value,
-        user: &User,
-        dry_run: bool,
+        options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let generated = meta(&body, "name").is_empty() && !meta(&body, "generateName").is_empty();
-        let tries = if generated { limits::GENERATED_NAME_TRIES_MAX } else { 1 };
+        let competes = kind.strategy.allocates_exclusively();
+        let tries = match (generated, competes) {
+            (true, _) => limits::GENERATED_NAME_TRIES_MAX,
+            (false, true) => limits::CONFLICT_RETRIES_MAX,
+            (false, false) => 1,
+        };
         let mut refused = None;
         for _ in 0..tries {
-            match self.create_once(kind, namespace, body.clone(), user, dry_run).await {
-                Err(error) if error.reason == "AlreadyExists" => refused = Some(error),
+            match self.create_once(kind, namespace, body.clone(), options).await {
+                Err(error) if generated && error.reason == "AlreadyExists" => refused = Some(error),
+                Err(error) if competes && error.reason == "Conflict" => refused = Some(error),
                 other => return other,
             }
         }
@@ -49,20 +126,23 @@ impl Api {
 
     async fn create_once(
         &self,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         body: Value,
-        user: &User,
-        dry_run: bool,
+        options: &WriteOptions,
     ) -> Result<Value, ApiError> {
-        let ctx = clock::context(user);
-        let mut object = verbs::create(kind, namespace, body, &ctx)?;
-        node_restriction::check_new(user, kind, &object, |node| self.node_uid(node))?;
+        let ctx = clock::context(&options.user);
+        let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
-        let _turn = self.allocate(kind, &mut object, &ctx).await?;
+        let write = options.attributes(Operation::Create, key, None);
+        self.mutate(&write, &mut object).await?;
+        options.track(kind, None, &mut object, &ctx.now);
+        let mut object = verbs::finish_create(kind, object, &ctx)?;
+        self.validate(&write, &object).await?;
+        let turn = self.allocate(kind, &mut object, &ctx).await?;
         for fresh in [false, true, true, true] {
-            let mut preconditions = Vec::new();
+            let mut preconditions = Vec::from_iter(turn.precondition.clone());
             if let Some(namespace) = key.namespace {
                 let (state, precondition) = self.namespace_state(namespace, fresh).await?;
                 // The cache may be stale, so only the store can refuse.
@@ -72,51 +152,47 @@ impl Api {
                 check_namespace(kind, namespace, &name, state)?;
                 preconditions.extend(precondition);
             }
-            if dry_run {
+            if options.dry_run {
                 return self.create_dry(key, object).await;
             }
-            let bytes = checked_size(&object)?;
+            let bytes = self.encode(kind, &object).await?;
             let ttl_s = kind.strategy.storage_ttl_s().unwrap_or(0);
             match self.inner.storage.create(key.storage_key(), bytes, &preconditions, ttl_s).await? {
                 Written::Done(revision) => return Ok(at_revision(object, revision)),
-                Written::Conflict(_) => return Err(ApiError::already_exists(kind.group, kind.resource, &name)),
+                Written::Conflict(_) => return Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
+                Written::PreconditionFailed if turn.precondition.is_some() => {
+                    let why = "other servers keep changing objects of this kind";
+                    return Err(ApiError::conflict(&kind.group, &kind.resource, &name, why));
+                }
                 // The namespace has changed: read it again, from the store.
                 Written::PreconditionFailed => {}
             }
         }
-        Err(ApiError::conflict(kind.group, kind.resource, &name, "its namespace keeps changing"))
-    }
-
-    fn node_uid(&self, name: &str) -> Option<String> {
-        let kind = core_kind("nodes");
-        self.cache(kind).get(name).map(|node| meta(&node.object(), "uid").to_owned())
+        Err(ApiError::conflict(&kind.group, &kind.resource, &name, "its namespace keeps changing"))
     }
 
     async fn create_dry(&self, key: ObjectKey<'_>, object: Value) -> Result<Value, ApiError> {
         match self.read(key).await {
-            Ok(_) => Err(ApiError::already_exists(key.kind.group, key.kind.resource, key.name)),
+            Ok(_) => Err(ApiError::already_exists(&key.kind.group, &key.kind.resource, key.name)),
             Err(error) if error.code == 404 => Ok(object),
             Err(error) => Err(error),
         }
     }
 
-    /// Allocates cluster-wide unique values. Hold the returned guard until the object is written.
-    async fn allocate(
-        &self,
-        kind: &'static Kind,
-        object: &mut Value,
-        ctx: &Context,
-    ) -> Result<Option<tokio::sync::MutexGuard<'_, ()>>, ApiError> {
-        if !kind.strategy.allocates() {
-            return Ok(None);
+    /// Allocates cluster-wide unique values. Keep the turn until the object is written.
+    async fn allocate(&self, kind: &Arc<Kind>, object: &mut Value, ctx: &Context) -> Result<Turn<'_>, ApiError> {
+        if !kind.strategy.allocates(object) {
+            return Ok(Turn::default());
         }
         let turn = self.inner.allocation.lock().await;
         let cache = self.cache(kind);
         cache.wait_for_latest().await?;
+        let unchanged = Precondition::UnchangedSince { prefix: cache.prefix(), revision: cache.revision() };
+        let precondition = Some(unchanged).filter(|_| kind.strategy.allocates_exclusively());
         let existing: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
         let existing: Vec<&Value> = existing.iter().collect();
         kind.strategy.allocate(object, &existing, &self.inner.ranges, ctx)?;
-        Ok(Some(turn))
+        Ok(Turn { _here: Some(turn), precondition })
     }
 
     /// Updates an object. `edit` derives the new object from the current one, and runs again after a conflict. A
@@ -125,24 +201,31 @@ impl Api {
         &self,
         key: ObjectKey<'_>,
         target: Target,
-        user: &User,
-        dry_run: bool,
+        options: &WriteOptions,
         edit: impl Fn(&Value, &Context) -> Result<Value, ApiError>,
     ) -> Result<Value, ApiError> {
         let kind = key.kind;
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let ctx = clock::context(user);
-            let (old, revision) = self.read(key).await?;
-            node_restriction::check_existing(user, kind, &old, Operation::Update)?;
+            let ctx = clock::context(&options.user);
+            let (old, stored) = self.read_stored(key).await?;
+            let revision = stored.mod_revision;
             let new = edit(&old, &ctx)?;
-            let update = verbs::update(kind, key.namespace, &old, new, target, &ctx)?;
-            if let Update::Write(new) | Update::Remove(new) = &update {
-                node_restriction::check_change(user, kind, &old, new)?;
-            }
+            let mut new = verbs::prepare_update(kind, key.namespace, &old, new, target, &ctx)?;
+            let write = options.attributes(Operation::Update, key, Some(&old));
+            self.mutate(&write, &mut new).await?;
+            options.track(kind, Some(&old), &mut new, &ctx.now);
+            let update = match verbs::finish_update(kind, &old, new, target)? {
+                // Storage migrations write objects as they are.
+                Update::Unchanged if is_outdated(kind, &stored) => Update::Write(old.clone()),
+                update => update,
+            };
+            // Also without a change, because the response shows the object.
+            let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { &old };
+            self.validate(&write, checked).await?;
             match update {
                 Update::Unchanged => return Ok(old),
                 Update::Remove(last) => {
-                    if dry_run {
+                    if options.dry_run {
                         return Ok(last);
                     }
                     if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
@@ -150,32 +233,49 @@ impl Api {
                     }
                 }
                 Update::Write(mut new) => {
-                    let _turn = self.allocate(kind, &mut new, &ctx).await?;
-                    if dry_run {
+                    let turn = self.allocate(kind, &mut new, &ctx).await?;
+                    if options.dry_run {
                         return Ok(new);
                     }
-                    let bytes = checked_size(&new)?;
+                    let bytes = self.encode(kind, &new).await?;
                     let ttl_s = kind.strategy.storage_ttl_s().unwrap_or(0);
-                    let written = self.inner.storage.update(key.storage_key(), bytes, revision, ttl_s).await?;
+                    let preconditions = Vec::from_iter(turn.precondition.clone());
+                    let stored = self.inner.storage.update(key.storage_key(), bytes, revision, &preconditions, ttl_s);
+                    let written = stored.await?;
                     if let Written::Done(revision) = written {
                         return Ok(at_revision(new, revision));
                     }
                 }
             }
         }
-        Err(ApiError::stale(kind.group, kind.resource, key.name))
+        Err(ApiError::stale(&kind.group, &kind.resource, key.name))
+    }
+
+    /// Encodes an object for the store, and checks its size.
+    async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
+        let bytes = self.inner.converter.encode(kind, object).await?;
+        if bytes.len() > limits::OBJECT_SIZE_MAX {
+            let why = format!("Request entity too large: limit is {}", limits::OBJECT_SIZE_MAX);
+            return Err(ApiError::new(413, "RequestEntityTooLarge", why));
+        }
+        Ok(bytes)
     }
 
     /// Deletes an object, or marks it for deletion.
-    pub async fn delete(&self, key: ObjectKey<'_>, options: &DeleteOptions, user: &User) -> Result<Removed, ApiError> {
+    pub async fn delete(
+        &self,
+        key: ObjectKey<'_>,
+        deletion: &DeleteOptions,
+        options: &WriteOptions,
+    ) -> Result<Removed, ApiError> {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let ctx = clock::context(user);
+            let ctx = clock::context(&options.user);
             let (old, revision) = self.read(key).await?;
-            node_restriction::check_existing(user, key.kind, &old, Operation::Delete)?;
-            match verbs::delete(key.kind, &old, options, &ctx)? {
+            self.validate(&options.attributes(Operation::Delete, key, Some(&old)), &old).await?;
+            match verbs::delete(key.kind, &old, deletion, &ctx)? {
                 Deletion::Unchanged => return Ok(Removed::Marked(old)),
                 Deletion::Remove(last) => {
-                    if options.dry_run {
+                    if deletion.dry_run {
                         return Ok(Removed::Deleted(last));
                     }
                     if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
@@ -183,17 +283,18 @@ impl Api {
                     }
                 }
                 Deletion::Mark(new) => {
-                    if options.dry_run {
+                    if deletion.dry_run {
                         return Ok(Removed::Marked(new));
                     }
-                    let written = self.inner.storage.update(key.storage_key(), encode(&new), revision, 0).await?;
+                    let bytes = self.inner.converter.encode(key.kind, &new).await?;
+                    let written = self.inner.storage.update(key.storage_key(), bytes, revision, &[], 0).await?;
                     if let Written::Done(revision) = written {
                         return Ok(Removed::Marked(at_revision(new, revision)));
                     }
                 }
             }
         }
-        Err(ApiError::stale(key.kind.group, key.kind.resource, key.name))
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
     }
 }
 
@@ -203,13 +304,4 @@ fn at_revision(mut object: Value, revision: i64) -> Value {
         metadata.sort_keys();
     }
     object
-}
-
-fn checked_size(object: &Value) -> Result<bytes::Bytes, ApiError> {
-    let bytes = encode(object);
-    if bytes.len() > limits::OBJECT_SIZE_MAX {
-        let why = format!("Request entity too large: limit is {}", limits::OBJECT_SIZE_MAX);
-        return Err(ApiError::new(413, "RequestEntityTooLarge", why));
-    }
-    Ok(bytes)
 }

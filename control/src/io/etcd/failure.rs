@@ -1,6 +1,6 @@
 //! Store failures, and their mapping to API errors.
 
-use crate::status::ApiError;
+use kontiki_schema::status::ApiError;
 
 /// A failure of the store. Lost races are not failures: see [`super::Written`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +15,9 @@ pub enum StoreFailure {
     Future,
     #[error("{0}")]
     TooLarge(String),
+    /// A stored object cannot be converted to the requested API version, or a new one to that of the store.
+    #[error("{0}")]
+    Conversion(String),
     #[error("{0}")]
     Internal(String),
 }
@@ -43,6 +46,7 @@ impl From<StoreFailure> for ApiError {
             StoreFailure::Compacted => Self::expired("The resourceVersion for the provided list is too old."),
             StoreFailure::Future => Self::internal(failure),
             StoreFailure::TooLarge(why) => Self::new(413, "RequestEntityTooLarge", why),
+            StoreFailure::Conversion(why) => Self::new(500, "", why),
             StoreFailure::Internal(why) => Self::internal(why),
         }
     }

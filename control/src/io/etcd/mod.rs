@@ -56,11 +56,28 @@ pub enum Written {
     PreconditionFailed,
 }
 
-/// Another key's revision, on which a write depends.
+/// The state of other keys, on which a write depends.
 #[derive(Clone, Debug)]
-pub struct Precondition {
-    pub key: Bytes,
-    pub mod_revision: i64,
+pub enum Precondition {
+    /// The key was last written at this revision.
+    At { key: Bytes, mod_revision: i64 },
+    /// No key with this prefix was written after this revision. Deletions do not count.
+    UnchangedSince { prefix: String, revision: i64 },
+}
+
+impl Precondition {
+    fn compare(&self) -> pb::Compare {
+        match self {
+            Self::At { key, mod_revision } => mod_revision_is(key.clone(), *mod_revision),
+            Self::UnchangedSince { prefix, revision } => pb::Compare {
+                result: CompareResult::Less.into(),
+                target: CompareTarget::Mod.into(),
+                range_end: prefix_end(prefix.as_bytes()),
+                key: prefix.clone().into(),
+                target_union: Some(TargetUnion::ModRevision(revision + 1)),
+            },
+        }
+    }
 }
 
 /// Cheap to clone.
@@ -172,9 +189,10 @@ impl Storage {
         key: impl Into<Bytes>,
         value: impl Into<Bytes>,
         expected: i64,
+        preconditions: &[Precondition],
         ttl_s: i64,
     ) -> Result<Written, StoreFailure> {
-        self.write(key.into(), Some(value.into()), expected, &[], ttl_s).await
+        self.write(key.into(), Some(value.into()), expected, preconditions, ttl_s).await
     }
 
     /// Deletes `key` if it is at `expected`.
@@ -192,7 +210,7 @@ impl Storage {
     ) -> Result<Written, StoreFailure> {
         let lease = if ttl_s > 0 { self.shared_lease(ttl_s).await? } else { 0 };
         let mut compare = vec![mod_revision_is(key.clone(), expected)];
-        compare.extend(preconditions.iter().map(|p| mod_revision_is(p.key.clone(), p.mod_revision)));
+        compare.extend(preconditions.iter().map(Precondition::compare));
         let op = match &value {
             Some(value) => {
                 Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() })

@@ -4,18 +4,23 @@
 //! once the cache has caught up. A node agent can therefore read the secret of a pod that was bound a millisecond ago,
 //! while valid requests rarely wait for the store.
 
+use std::sync::Arc;
+
 use http::HeaderMap;
+use kontiki_kinds::catalog::{User, kind};
+use kontiki_schema::status::ApiError;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::HttpServer;
-use crate::authentication::{Credentials, user};
+use super::ingress_secrets::secret_of;
+use crate::authentication::{Credentials, bearer_token, user};
 use crate::authorization::node::BoundPods;
-use crate::authorization::{Attributes, Decision, authorize, denial, impersonation};
-use crate::catalog::User;
+use crate::authorization::rbac::Policy;
+use crate::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
 use crate::io::api::core_kind;
 use crate::io::clock;
-use crate::status::ApiError;
+use crate::io::watch_cache::WatchCache;
 
 impl HttpServer {
     /// Authenticates a request from the network. Returns its effective user and its credentials.
@@ -24,7 +29,12 @@ impl HttpServer {
         headers: &HeaderMap,
         certificates: &[CertificateDer<'_>],
     ) -> Result<(User, Credentials), ApiError> {
-        let credentials = self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s())?;
+        let foreign = match certificates {
+            [] => self.foreign_credentials(bearer_token(headers)?.unwrap_or_default()).await?,
+            _ => None,
+        };
+        let authenticate = || self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s());
+        let credentials = foreign.map_or_else(authenticate, Ok)?;
         let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
         let Some(impersonation) = impersonation(headers)? else { return Ok((user, credentials)) };
         for request in impersonation.requests() {
@@ -61,21 +71,77 @@ impl HttpServer {
     /// # Errors
     /// 503 or 504 if the decision depends on an unavailable store.
     pub(super) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
-        let decide = || match user::node_name(user) {
-            Some(_) => self.inner.bound_pods.read(|pods| authorize(user, request, pods)),
-            None => authorize(user, request, &BoundPods::default()),
+        let decide = |policy: &Policy| match user::node_name(user) {
+            Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
+            Some(_) => self.inner.bound_pods.read(|pods| match authorize(user, request, policy, pods) {
+                Decision::Allowed => Decision::Allowed,
+                _ if self.reads_certificate(request) => Decision::Allowed,
+                denied => self.read_claim(request).map_or(denied, |(namespace, name)| {
+                    let resource = "persistentvolumeclaims";
+                    let (namespace, name) = (namespace.as_str(), name.as_str());
+                    let claim =
+                        ResourceRequest { verb: "get", resource, namespace, name, ..ResourceRequest::default() };
+                    authorize(user, &Attributes::Resource(claim), policy, pods)
+                }),
+            }),
+            None => authorize(user, request, policy, &BoundPods::default()),
         };
-        match decide() {
-            Decision::Unrelated(_) => {
-                self.inner.api.cache(core_kind("pods")).wait_for_latest().await?;
-                Ok(decide())
+        match decide(&self.inner.api.policy()) {
+            Decision::Allowed => Ok(Decision::Allowed),
+            // A role, a binding or a pod may be missing in the caches.
+            Decision::Denied(_) | Decision::Unrelated(_) => {
+                self.inner.api.wait_for_policy().await?;
+                if user::node_name(user).is_some() && volume_of(request).is_some() {
+                    self.inner.api.cache(core_kind("persistentvolumes")).wait_for_latest().await?;
+                }
+                if user::node_name(user).is_some() && secret_of(request).is_some() {
+                    self.wait_for_ingresses().await?;
+                }
+                if user::node_name(user).is_some() && lists_peers(request) {
+                    self.network_policies().wait_for_latest().await?;
+                }
+                Ok(decide(&self.inner.api.policy()))
             }
-            decision => Ok(decision),
         }
+    }
+
+    /// The claim of the PersistentVolume that the request reads. An agent may read the volumes of its pods' claims.
+    fn read_claim(&self, request: &Attributes<'_>) -> Option<(String, String)> {
+        let volume = self.cached("persistentvolumes", "", volume_of(request)?)?;
+        let claim = &volume["spec"]["claimRef"];
+        Some((claim["namespace"].as_str()?.to_owned(), claim["name"].as_str()?.to_owned()))
+    }
+
+    fn network_policies(&self) -> Arc<WatchCache> {
+        self.inner.api.cache(kind("networking.k8s.io", "networkpolicies"))
     }
 
     fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         let key = if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
         self.inner.api.cache(core_kind(resource)).get(&key).map(|entry| entry.object())
+    }
+}
+
+/// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their labels, so agents may make it
+/// while there is a policy, and only then.
+fn lists_peers(request: &Attributes<'_>) -> bool {
+    let Attributes::Resource(resource) = request else { return false };
+    let ResourceRequest { verb, group, resource, subresource, namespace, name, .. } = *resource;
+    let is_all = group.is_empty() && subresource.is_empty() && namespace.is_empty() && name.is_empty();
+    is_all && matches!(verb, "list" | "watch") && matches!(resource, "pods" | "namespaces")
+}
+
+/// The name of the PersistentVolume that the request reads.
+fn volume_of<'a>(request: &Attributes<'a>) -> Option<&'a str> {
+    match request {
+        Attributes::Resource(ResourceRequest {
+            verb: "get",
+            group: "",
+            resource: "persistentvolumes",
+            subresource: "",
+            name,
+            ..
+        }) => Some(name),
+        _ => None,
     }
 }

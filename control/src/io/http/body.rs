@@ -3,15 +3,17 @@
 use axum::body::Body;
 use bytes::Bytes;
 use http::HeaderMap;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::Query;
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::strict::Decoded;
+use kontiki_schema::{Gvk, protobuf, strict};
 use serde_json::Value;
 use tokio::runtime::RuntimeFlavor;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::negotiate::{Encoding, encoding};
 use crate::limits;
-use crate::schema::{Gvk, protobuf, strict};
-use crate::status::{ApiError, FieldError};
-use crate::verbs::list::Query;
 
 /// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,24 +111,62 @@ pub fn blocking<T>(size: usize, work: impl FnOnce() -> T) -> T {
 /// The length of a YAML body does not bound the work, because aliases expand.
 const YAML_EXPANDS: usize = usize::MAX;
 
-/// Decodes an object. `gvk` follows from the path. Also returns warnings.
+/// Decodes an object of the kind in the path. Also returns warnings.
 ///
 /// # Errors
 /// 400 for an invalid body, 415 for an unknown encoding.
 pub fn object(
     headers: &HeaderMap,
-    gvk: &Gvk,
+    kind: &Kind,
     raw: &[u8],
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    // A protobuf body names its own kind.
+    let gvk = &kind.gvk();
     let decoded = match encoding(headers)? {
+        Encoding::Protobuf if kind.strategy.custom().is_some() => {
+            return Err(ApiError::unsupported_media_type(
+                "the body of the request was in an unknown format - accepted media types include: application/json, \
+                 application/yaml",
+            ));
+        }
+        // A protobuf body names its own kind.
         Encoding::Protobuf => return Ok((blocking(raw.len(), || protobuf::decode(raw))?.1, Vec::new())),
         Encoding::Json => blocking(raw.len(), || strict::check(gvk, raw))?,
         Encoding::Yaml => blocking(YAML_EXPANDS, || strict::check_yaml(gvk, raw))?,
     };
-    let warnings = validation.enforce(gvk, decoded.strict_errors)?;
+    fit(kind, decoded, raw.len(), validation)
+}
+
+/// Brings a decoded object into the form of its kind. Returns it with warnings.
+///
+/// # Errors
+/// 400 for malformed metadata, and for unknown or duplicate fields if validation is strict.
+pub fn fit(
+    kind: &Kind,
+    mut decoded: Decoded,
+    size: usize,
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), ApiError> {
+    let gvk = kind.gvk();
+    // The schema table has pruned the built-in kinds.
+    if let Some(custom) = kind.strategy.custom() {
+        let unknown = blocking(size, || custom.decode(&mut decoded.value));
+        decoded.strict_errors.extend(unknown.map_err(|why| strict::decoding_error(&gvk, &why))?);
+    }
+    let warnings = validation.enforce(&gvk, decoded.strict_errors)?;
     Ok((decoded.value, warnings))
+}
+
+/// Removes and reports the unknown fields of a patched object.
+///
+/// # Errors
+/// 400 for a wrong type.
+pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
+    let gvk = kind.gvk();
+    match kind.strategy.custom() {
+        Some(custom) => custom.decode(object).map_err(|why| strict::decoding_error(&gvk, &why)),
+        None => strict::prune(&gvk, object),
+    }
 }
 
 /// Decodes a document without validating its fields, such as options or a review. An empty body is an empty object.

@@ -1,61 +1,14 @@
 //! API discovery: the served groups, versions and resources, in the legacy and the aggregated format.
 
+use kontiki_kinds::catalog::{Catalog, Kind, Subresource};
+use kontiki_kinds::verbs::group_version;
 use serde_json::{Map, Value, json};
 
-use crate::catalog::{Kind, Subresource, kinds};
-use crate::verbs::group_version;
-
-const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-
-/// A resource that only supports `create` and is not stored.
-struct Review {
-    group: &'static str,
-    version: &'static str,
-    resource: &'static str,
-    singular: &'static str,
-    kind: &'static str,
-    namespaced: bool,
-}
-
-const fn review(
-    group: &'static str,
-    version: &'static str,
-    resource: &'static str,
-    singular: &'static str,
-    kind: &'static str,
-) -> Review {
-    Review { group, version, resource, singular, kind, namespaced: false }
-}
-
-static REVIEWS: [Review; 7] = [
-    review("authentication.k8s.io", "v1", "selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"),
-    review("authentication.k8s.io", "v1beta1", "selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"),
-    review(
-        "authorization.k8s.io",
-        "v1",
-        "selfsubjectaccessreviews",
-        "selfsubjectaccessreview",
-        "SelfSubjectAccessReview",
-    ),
-    review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "selfsubjectrulesreview", "SelfSubjectRulesReview"),
-    review("authentication.k8s.io", "v1", "tokenreviews", "tokenreview", "TokenReview"),
-    review("authorization.k8s.io", "v1", "subjectaccessreviews", "subjectaccessreview", "SubjectAccessReview"),
-    Review {
-        group: "authorization.k8s.io",
-        version: "v1",
-        resource: "localsubjectaccessreviews",
-        singular: "localsubjectaccessreview",
-        kind: "LocalSubjectAccessReview",
-        namespaced: true,
-    },
-];
+use super::aggregation::Remote;
 
 /// All pairs of group and version. The core group comes first, the others in order of registration.
-fn group_versions() -> Vec<(&'static str, &'static str)> {
-    let all = kinds().iter().map(|k| (k.group, k.version)).chain(REVIEWS.iter().map(|r| (r.group, r.version)));
-    let mut pairs = unique(all);
-    pairs.sort_by_key(|(group, _)| !group.is_empty());
-    pairs
+fn group_versions(catalog: &Catalog) -> Vec<(&str, &str)> {
+    unique(catalog.kinds().iter().map(|kind| (kind.group.as_str(), kind.version.as_str())))
 }
 
 fn unique<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
@@ -68,35 +21,53 @@ fn unique<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     unique
 }
 
-fn groups() -> Vec<&'static str> {
-    unique(group_versions().into_iter().map(|(group, _)| group))
+fn groups(catalog: &Catalog) -> Vec<&str> {
+    unique(group_versions(catalog).into_iter().map(|(group, _)| group))
 }
 
-fn versions(group: &str) -> Vec<&'static str> {
-    group_versions().into_iter().filter(|(g, _)| *g == group).map(|(_, version)| version).collect()
+fn versions<'a>(catalog: &'a Catalog, group: &str) -> Vec<&'a str> {
+    group_versions(catalog).into_iter().filter(|(g, _)| *g == group).map(|(_, version)| version).collect()
 }
 
 /// `/api`.
 #[must_use]
-pub fn core_versions(address: &str) -> Value {
+pub fn core_versions(catalog: &Catalog, address: &str) -> Value {
     json!({
         "kind": "APIVersions",
-        "versions": versions(""),
+        "versions": versions(catalog, ""),
         "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
     })
 }
 
 /// `/apis`.
 #[must_use]
-pub fn group_list() -> Value {
-    let groups: Vec<Value> = groups().into_iter().filter(|g| !g.is_empty()).filter_map(group).collect();
+pub fn group_list(catalog: &Catalog, remote: &[Remote]) -> Value {
+    let groups: Vec<Value> =
+        groups(catalog).into_iter().filter(|g| !g.is_empty()).filter_map(|name| group(catalog, name)).collect();
+    let mut groups = groups;
+    for Remote { group, version, .. } in remote {
+        let version = json!({"groupVersion": group_version(group, version), "version": version});
+        match groups.iter_mut().find(|known| known["name"] == group.as_str()) {
+            Some(known) => set_version(known, version),
+            None => groups.push(json!({"name": group, "versions": [version], "preferredVersion": version})),
+        }
+    }
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
+}
+
+/// Adds a version that another server serves. It replaces our own, such as that of `metrics.k8s.io`.
+fn set_version(group: &mut Value, version: Value) {
+    let versions = group["versions"].as_array_mut().expect("groups have versions");
+    match versions.iter_mut().find(|known| known["version"] == version["version"]) {
+        Some(known) => *known = version,
+        None => versions.push(version),
+    }
 }
 
 /// `/apis/<group>`.
 #[must_use]
-pub fn group(name: &str) -> Option<Value> {
-    let versions: Vec<Value> = versions(name)
+pub fn group(catalog: &Catalog, name: &str) -> Option<Value> {
+    let versions: Vec<Value> = versions(catalog, name)
         .into_iter()
         .map(|version| json!({"groupVersion": group_version(name, version), "version": version}))
         .collect();
@@ -108,17 +79,11 @@ pub fn group(name: &str) -> Option<Value> {
 
 /// `/api/v1`, `/apis/<group>/<version>`.
 #[must_use]
-pub fn resource_list(group: &str, version: &str) -> Option<Value> {
+pub fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
-    for kind in kinds().iter().filter(|k| k.group == group && k.version == version) {
+    for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
         resources.push(legacy(kind));
         resources.extend(kind.subresources.iter().map(|sub| legacy_subresource(kind, sub)));
-    }
-    for review in REVIEWS.iter().filter(|r| r.group == group && r.version == version) {
-        resources.push(json!({
-            "name": review.resource, "singularName": review.singular, "namespaced": review.namespaced,
-            "kind": review.kind, "verbs": ["create"],
-        }));
     }
     if resources.is_empty() {
         return None;
@@ -131,8 +96,8 @@ pub fn resource_list(group: &str, version: &str) -> Option<Value> {
 
 fn legacy(kind: &Kind) -> Value {
     let mut resource = json!({
-        "name": kind.resource, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
-        "verbs": VERBS,
+        "name": &kind.resource, "singularName": &kind.singular, "namespaced": kind.namespaced, "kind": &kind.kind,
+        "verbs": kind.verbs,
     });
     names(&mut resource, kind);
     resource
@@ -149,29 +114,29 @@ fn names(resource: &mut Value, kind: &Kind) {
 
 fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
     let mut resource = Map::new();
-    resource.insert("name".into(), format!("{}/{}", kind.resource, sub.name).into());
+    resource.insert("name".into(), format!("{}/{}", &kind.resource, &sub.name).into());
     resource.insert("singularName".into(), "".into());
     resource.insert("namespaced".into(), kind.namespaced.into());
-    if (sub.group, sub.version) != (kind.group, kind.version) {
-        resource.insert("group".into(), sub.group.into());
-        resource.insert("version".into(), sub.version.into());
+    if (&sub.group, &sub.version) != (&kind.group, &kind.version) {
+        resource.insert("group".into(), sub.group.as_str().into());
+        resource.insert("version".into(), sub.version.as_str().into());
     }
-    resource.insert("kind".into(), sub.kind.into());
+    resource.insert("kind".into(), sub.kind.as_str().into());
     resource.insert("verbs".into(), json!(sub.verbs));
     Value::Object(resource)
 }
 
 /// Aggregated discovery of `/api` (`core`) or `/apis`.
 #[must_use]
-pub fn aggregated(version: &str, core: bool) -> Value {
-    let items: Vec<Value> = groups()
+pub fn aggregated(catalog: &Catalog, version: &str, core: bool, remote: &[Remote]) -> Value {
+    let mut items: Vec<Value> = groups(catalog)
         .into_iter()
         .filter(|group| group.is_empty() == core)
         .map(|group| {
-            let versions: Vec<Value> = versions(group)
+            let versions: Vec<Value> = versions(catalog, group)
                 .into_iter()
                 .map(|version| {
-                    let resources = aggregated_resources(group, version);
+                    let resources = aggregated_resources(catalog, group, version);
                     json!({"version": version, "resources": resources, "freshness": "Current"})
                 })
                 .collect();
@@ -179,21 +144,27 @@ pub fn aggregated(version: &str, core: bool) -> Value {
             json!({"metadata": metadata, "versions": versions})
         })
         .collect();
+    for each in remote {
+        match items.iter_mut().find(|known| known["metadata"]["name"] == each.group.as_str()) {
+            Some(known) => set_version(known, each.aggregated()),
+            None => items.push(json!({"metadata": {"name": each.group}, "versions": [each.aggregated()]})),
+        }
+    }
     json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {},
         "items": items,
     })
 }
 
-fn aggregated_resources(group: &str, version: &str) -> Vec<Value> {
+fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Value> {
     let mut resources = Vec::new();
-    for kind in kinds().iter().filter(|k| k.group == group && k.version == version) {
+    for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
         let mut resource = json!({
-            "resource": kind.resource,
-            "responseKind": response_kind(kind.group, kind.version, kind.kind),
+            "resource": &kind.resource,
+            "responseKind": response_kind(&kind.group, &kind.version, &kind.kind),
             "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
-            "singularResource": kind.singular,
-            "verbs": VERBS,
+            "singularResource": &kind.singular,
+            "verbs": kind.verbs,
         });
         names(&mut resource, kind);
         if !kind.subresources.is_empty() {
@@ -202,8 +173,8 @@ fn aggregated_resources(group: &str, version: &str) -> Vec<Value> {
                 .iter()
                 .map(|sub| {
                     json!({
-                        "subresource": sub.name,
-                        "responseKind": response_kind(sub.group, sub.version, sub.kind),
+                        "subresource": &sub.name,
+                        "responseKind": response_kind(&sub.group, &sub.version, &sub.kind),
                         "verbs": sub.verbs,
                     })
                 })
@@ -211,15 +182,6 @@ fn aggregated_resources(group: &str, version: &str) -> Vec<Value> {
             resource["subresources"] = Value::Array(subresources);
         }
         resources.push(resource);
-    }
-    for review in REVIEWS.iter().filter(|r| r.group == group && r.version == version) {
-        resources.push(json!({
-            "resource": review.resource,
-            "responseKind": response_kind(review.group, review.version, review.kind),
-            "scope": if review.namespaced { "Namespaced" } else { "Cluster" },
-            "singularResource": review.singular,
-            "verbs": ["create"],
-        }));
     }
     resources
 }

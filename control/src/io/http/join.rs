@@ -10,12 +10,14 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_kinds::catalog::User;
+use kontiki_rules::names;
+use kontiki_schema::status::ApiError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{HandlerResult, HttpServer, respond};
 use crate::authentication::user;
-use crate::catalog::{User, name_rules};
 use crate::io::api::{ObjectKey, core_kind};
 use crate::io::bootstrap::SERVERS;
 use crate::io::join::messages::{AgentGrant, JoinRequest, Machine, RenewRequest, ServerGrant, Servers};
@@ -23,7 +25,6 @@ use crate::io::pki::{ClusterPki, PkiError, ServerKeys};
 use crate::join::members::{self, Member, Step};
 use crate::join::{Role, token};
 use crate::limits::JOINING_NODE_NAME_MAX;
-use crate::status::ApiError;
 
 /// Keys that a server needs to admit other machines.
 pub struct JoinConfig {
@@ -61,7 +62,7 @@ impl HttpServer {
 
     async fn join_agent(&self, bootstrap: &str, node_name: &str, request: &str) -> HandlerResult {
         self.admit(bootstrap, Role::Agent, node_name).await?;
-        if node_name.len() > JOINING_NODE_NAME_MAX || name_rules::dns1123_subdomain(node_name).is_some() {
+        if node_name.len() > JOINING_NODE_NAME_MAX || names::dns1123_subdomain(node_name).is_some() {
             let why = format!(
                 "invalid node name {node_name:?}: use up to {JOINING_NODE_NAME_MAX} lower-case letters, digits, \
                  '-' and '.' (--node-name)"

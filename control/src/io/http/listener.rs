@@ -7,20 +7,21 @@ use std::task::Poll;
 
 use axum::body::Body;
 use http::header::{CONNECTION, HeaderValue};
-use http::{Request, Response, Version};
+use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
+use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use super::{HttpServer, Peer, respond, route};
+use super::{HttpServer, Peer, connect, respond, route};
 use crate::limits;
-use crate::status::ApiError;
 
 const TIMEOUTS: Timeouts = Timeouts {
     first_request: limits::FIRST_REQUEST_TIMEOUT,
@@ -33,7 +34,7 @@ impl HttpServer {
     pub async fn serve(self, listener: TcpListener, tls: Arc<ServerConfig>, shutdown: CancellationToken) {
         let acceptor = TlsAcceptor::from(tls);
         let gate = Gate::new(Limits::of_process());
-        let connections = tokio_util::task::TaskTracker::new();
+        let connections = TaskTracker::new();
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => break,
@@ -43,7 +44,8 @@ impl HttpServer {
                 Ok((stream, peer)) => {
                     // Close the connection at once if there is no room, rather than leave it in the kernel's queue.
                     let Some(place) = gate.enter(Some(peer.ip())) else { continue };
-                    connections.spawn(connection(self.clone(), acceptor.clone(), stream, place, shutdown.clone()));
+                    let upgrades = Upgrades { running: connections.clone(), shutdown: shutdown.clone() };
+                    connections.spawn(connection(self.clone(), acceptor.clone(), stream, place, upgrades));
                 }
                 Err(error) => {
                     // Probably out of file descriptors. Retrying at once would fail again.
@@ -58,13 +60,21 @@ impl HttpServer {
     }
 }
 
+/// Connections that have become something else than HTTP. They keep their place at the gate, and end at shutdown.
+#[derive(Clone)]
+struct Upgrades {
+    running: TaskTracker,
+    shutdown: CancellationToken,
+}
+
 async fn connection(
     server: HttpServer,
     acceptor: TlsAcceptor,
     stream: TcpStream,
     place: Arc<Place>,
-    shutdown: CancellationToken,
+    upgrades: Upgrades,
 ) {
+    let shutdown = upgrades.shutdown.clone();
     let _ = stream.set_nodelay(true);
     let stream = GuardedIo::new(stream, place.clone());
     let handshake = tokio::select! {
@@ -82,12 +92,13 @@ async fn connection(
     let service = {
         let place = place.clone();
         hyper::service::service_fn(move |request| {
-            let response = handle(server.clone(), peer.clone(), place.clone(), request);
+            let response = handle(server.clone(), peer.clone(), place.clone(), upgrades.clone(), request);
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
-    let connection = builder().serve_connection(TokioIo::new(stream), service).into_owned();
-    if let Err(error) = place.drive(connection, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT).await {
+    let connection = builder().serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    if let Err(error) = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT).await {
         tracing::debug!(%error, "connection failed");
     }
 }
@@ -97,15 +108,25 @@ async fn handle(
     server: HttpServer,
     peer: Peer,
     place: Arc<Place>,
-    request: Request<Incoming>,
+    upgrades: Upgrades,
+    mut request: Request<Incoming>,
 ) -> Response<ResponseBody<Body>> {
     let counted = place.request();
     let is_http2 = request.version() == Version::HTTP_2;
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
-    let response = match is_probe || place.may_work() {
+    let client = hyper::upgrade::on(&mut request);
+    let mut response = match is_probe || place.may_work() {
         true => server.handle(request.map(Body::new), peer).await,
         false => overloaded(is_http2),
     };
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let splicing = connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown);
+        let counted = place.request();
+        upgrades.running.spawn(async move {
+            splicing.await;
+            drop(counted);
+        });
+    }
     match count(response, counted).await {
         Ok(response) => response,
         Err(NoMemory) => count(overloaded(is_http2), place.request()).await.expect("the error response is small"),

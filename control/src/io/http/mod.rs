@@ -5,18 +5,31 @@
 //! In-process clients skip only authentication, so controllers see the same API as everyone else.
 
 mod access;
+mod agents;
+mod aggregation;
+mod apply;
 mod body;
+mod connect;
 mod discovery;
+mod eviction;
+mod health;
+mod ingress_secrets;
 mod join;
 mod listener;
 mod log;
+mod metrics;
 mod negotiate;
 mod objects;
+mod outgoing;
+mod protobuf;
+mod providers;
+mod proxy;
 mod respond;
 mod reviews;
 mod route;
 mod seats;
 mod subresources;
+mod usage;
 mod watch;
 
 use std::panic::AssertUnwindSafe;
@@ -30,25 +43,32 @@ use http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH, VARY,
 };
 use http::{Method, Request, Response, StatusCode, Uri};
+use kontiki_kinds::admission::Warnings;
+use kontiki_kinds::catalog::{Catalog, User};
+use kontiki_kinds::verbs::list::{Query, flag};
+use kontiki_kinds::verbs::selector::FieldSelector;
+use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::authentication::provider::Provider;
 use crate::authentication::token::SigningKey;
 use crate::authentication::{Authenticator, Credentials};
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::catalog::{User, kinds};
 use crate::io::api::{Api, core_kind};
 use crate::io::bound_pods::BoundPodsView;
 use crate::io::join::messages;
 use crate::io::pki::PkiError;
 use crate::limits;
-use crate::schema::openapi::{DocumentId, Encoding, OpenApi};
-use crate::status::ApiError;
-use crate::verbs::list::{Query, flag};
-use crate::verbs::selector::FieldSelector;
+use crate::openapi::{DocumentId, Encoding, OpenApi};
+use aggregation::Remote;
+
 pub use join::JoinConfig;
-use route::{Route, route, verb};
+use metrics::Labels;
+use providers::KnownProvider;
+use route::{ResourcePath, Route, route, verb};
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]
@@ -63,6 +83,8 @@ pub enum Peer {
 pub struct Access {
     authenticator: Authenticator,
     signing_key: Arc<SigningKey>,
+    /// Whose tokens are accepted too.
+    providers: Vec<KnownProvider>,
     /// For connections to node agents.
     agent_tls: Arc<rustls::ClientConfig>,
     join: JoinConfig,
@@ -71,10 +93,11 @@ pub struct Access {
 impl Access {
     /// # Errors
     /// When the client certificate for node agents cannot be issued.
-    pub fn new(join: JoinConfig) -> Result<Self, PkiError> {
+    pub fn new(join: JoinConfig, providers: &[Provider]) -> Result<Self, PkiError> {
         let pki = &join.pki;
         let agent_tls = Arc::new(pki.agent_client_tls()?);
-        Ok(Self { authenticator: pki.authenticator(), signing_key: pki.signing_key(), agent_tls, join })
+        let providers = providers.iter().cloned().map(KnownProvider::new).collect();
+        Ok(Self { authenticator: pki.authenticator(), signing_key: pki.signing_key(), providers, agent_tls, join })
     }
 }
 
@@ -87,10 +110,12 @@ pub struct HttpServer {
 struct Inner {
     api: Api,
     access: Access,
-    openapi: OpenApi,
+    /// Documents of the current catalog.
+    openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
     /// The pods of each node, which determine what its agent may read.
     bound_pods: BoundPodsView,
     seats: Arc<seats::SeatQueue>,
+    requests: Arc<metrics::RequestMetrics>,
     /// Ends open watches on shutdown.
     shutdown: CancellationToken,
 }
@@ -106,13 +131,18 @@ struct Call {
     user: User,
     /// `None` for in-process clients.
     credentials: Option<Credentials>,
+    /// Sent with the response, also if it is an error.
+    warnings: Warnings,
 }
 
 impl HttpServer {
     #[must_use]
     pub fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
-        let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods")).clone()), Arc::default());
-        Self { inner: Arc::new(Inner { api, access, openapi: OpenApi::new(kinds()), bound_pods, seats, shutdown }) }
+        let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
+        let (openapi, requests) = (Mutex::default(), Arc::default());
+        let inner = Arc::new(Inner { api, access, openapi, bound_pods, seats, requests, shutdown });
+        inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
+        Self { inner }
     }
 
     /// An in-process client that acts as `user`.
@@ -129,8 +159,11 @@ impl HttpServer {
     /// Handles a request. A panic becomes a 500.
     pub async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let what = format!("{} {}", request.method(), request.uri());
-        let result: BoxFuture<'static, HandlerResult> = Box::pin(self.dispatch(request, peer));
-        match AssertUnwindSafe(result).catch_unwind().await {
+        let needs_protobuf = protobuf::is_required(request.headers());
+        let warnings = Warnings::default();
+        let result: BoxFuture<'static, HandlerResult> = Box::pin(self.dispatch(request, peer, warnings.clone()));
+        let mut response = match AssertUnwindSafe(result).catch_unwind().await {
+            Ok(Ok(response)) if needs_protobuf => protobuf::convert(response).await,
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 tracing::debug!(what, code = error.code, %error, "request failed");
@@ -140,10 +173,12 @@ impl HttpServer {
                 tracing::error!(what, "a request handler panicked");
                 respond::failure(&ApiError::internal("the request handler panicked"))
             }
-        }
+        };
+        respond::warn(&mut response, &warnings.take());
+        response
     }
 
-    async fn dispatch(self, request: Request<Body>, peer: Peer) -> HandlerResult {
+    async fn dispatch(self, request: Request<Body>, peer: Peer, warnings: Warnings) -> HandlerResult {
         let (parts, body) = request.into_parts();
         let (user, credentials) = match peer {
             Peer::Tls(certificates) => {
@@ -162,7 +197,8 @@ impl HttpServer {
         let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
             .0;
-        let call = Call { method: parts.method, uri: parts.uri, headers: parts.headers, query, user, credentials };
+        let (method, uri, headers) = (parts.method, parts.uri, parts.headers);
+        let call = Call { method, uri, headers, query, user, credentials, warnings };
         let found = route(call.uri.path());
         if let Route::Resource(path) = found {
             let watch = flag(&call.query, "watch");
@@ -180,42 +216,72 @@ impl HttpServer {
                 name: path.name.as_deref().or(selected).unwrap_or_default(),
                 fields: fields.as_ref(),
             });
-            let seat = self.inner.seats.take(&call.user, &attributes).await?;
-            self.authorize(&call.user, &attributes).await?;
             let is_long = seats::is_long_running(&attributes);
-            let answer = self.resource(call, &path, verb, body).await?;
-            return Ok(if is_long { answer } else { seats::seated(answer, seat) });
+            let labels = Labels::of_resource(&path, verb, call.query.param("dryRun").is_some());
+            let running = self.inner.requests.start(labels, is_long, &|| self.is_served(&path));
+            let answer = async {
+                let seat = self.inner.seats.take(&call.user, &attributes).await?;
+                self.authorize(&call.user, &attributes).await?;
+                let answer = match self.aggregated(&path.group, &path.version) {
+                    Some(service) => self.forward(&service, call, body).await?,
+                    None => self.resource(call, &path, verb, body).await?,
+                };
+                Ok(if is_long { answer } else { seats::seated(answer, seat) })
+            };
+            return running.answered(answer.await);
         }
+        let running = self.inner.requests.start(Labels::of_document(&call.method, &found), false, &|| true);
+        running.answered(self.other(call, found, body).await)
+    }
+
+    /// Whether requests for this resource are counted by its name.
+    fn is_served(&self, path: &ResourcePath) -> bool {
+        let catalog = self.inner.api.catalog();
+        catalog.find(&path.group, &path.version, &path.resource).is_some_and(|kind| {
+            path.subresource.as_ref().is_none_or(|subresource| kind.subresource(subresource).is_some())
+        })
+    }
+
+    /// Handles requests for paths that are not resources.
+    async fn other(&self, call: Call, found: Route, body: Body) -> HandlerResult {
         let method = call.method.as_str().to_lowercase();
         let attributes = Attributes::Path { verb: &method, path: call.uri.path() };
         let _seat = self.inner.seats.take(&call.user, &attributes).await?;
         self.authorize(&call.user, &attributes).await?;
+        if let Route::Resources { group, version } = &found
+            && let Some(service) = self.aggregated(group, version)
+        {
+            return self.forward(&service, call, body).await;
+        }
         self.document(&call, found).await
     }
 
-    /// Handles paths that are not resources.
+    /// Documents of the server itself.
     async fn document(&self, call: &Call, found: Route) -> HandlerResult {
         let plain = |value| Ok(respond::json(StatusCode::OK, &value));
+        let catalog = self.inner.api.catalog();
         match found {
-            Route::Health => Ok(self.health(call)),
+            Route::Health => Ok(self.health(call).await),
+            Route::Metrics => Ok(self.metrics()),
             Route::Version => plain(version()),
             Route::Root => plain(json!({
-                "paths": ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/openapi/v2", "/openapi/v3", "/readyz", "/version"],
+                "paths": ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz",
+                    "/version"],
             })),
             Route::CoreVersions => Ok(match negotiate::aggregated(&call.headers) {
-                Some(version) => aggregated(version, true),
+                Some(version) => aggregated(&catalog, version, true, &[]),
                 None => respond::json(
                     StatusCode::OK,
-                    &discovery::core_versions(call.uri.authority().map_or("", |a| a.as_str())),
+                    &discovery::core_versions(&catalog, call.uri.authority().map_or("", |a| a.as_str())),
                 ),
             }),
             Route::Groups => Ok(match negotiate::aggregated(&call.headers) {
-                Some(version) => aggregated(version, false),
-                None => respond::json(StatusCode::OK, &discovery::group_list()),
+                Some(version) => aggregated(&catalog, version, false, &self.remote_groups().await),
+                None => respond::json(StatusCode::OK, &discovery::group_list(&catalog, &self.remote_groups().await)),
             }),
-            Route::Group(group) => plain(discovery::group(&group).ok_or_else(ApiError::unknown_resource)?),
+            Route::Group(group) => plain(discovery::group(&catalog, &group).ok_or_else(ApiError::unknown_resource)?),
             Route::Resources { group, version } => {
-                plain(discovery::resource_list(&group, &version).ok_or_else(ApiError::unknown_resource)?)
+                plain(discovery::resource_list(&catalog, &group, &version).ok_or_else(ApiError::unknown_resource)?)
             }
             Route::OpenApiV2 => {
                 let encoding = negotiate::openapi_v2(&call.headers)?;
@@ -226,29 +292,43 @@ impl HttpServer {
                 };
                 self.openapi(call, DocumentId::V2(encoding), content_type).await
             }
-            Route::OpenApiIndex => plain(self.inner.openapi.index()),
+            Route::OpenApiIndex => plain(self.open_api().index()),
             Route::OpenApi(path) => self.openapi(call, DocumentId::V3(path), "application/json").await,
             Route::Unknown | Route::Resource(_) => Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n")),
         }
     }
 
-    fn health(&self, call: &Call) -> Response<Body> {
-        let ready = call.uri.path().starts_with("/readyz");
-        match self.inner.api.not_ready() {
-            Some(resource) if ready => {
-                let why = format!("[-]watch-cache/{resource} failed: not filled yet\nreadyz check failed\n");
-                respond::text(StatusCode::INTERNAL_SERVER_ERROR, why)
+    fn metrics(&self) -> Response<Body> {
+        let mut text = String::new();
+        self.inner.requests.write(&mut text);
+        metrics::write_objects(&mut text, &self.inner.api.object_counts());
+        metrics::write_process(&mut text);
+        let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        respond::bytes(StatusCode::OK, content_type, text.into())
+    }
+
+    fn open_api(&self) -> Arc<OpenApi> {
+        let catalog = self.inner.api.catalog();
+        let mut current = self.inner.openapi.lock();
+        match &*current {
+            Some((of, documents)) if Arc::ptr_eq(of, &catalog) => documents.clone(),
+            old => {
+                let documents = match old {
+                    Some((_, old)) => old.update(catalog.kinds()),
+                    None => OpenApi::new(catalog.kinds()),
+                };
+                let documents = Arc::new(documents);
+                *current = Some((catalog, documents.clone()));
+                documents
             }
-            _ => respond::text(StatusCode::OK, "ok"),
         }
     }
 
     async fn openapi(&self, call: &Call, id: DocumentId, content_type: &'static str) -> HandlerResult {
-        let server = self.clone();
+        let documents = self.open_api();
         // Building a document takes tens of milliseconds.
-        let document = tokio::task::spawn_blocking(move || server.inner.openapi.document(&id))
-            .await
-            .map_err(ApiError::internal)?;
+        let document =
+            tokio::task::spawn_blocking(move || documents.document(&id)).await.map_err(ApiError::internal)?;
         let document = document.ok_or_else(ApiError::unknown_resource)?;
         let header = |name| call.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let zipped = header(ACCEPT_ENCODING).contains("gzip");
@@ -274,18 +354,22 @@ impl HttpServer {
     }
 }
 
-fn aggregated(version: &str, core: bool) -> Response<Body> {
+fn aggregated(catalog: &Catalog, version: &str, core: bool, remote: &[Remote]) -> Response<Body> {
     let content_type = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
     let content_type = HeaderValue::from_str(&content_type).expect("a valid header");
-    respond::bytes(StatusCode::OK, content_type, respond::encoded(&discovery::aggregated(version, core)))
+    respond::bytes(
+        StatusCode::OK,
+        content_type,
+        respond::encoded(&discovery::aggregated(catalog, version, core, remote)),
+    )
 }
 
 /// The Kubernetes version of the API, with the implementation after the `+`.
 fn version() -> serde_json::Value {
     json!({
         "major": "1",
-        "minor": "33",
-        "gitVersion": "v1.33.0+kontiki",
+        "minor": "37",
+        "gitVersion": "v1.37.0+kontiki",
         "gitCommit": "",
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",

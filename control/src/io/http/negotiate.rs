@@ -2,10 +2,11 @@
 
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
+use kontiki_kinds::verbs::table::Include;
+use kontiki_schema::status::ApiError;
 
-use crate::schema::openapi;
-use crate::status::ApiError;
-use crate::verbs::table::Include;
+use super::protobuf;
+use crate::openapi;
 
 /// The format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +38,9 @@ pub fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, 
         let parameter =
             |name: &str| clause.split(';').skip(1).map(str::trim).find_map(|p| p.strip_prefix(name)?.strip_prefix('='));
         let yaml = media == "application/yaml";
-        if !yaml && !matches!(media, "" | "*/*" | "application/*" | "application/json") {
+        // `protobuf` converts the response if the client does not accept JSON.
+        let is_json = matches!(media, "" | "*/*" | "application/*" | "application/json");
+        if !yaml && !is_json && !protobuf::is_required(headers) {
             continue;
         }
         let version = match parameter("v") {

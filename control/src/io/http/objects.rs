@@ -1,22 +1,26 @@
 //! API verbs on objects and collections.
 
+use std::sync::Arc;
+
 use axum::body::Body;
-use http::{Method, Response, StatusCode};
+use http::header::USER_AGENT;
+use http::{Method, StatusCode};
+use kontiki_kinds::catalog::{Context, Kind, metrics};
+use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, number};
+use kontiki_kinds::verbs::table::Include;
+use kontiki_kinds::verbs::{DeleteOptions, Target};
+use kontiki_schema::patch;
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::{Gvk, strict};
 use serde_json::Value;
 
 use super::body::{self, FieldValidation};
 use super::negotiate::{self, media_type};
 use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::{Call, HandlerResult, HttpServer, apply, respond};
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::catalog::{self, Kind};
-use crate::io::api::{ObjectKey, Removed};
-use crate::patch;
-use crate::schema::{Gvk, strict};
-use crate::status::{ApiError, FieldError};
-use crate::verbs::list::{ListOptions, Query, WatchOptions, number};
-use crate::verbs::table::Include;
-use crate::verbs::{DeleteOptions, Target};
+use crate::io::api::{ObjectKey, Removed, WriteOptions};
+use crate::limits;
 
 impl HttpServer {
     pub(super) async fn resource(
@@ -26,14 +30,21 @@ impl HttpServer {
         verb: &'static str,
         body: Body,
     ) -> HandlerResult {
-        let Some(kind) = catalog::find(&path.group, &path.version, &path.resource) else {
-            if verb == "create" && path.name.is_none() {
-                return self.review(&call, path, body).await;
-            }
-            return Err(ApiError::unknown_resource());
-        };
+        let kind = &self.inner.api.kind(&path.group, &path.version, &path.resource).await?;
         if !kind.namespaced && path.namespace.is_some() {
             return Err(ApiError::unknown_resource());
+        }
+        if let Some(warning) = kind.deprecation() {
+            call.warnings.add(warning);
+        }
+        if path.subresource.is_none() {
+            check_verb(kind, verb)?;
+        }
+        if kind.group == metrics::GROUP && path.subresource.is_none() {
+            return self.usage(&call, kind, path).await;
+        }
+        if !kind.is_stored() {
+            return self.review(&call, path, body).await;
         }
         let namespace = path.namespace.as_deref();
         let Some(name) = path.name.as_deref() else {
@@ -52,7 +63,7 @@ impl HttpServer {
     async fn collection(
         &self,
         call: Call,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         verb: &'static str,
         body: Body,
@@ -74,32 +85,32 @@ impl HttpServer {
         }
     }
 
-    async fn create(&self, call: Call, kind: &'static Kind, namespace: Option<&str>, body: Body) -> HandlerResult {
-        let dry_run = dry_run(&call)?;
+    async fn create(&self, call: Call, kind: &Arc<Kind>, namespace: Option<&str>, body: Body) -> HandlerResult {
+        let options = write_options(&call, "")?;
         let format = response_format(&call)?;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
         let raw = body::read(body).await?;
-        let (object, warnings) = body::object(&call.headers, &gvk(kind), &raw, validation)?;
-        let made = self.inner.api.create(kind, namespace, object, &call.user, dry_run).await?;
-        let mut response = respond::object(StatusCode::CREATED, kind, &made, format);
-        respond::warn(&mut response, &warnings);
-        Ok(response)
+        let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
+        call.warnings.extend(warnings);
+        let made = self.inner.api.create(kind, namespace, object, &options).await?;
+        Ok(respond::object(StatusCode::CREATED, kind, &made, format))
     }
 
     async fn delete_collection(
         &self,
         call: Call,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         body: Body,
     ) -> HandlerResult {
+        let write = write_options(&call, "")?;
         let options = delete_options(&call, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self.inner.api.list(kind, namespace, &list_options).await?;
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(entry.namespace.as_str());
             let key = ObjectKey { kind, namespace, name: &entry.name };
-            match self.inner.api.delete(key, &options, &call.user).await {
+            match self.inner.api.delete(key, &options, &write).await {
                 Err(error) if error.code != 404 => return Err(error),
                 _ => {}
             }
@@ -126,32 +137,31 @@ impl HttpServer {
 
     /// PUT of an object or its status.
     pub(super) async fn replace(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
-        let dry_run = dry_run(call)?;
+        let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
         let kind = key.kind;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
         let raw = body::read(body).await?;
-        let (object, warnings) = body::object(&call.headers, &gvk(kind), &raw, validation)?;
-        let changed = self.inner.api.modify(key, target, &call.user, dry_run, |_, _| Ok(object.clone())).await;
+        let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
+        call.warnings.extend(warnings);
+        let changed = self.inner.api.modify(key, target, &options, |_, _| Ok(object.clone())).await;
         let (code, object) = match changed {
             Err(error) if error.code == 404 && target == Target::Main && kind.strategy.allows_create_on_update() => {
                 self.authorize_create(call, key).await?;
-                let made = self.inner.api.create(kind, key.namespace, object, &call.user, dry_run).await?;
+                let made = self.inner.api.create(kind, key.namespace, object, &options).await?;
                 (StatusCode::CREATED, made)
             }
             other => (StatusCode::OK, other?),
         };
-        let mut response = respond::object(code, kind, &object, format);
-        respond::warn(&mut response, &warnings);
-        Ok(response)
+        Ok(respond::object(code, kind, &object, format))
     }
 
     /// A PUT that creates an object also requires the `create` permission.
-    async fn authorize_create(&self, call: &Call, key: ObjectKey<'_>) -> Result<(), ApiError> {
+    pub(super) async fn authorize_create(&self, call: &Call, key: ObjectKey<'_>) -> Result<(), ApiError> {
         let request = ResourceRequest {
             verb: "create",
-            group: key.kind.group,
-            resource: key.kind.resource,
+            group: &key.kind.group,
+            resource: &key.kind.resource,
             namespace: key.namespace.unwrap_or_default(),
             name: key.name,
             ..ResourceRequest::default()
@@ -161,50 +171,70 @@ impl HttpServer {
 
     /// PATCH of an object or its status.
     pub(super) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
-        let dry_run = dry_run(call)?;
+        if media_type(&call.headers) == apply::MEDIA_TYPE {
+            return self.apply(call, key, target, body).await;
+        }
+        reject_force(call)?;
+        let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
-        let gvk = gvk(key.kind);
+        let gvk = key.kind.gvk();
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
         let raw = body::read(body).await?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
+        if matches!(patch, Patch::Strategic(_)) && key.kind.strategy.custom().is_some() {
+            return Err(ApiError::unsupported_media_type(
+                "the body of the request was in an unknown format - accepted media types include: \
+                 application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
+            ));
+        }
         let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
-        let warnings = std::sync::Mutex::new(Vec::new());
-        let edit = |old: &Value, _: &catalog::Context| {
+        let edit = |old: &Value, _: &Context| {
             let (new, unknown) = body::blocking(raw.len(), || {
                 let mut new = patch.apply(old, &gvk)?;
-                let unknown = strict::prune(&gvk, &mut new)?;
+                let unknown = body::prune(key.kind, &mut new)?;
                 Ok::<_, ApiError>((new, unknown))
             })?;
             let mut strict_errors = duplicates.clone();
             strict_errors.extend(unknown);
-            let judged = validation.enforce(&gvk, strict_errors)?;
-            *warnings.lock().expect("not poisoned") = judged;
+            let warnings = validation.enforce(&gvk, strict_errors)?;
+            call.warnings.extend(warnings);
             Ok(new)
         };
-        let object = self.inner.api.modify(key, target, &call.user, dry_run, edit).await?;
-        let mut response = respond::object(StatusCode::OK, key.kind, &object, format);
-        respond::warn(&mut response, &warnings.into_inner().expect("not poisoned"));
-        Ok(response)
+        let object = self.inner.api.modify(key, target, &options, edit).await?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 
     async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let options = delete_options(call, body).await?;
         let format = response_format(call)?;
-        let removed = self.inner.api.delete(key, &options, &call.user).await?;
-        let mut response = match removed {
+        let write = write_options(call, "")?;
+        let removed = self.inner.api.delete(key, &options, &write).await?;
+        if options.propagation.is_none()
+            && let Some(warning) = key.kind.strategy.delete_warning()
+        {
+            call.warnings.add(warning);
+        }
+        Ok(match removed {
+            Removed::Deleted(last) if key.kind.returns_deleted => {
+                respond::object(StatusCode::OK, key.kind, &last, format)
+            }
             Removed::Deleted(last) => respond::json(StatusCode::OK, &respond::deleted(key.kind, &last)),
             Removed::Marked(object) => respond::object(StatusCode::OK, key.kind, &object, format),
-        };
-        warn_of_default(&mut response, key.kind, &options);
-        Ok(response)
+        })
     }
 }
 
-fn warn_of_default(response: &mut Response<Body>, kind: &Kind, options: &DeleteOptions) {
-    if options.propagation.is_none()
-        && let Some(warning) = kind.strategy.delete_warning()
-    {
-        respond::warn(response, &[warning.to_owned()]);
+fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
+    let is_served = kind.verbs.iter().any(|served| served == verb);
+    match (kind.strategy.custom(), verb) {
+        _ if is_served => Ok(()),
+        // Discovery no longer offers any writes, but finalizers must still be removable.
+        (Some(_), "update" | "patch") => Ok(()),
+        (Some(_), "create") => {
+            let why = "create not allowed while custom resource definition is terminating";
+            Err(ApiError::forbidden(&kind.group, &kind.resource, "", why))
+        }
+        _ => Err(ApiError::method_not_allowed()),
     }
 }
 
@@ -227,10 +257,7 @@ impl<'a> Patch<'a> {
             "application/json-patch+json" => Ok(Self::Json(raw)),
             "application/merge-patch+json" => Ok(Self::Merge(document()?)),
             "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
-            _ => Err(ApiError::unsupported_media_type(
-                "the body of the request was in an unknown format - accepted media types include: \
-                 application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json",
-            )),
+            _ => Err(ApiError::unsupported_media_type("415: Unsupported Media Type")),
         }
     }
 
@@ -263,8 +290,8 @@ pub(super) fn dry_run(call: &Call) -> Result<bool, ApiError> {
         "All" => Ok(true),
         other => {
             let mut error = FieldError::not_supported("dryRun", other, &["All"]);
-            // Go prints the whole list of values.
-            error.message = error.message.replacen(&format!("{other:?}"), &format!("[]string{{{other:?}}}"), 1);
+            // Upstream prints the whole list of values.
+            error.message = error.message.replacen(&format!("{other:?}"), &format!("[{other:?}]"), 1);
             Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]))
         }
     }
@@ -282,11 +309,39 @@ fn options_kind(method: &Method) -> &'static str {
 
 /// The requested response format.
 pub(super) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
-    negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default()))
+    negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default())?)
 }
 
-pub(super) fn gvk(kind: &Kind) -> Gvk {
-    Gvk::new(kind.group, kind.version, kind.kind)
+fn reject_force(call: &Call) -> Result<(), ApiError> {
+    if call.query.param("force").is_none() {
+        return Ok(());
+    }
+    let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
+    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+}
+
+/// The name under which managedFields records the write: the client's choice, or the start of its user agent.
+fn manager(call: &Call) -> Result<String, ApiError> {
+    let chosen = call.query.param("fieldManager").unwrap_or_default();
+    if chosen.len() > limits::FIELD_MANAGER_SIZE_MAX {
+        let error = FieldError::too_long("fieldManager", limits::FIELD_MANAGER_SIZE_MAX);
+        return Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]));
+    }
+    let agent = call.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let agent = agent.split('/').next().unwrap_or_default();
+    let agent = &agent[..agent.floor_char_boundary(limits::FIELD_MANAGER_SIZE_MAX)];
+    Ok(if chosen.is_empty() { agent } else { chosen }.to_owned())
+}
+
+/// Who writes, and how; `subresource` is empty for the object itself.
+pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
+    Ok(WriteOptions {
+        manager: manager(call)?,
+        subresource: subresource.to_owned(),
+        dry_run: dry_run(call)?,
+        warnings: call.warnings.clone(),
+        ..WriteOptions::of(call.user.clone())
+    })
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.

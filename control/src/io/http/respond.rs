@@ -4,16 +4,16 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::table;
+use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
 
 use super::body;
 use super::negotiate::Format;
-use crate::catalog::Kind;
 use crate::io::api::List;
 use crate::io::clock;
 use crate::limits;
-use crate::status::{ApiError, truncated};
-use crate::verbs::table;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
@@ -62,9 +62,9 @@ pub fn failure(error: &ApiError) -> Response<Body> {
 pub fn deleted(kind: &Kind, object: &Value) -> Value {
     let mut details = json!({"name": object["metadata"]["name"]});
     if !kind.group.is_empty() {
-        details["group"] = kind.group.into();
+        details["group"] = kind.group.as_str().into();
     }
-    details["kind"] = kind.resource.into();
+    details["kind"] = kind.resource.as_str().into();
     details["uid"] = object["metadata"]["uid"].clone();
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
 }
@@ -93,7 +93,7 @@ pub fn object(code: StatusCode, kind: &Kind, object: &Value, format: Format) -> 
 }
 
 fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
-    bytes(code, HeaderValue::from_static("application/yaml"), crate::schema::yaml::to_string(value).into())
+    bytes(code, HeaderValue::from_static("application/yaml"), kontiki_schema::yaml::to_string(value).into())
 }
 
 /// A list in the requested format.
@@ -127,8 +127,8 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
     let mut out = Vec::with_capacity(size + 256);
     let head = format!(
         "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
-        kind.kind,
-        crate::verbs::api_version(kind)
+        &kind.kind,
+        kind.api_version()
     );
     out.extend_from_slice(head.as_bytes());
     for (index, entry) in list.items.iter().enumerate() {

@@ -2,6 +2,8 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_kinds::catalog::User;
+use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::route::ResourcePath;
@@ -9,9 +11,7 @@ use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::authentication::token_review;
 use crate::authorization::Decision;
 use crate::authorization::review::{self, AccessReview};
-use crate::catalog::User;
 use crate::io::clock;
-use crate::status::ApiError;
 
 impl HttpServer {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
@@ -29,30 +29,34 @@ impl HttpServer {
             }
             ("authorization.k8s.io", "selfsubjectrulesreviews", None) => {
                 let namespace = spec["namespace"].as_str().unwrap_or_default();
-                ("SelfSubjectRulesReview", review::rules(&call.user, namespace))
+                if namespace.is_empty() {
+                    return Err(ApiError::bad_request("no namespace on request"));
+                }
+                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, &self.inner.api.policy()))
             }
             ("authorization.k8s.io", "subjectaccessreviews", None) => {
                 ("SubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
             }
             ("authorization.k8s.io", "localsubjectaccessreviews", Some(namespace)) => {
-                if spec["resourceAttributes"]["namespace"] != namespace {
-                    let why = format!("spec.resourceAttributes.namespace must match namespace: {namespace}");
-                    return Err(ApiError::bad_request(why));
-                }
+                review::check(spec, Some(namespace))?;
                 ("LocalSubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
             }
             _ => return Err(ApiError::unknown_resource()),
         };
-        let api_version = crate::verbs::group_version(&path.group, &path.version);
+        let api_version = kontiki_kinds::verbs::group_version(&path.group, &path.version);
         let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
         if !spec.is_null() {
             answer["spec"] = spec.clone();
+        }
+        if let Some(namespace) = &path.namespace {
+            answer["metadata"]["namespace"] = namespace.as_str().into();
         }
         answer["status"] = status;
         Ok(respond::json(StatusCode::CREATED, &answer))
     }
 
     async fn review_access(&self, user: &User, spec: &Value) -> Result<Value, ApiError> {
+        review::check(spec, None)?;
         let review = AccessReview::new(spec);
         let request = review.attributes();
         Ok(match self.decide(user, &request).await? {
@@ -64,7 +68,15 @@ impl HttpServer {
 
     async fn review_token(&self, spec: &Value) -> Result<Value, ApiError> {
         let token = spec["token"].as_str().unwrap_or_default();
-        match self.inner.access.authenticator.read_token(token, clock::unix_s()) {
+        if token.is_empty() {
+            return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
+        }
+        let foreign = match self.foreign_credentials(token).await {
+            Ok(credentials) => credentials,
+            Err(error) => return Ok(json!({"user": {}, "error": error.message})),
+        };
+        let ours = || self.inner.access.authenticator.read_token(token, clock::unix_s());
+        match foreign.map_or_else(ours, Ok) {
             Ok(credentials) => Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?)),
             Err(_) => Ok(json!({"user": {}, "error": "the token is malformed, expired or not of this cluster"})),
         }

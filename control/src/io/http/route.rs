@@ -19,6 +19,7 @@ pub struct ResourcePath {
 pub enum Route {
     /// `/healthz`, `/livez`, `/readyz` and their subpaths.
     Health,
+    Metrics,
     Version,
     /// `/api`.
     CoreVersions,
@@ -50,6 +51,7 @@ pub fn route(path: &str) -> Route {
     match parts.as_slice() {
         [] => Route::Root,
         ["healthz" | "livez" | "readyz", ..] => Route::Health,
+        ["metrics"] => Route::Metrics,
         ["version"] => Route::Version,
         ["api"] => Route::CoreVersions,
         ["apis"] => Route::Groups,
@@ -81,6 +83,8 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
         [resource] => (*resource, None, None),
         [resource, name] => (*resource, owned(name), None),
         [resource, name, subresource] => (*resource, owned(name), owned(subresource)),
+        // What follows is for the proxied server.
+        [resource, name, "proxy", ..] => (*resource, owned(name), Some("proxy".to_owned())),
         _ => return Route::Unknown,
     };
     Route::Resource(ResourcePath {
@@ -99,7 +103,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 pub fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
     let collection = path.name.is_none();
     Some(match *method {
-        Method::GET | Method::HEAD if watch || path.watch => "watch",
+        Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => "watch",
         Method::GET | Method::HEAD if collection => "list",
         Method::GET | Method::HEAD => "get",
         Method::POST => "create",
@@ -153,6 +157,9 @@ mod tests {
         assert_eq!((namespace.resource.as_str(), namespace.name.as_deref()), ("namespaces", Some("x")));
         assert_eq!(namespace.subresource.as_deref(), Some("finalize"));
         assert!(path("/api/v1/watch/pods").watch);
+        let proxy = path("/api/v1/namespaces/default/services/https:a:web/proxy/b/c/");
+        assert_eq!((proxy.name.as_deref(), proxy.subresource.as_deref()), (Some("https:a:web"), Some("proxy")));
+        assert_eq!(verb(&Method::GET, &proxy, true), Some("get"));
     }
 
     #[test]

@@ -10,14 +10,14 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
+use kontiki_kinds::catalog::User;
+use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::authorization::Attributes;
-use crate::catalog::User;
 use crate::fairness::{Outcome, Seats, Ticket, classify};
 use crate::limits;
-use crate::status::ApiError;
 
 /// The seats, and the requests that wait for one.
 pub struct SeatQueue {
@@ -98,17 +98,22 @@ pub fn is_long_running(request: &Attributes<'_>) -> bool {
 pub fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
     let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64;
     match seat {
-        Some(seat) if is_large => answer.map(|body| Body::new(Seated { body, _seat: seat })),
+        Some(seat) if is_large => holding(answer, seat),
         _ => answer,
     }
 }
 
-struct Seated {
-    body: Body,
-    _seat: Seat,
+/// Keeps `held` until the response is sent.
+pub fn holding<T: Send + Unpin + 'static>(answer: Response<Body>, held: T) -> Response<Body> {
+    answer.map(|body| Body::new(Holding { body, _held: held }))
 }
 
-impl HttpBody for Seated {
+struct Holding<T> {
+    body: Body,
+    _held: T,
+}
+
+impl<T: Unpin> HttpBody for Holding<T> {
     type Data = Bytes;
     type Error = axum::Error;
 

@@ -2,18 +2,19 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_kinds::catalog::Context;
+use kontiki_kinds::catalog::core::{namespace, pod};
+use kontiki_kinds::verbs::{Target, check_type_of, meta, set_meta};
+use kontiki_schema::Gvk;
+use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::objects::{Patch, dry_run, gvk, response_format};
+use super::objects::{Patch, response_format, write_options};
 use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::admission::node_restriction;
 use crate::authentication::token_request;
-use crate::catalog::{self, namespace, pod};
 use crate::io::api::{ObjectKey, core_kind};
 use crate::io::clock;
-use crate::schema::Gvk;
-use crate::status::ApiError;
-use crate::verbs::{DeleteOptions, Target, check_type_of, meta, set_meta};
 
 impl HttpServer {
     pub(super) async fn subresource(
@@ -25,20 +26,21 @@ impl HttpServer {
         body: Body,
     ) -> HandlerResult {
         let kind = key.kind;
-        let served = kind.subresources.iter().find(|s| s.name == subresource);
-        let Some(served) = served else {
-            return Err(ApiError::unknown_resource());
-        };
-        if !served.verbs.contains(&verb) {
+        let served = kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
+        if !served.verbs.iter().any(|served| served == verb) {
             return Err(ApiError::method_not_allowed());
         }
+        if let Some(target) = Target::of_subresource(subresource) {
+            return match verb {
+                "update" => self.replace(&call, key, target, body).await,
+                "patch" => self.patch(&call, key, target, body).await,
+                _ => {
+                    let object = self.inner.api.get(key, false).await?;
+                    Ok(respond::object(StatusCode::OK, kind, &object, response_format(&call)?))
+                }
+            };
+        }
         match (subresource, verb) {
-            ("status", "get") => {
-                let object = self.inner.api.get(key, false).await?;
-                Ok(respond::object(StatusCode::OK, kind, &object, response_format(&call)?))
-            }
-            ("status", "update") => self.replace(&call, key, Target::Status, body).await,
-            ("status", "patch") => self.patch(&call, key, Target::Status, body).await,
             ("finalize", _) => self.finalize(&call, key, body).await,
             ("binding", _) => self.bind(&call, key, body).await,
             ("eviction", _) => self.evict(&call, key, body).await,
@@ -49,30 +51,24 @@ impl HttpServer {
             ("scale", _) => self.scale(&call, key, verb, body).await,
             ("token", _) => self.token(&call, key, body).await,
             ("log", _) => self.log(&call, key).await,
+            ("exec" | "attach" | "portforward", _) => self.connect(&call, key, subresource).await,
+            ("proxy", _) => self.proxy(&call, key, body).await,
             _ => Err(ApiError::method_not_allowed()),
         }
     }
 
     async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let document = body::plain(&call.headers, &body::read(body).await?)?;
-        let edit = |old: &Value, _: &catalog::Context| Ok(namespace::finalize(&document, old));
-        let object = self.inner.api.modify(key, Target::Exact, &call.user, dry_run(call)?, edit).await?;
+        let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
+        let object = self.inner.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
     }
 
     async fn bind(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut binding = body::plain(&call.headers, &body::read(body).await?)?;
         check_type_of("", "v1", "Binding", &mut binding)?;
-        let edit = |old: &Value, ctx: &catalog::Context| pod::binding::bind(old, &binding, ctx);
-        self.inner.api.modify(key, Target::Exact, &call.user, dry_run(call)?, edit).await?;
-        Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
-    }
-
-    async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let eviction = body::plain(&call.headers, &body::read(body).await?)?;
-        let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
-        options.dry_run |= dry_run(call)?;
-        self.inner.api.delete(key, &options, &call.user).await?;
+        let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
+        self.inner.api.modify(key, Target::Exact, &write_options(call, "binding")?, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
     }
 
@@ -87,7 +83,7 @@ impl HttpServer {
             "patch" => Some(Patch::parse(super::negotiate::media_type(&call.headers), &raw)?),
             _ => None,
         };
-        let edit = |old: &Value, _: &catalog::Context| {
+        let edit = |old: &Value, _: &Context| {
             let present = scale_of(key, old)?;
             let mut wanted = match (&replacement, &patch) {
                 (Some(scale), _) => scale.clone(),
@@ -103,7 +99,7 @@ impl HttpServer {
             }
             Ok(new)
         };
-        let object = self.inner.api.modify(key, Target::Main, &call.user, dry_run(call)?, edit).await?;
+        let object = self.inner.api.modify(key, Target::Main, &write_options(call, "scale")?, edit).await?;
         Ok(respond::json(StatusCode::OK, &scale_of(key, &object)?))
     }
 
@@ -143,6 +139,5 @@ impl HttpServer {
 }
 
 fn scale_of(key: ObjectKey<'_>, object: &Value) -> Result<Value, ApiError> {
-    let gvk = gvk(key.kind);
-    key.kind.strategy.scale(object).ok_or_else(|| ApiError::internal(format!("{} has no scale", gvk.kind)))
+    key.kind.strategy.scale(object).ok_or_else(|| ApiError::internal(format!("{} has no scale", key.kind.kind)))
 }

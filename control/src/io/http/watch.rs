@@ -8,25 +8,26 @@ use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::WatchOptions;
+use kontiki_kinds::verbs::table;
+use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio::time::{Instant, Interval};
 use tokio_util::sync::CancellationToken;
 
 use super::negotiate::Format;
 use super::objects::{response_format, watch_options};
+use super::protobuf::IsWatch;
 use super::{Call, HandlerResult, HttpServer, respond};
 use crate::authentication::Credentials;
-use crate::catalog::Kind;
 use crate::io::clock;
 use crate::io::watch_cache::{Entry, WatchEvent, Watcher};
 use crate::limits;
-use crate::status::ApiError;
-use crate::verbs::list::WatchOptions;
-use crate::verbs::{api_version, table};
 
 /// State of an open watch.
 struct WatchResponse {
-    kind: &'static Kind,
+    kind: Arc<Kind>,
     format: Format,
     watcher: Watcher,
     initial: std::vec::IntoIter<Arc<Entry>>,
@@ -47,7 +48,7 @@ impl HttpServer {
     pub(super) async fn watch(
         &self,
         call: &Call,
-        kind: &'static Kind,
+        kind: &Arc<Kind>,
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> HandlerResult {
@@ -68,7 +69,7 @@ impl HttpServer {
         });
         let token = call.credentials.clone().filter(|credentials| credentials.token.is_some());
         let response = WatchResponse {
-            kind,
+            kind: kind.clone(),
             format,
             watcher: start.watcher,
             initial: initial.into_iter(),
@@ -94,6 +95,7 @@ fn streamed(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.extensions_mut().insert(IsWatch);
     response
 }
 
@@ -117,7 +119,7 @@ impl WatchResponse {
         }
         let mut out = BytesMut::new();
         for entry in self.initial.by_ref() {
-            let object = encode_object(self.kind, self.format, &entry, entry.revision, &mut self.columns_sent);
+            let object = encode_object(&self.kind, self.format, &entry, entry.revision, &mut self.columns_sent);
             write_event(&mut out, "ADDED", &object);
             if out.len() >= limits::WATCH_CHUNK_SIZE {
                 return Some(out.freeze());
@@ -150,6 +152,8 @@ impl WatchResponse {
                         events.iter().for_each(|event| self.write_change(&mut out, event));
                         return Some(out.freeze());
                     }
+                    // The kind is gone or has changed. Clients start again where they were.
+                    Err(error) if error.code == 503 => return None,
                     Err(error) => {
                         self.done = true;
                         return Some(error_event(&error));
@@ -165,7 +169,7 @@ impl WatchResponse {
             WatchEvent::Modified(entry) => ("MODIFIED", entry, entry.revision),
             WatchEvent::Deleted(entry, revision) => ("DELETED", entry, *revision),
         };
-        let object = encode_object(self.kind, self.format, entry, revision, &mut self.columns_sent);
+        let object = encode_object(&self.kind, self.format, entry, revision, &mut self.columns_sent);
         write_event(out, kind, &object);
     }
 
@@ -189,7 +193,7 @@ impl WatchResponse {
                 "kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata,
             }),
             Format::Json | Format::Yaml => {
-                json!({"kind": self.kind.kind, "apiVersion": api_version(self.kind), "metadata": metadata})
+                json!({"kind": &self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata})
             }
         };
         write_event(out, "BOOKMARK", &respond::encoded(&object));

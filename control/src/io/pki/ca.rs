@@ -10,7 +10,8 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use x509_parser::pem::parse_x509_pem;
 
-use super::{Identity, PkiError};
+use super::{Identity, PkiError, requested};
+use crate::controllers::signer::CertificateOrder;
 use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 
 /// The CA certificate and its key, both PEM.
@@ -68,6 +69,11 @@ impl CertificateAuthority {
     pub(super) fn grant(&self, subject: &Subject<'_>, request_pem: &str) -> Result<String, PkiError> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)?;
         self.sign(subject, &request.public_key)
+    }
+
+    /// Signs a request with the subject that it names.
+    pub(super) fn fill(&self, order: &CertificateOrder) -> Result<String, PkiError> {
+        requested::sign(order, &self.cert_pem, &self.issuer, SystemTime::now())
     }
 
     /// Appends the CA certificate to the chain, because joining machines know only its fingerprint.

@@ -7,11 +7,11 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_schema::yaml;
 use serde_json::{Value, json};
 
 use super::{API_SERVER_NAME, Identity, PkiError};
 use crate::authentication::user;
-use crate::schema::yaml;
 
 /// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …), because kubectl uses
 /// one server per cluster. The first is current.

@@ -10,6 +10,7 @@ mod cluster_keys;
 mod keys;
 mod kubeconfig;
 mod renewing;
+mod requested;
 pub mod store;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,6 +29,7 @@ use rustls_pki_types::pem::PemObject as _;
 use crate::authentication::Authenticator;
 use crate::authentication::token::{KeyError, SigningKey};
 use crate::authentication::user::{self, MASTERS, NODES};
+use crate::controllers::signer::Signer;
 use ca::{CaKeyPair, CertificateAuthority, Subject};
 use cluster_keys::ClusterKeys;
 
@@ -129,6 +131,13 @@ impl ClusterPki {
     #[must_use]
     pub fn signing_key(&self) -> Arc<SigningKey> {
         Arc::clone(&self.signing_key)
+    }
+
+    /// Signs certificates for controllers.
+    #[must_use]
+    pub fn signer(&self) -> Signer {
+        let ca = Arc::clone(&self.ca);
+        Signer::new(move |order| ca.fill(order).map_err(|error| error.to_string()))
     }
 
     /// An authenticator that uses these keys.

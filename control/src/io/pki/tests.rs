@@ -16,6 +16,7 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 
 use super::*;
+use crate::controllers::signer::{CertificateOrder, Usage};
 use crate::limits::CERTIFICATE_LIFETIME;
 
 /// A store that handles only the transaction of [`ClusterPki::open`]: create or read three keys.
@@ -264,4 +265,35 @@ fn server_keys_are_readable_by_their_owner_only() {
     for file in files {
         assert_eq!(mode(&file), 0o600, "{}", file.display());
     }
+}
+
+#[tokio::test]
+async fn requested_certificates_keep_all_groups_of_the_subject() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = open(&Store::default(), folder.path()).await;
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["ann.example".to_owned(), "10.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "dev");
+    // Another type to rcgen, so that it does not replace the first.
+    params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
+    params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
+    let order = CertificateOrder {
+        request_pem: params.serialize_request(&key).unwrap().pem().unwrap().into_bytes(),
+        usages: vec![Usage::DigitalSignature, Usage::ClientAuth],
+        lifetime: Duration::from_secs(3600),
+    };
+    let identity = Identity { cert_pem: pki.signer().sign(&order).unwrap(), key_pem: key.serialize_pem() };
+    let connection = handshake(pki.api_tls(vec![], vec![]).unwrap(), asking(&pki, &identity), "127.0.0.1").unwrap();
+    let certificates = connection.peer_certificates().unwrap();
+    let user = pki.authenticator().authenticate(&http::HeaderMap::new(), certificates, 0).unwrap();
+    assert_eq!((user.name.as_str(), &user.groups[..2]), ("ann", &["dev".to_owned(), "ops".to_owned()][..]));
+    let (_, certificate) = x509_parser::parse_x509_certificate(&certificates[0]).unwrap();
+    assert_eq!(certificate.subject_alternative_name().unwrap().unwrap().value.general_names.len(), 2);
+    assert_eq!(certificate.validity().time_to_expiration().unwrap().whole_minutes(), 59);
+
+    let mut forged = order;
+    let end = forged.request_pem.len() - 60;
+    forged.request_pem[end] ^= 1;
+    assert!(pki.signer().sign(&forged).is_err());
 }

@@ -1,10 +1,13 @@
 //! A cached object.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::{meta, set_meta};
 use serde_json::Value;
 
-use crate::catalog::Kind;
-use crate::verbs::{meta, set_meta};
+use crate::io::etcd::Stored;
 
 /// An encoded object, and the values that selectors match.
 #[derive(Debug, PartialEq, Eq)]
@@ -13,7 +16,7 @@ pub struct Entry {
     pub name: String,
     pub revision: i64,
     labels: Vec<(String, String)>,
-    fields: Vec<(&'static str, String)>,
+    fields: Vec<(Cow<'static, str>, String)>,
     /// The full object, including `resourceVersion`.
     pub json: Bytes,
 }
@@ -21,14 +24,14 @@ pub struct Entry {
 impl Entry {
     /// Decodes a stored object. One that is not JSON was not written by an API server, and is logged and skipped.
     #[must_use]
-    pub fn from_stored(kind: &Kind, key: &str, value: &[u8], revision: i64) -> Option<Self> {
-        match decode(value, revision) {
-            Some(object) => Some(Self::new(kind, &object, revision)),
-            None => {
-                tracing::error!(key, "ignoring a stored object that is not JSON");
-                None
-            }
-        }
+    pub fn from_stored(kind: &Kind, stored: &Stored) -> Option<Self> {
+        let revision = stored.mod_revision;
+        let Some(object) = parse(&stored.value) else {
+            let key = String::from_utf8_lossy(&stored.key);
+            tracing::error!(%key, "ignoring a stored object that is not JSON");
+            return None;
+        };
+        Some(Self::new(kind, &complete(kind, object, revision), revision))
     }
 
     /// `object` already has `revision` as its `resourceVersion`.
@@ -55,7 +58,7 @@ impl Entry {
         match field {
             "metadata.name" => Some(&self.name),
             "metadata.namespace" => Some(&self.namespace),
-            _ => self.fields.iter().find(|(f, _)| *f == field).map(|(_, v)| v.as_str()),
+            _ => self.fields.iter().find(|(f, _)| f == field).map(|(_, v)| v.as_str()),
         }
     }
 
@@ -77,22 +80,28 @@ impl Entry {
     }
 }
 
-/// Decodes a stored object and adds its `resourceVersion`. `None` if it is not a JSON object.
+/// Reads a stored object. `None` if it is not a JSON object.
 #[must_use]
-pub fn decode(value: &[u8], revision: i64) -> Option<Value> {
-    let mut object: Value = serde_json::from_slice(value).ok()?;
-    object.as_object()?;
+pub fn parse(value: &[u8]) -> Option<Value> {
+    serde_json::from_slice(value).ok().filter(Value::is_object)
+}
+
+/// Brings a stored object into the form in which the kind is served, and adds its `resourceVersion`.
+#[must_use]
+pub fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
+    kind.strategy.convert_from_storage(&mut object);
     set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
         metadata.sort_keys();
     }
-    Some(object)
+    object
 }
 
 /// Encodes an object for the store, without `resourceVersion`, which follows from the key's revision.
 #[must_use]
-pub fn encode(object: &Value) -> Bytes {
+pub fn encode(kind: &Kind, object: &Value) -> Bytes {
     let mut object = object.clone();
+    kind.strategy.convert_to_storage(&mut object);
     set_meta(&mut object, "resourceVersion", None);
     serde_json::to_vec(&object).expect("JSON values serialize").into()
 }

@@ -9,7 +9,7 @@ use kontiki_api::mvccpb;
 use tokio_util::sync::CancellationToken;
 
 use super::{Change, Entry, WatchCache};
-use crate::io::etcd::{StoreFailure, StoreWatch, WatchError};
+use crate::io::etcd::{StoreFailure, StoreWatch, Stored, WatchError};
 use crate::limits;
 
 /// What to do after a watch has ended.
@@ -23,6 +23,7 @@ enum Next {
 impl WatchCache {
     /// Runs until `shutdown`.
     pub async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
+        let _ended = self.ended.clone().drop_guard();
         let mut pause = Duration::from_millis(5);
         let mut next = Next::Relist;
         while !shutdown.is_cancelled() {
@@ -34,7 +35,10 @@ impl WatchCache {
             next = match outcome {
                 Ok(next) => next,
                 Err(failure) => {
-                    tracing::debug!(resource = self.kind.resource, %failure, "cannot read the store, retrying");
+                    tracing::debug!(resource = &self.kind.resource, %failure, "cannot read the store, retrying");
+                    if let StoreFailure::Conversion(_) = &failure {
+                        self.obstacle.send_replace(Some(failure));
+                    }
                     if self.revision() > 0 { Next::Resume } else { Next::Relist }
                 }
             };
@@ -61,10 +65,11 @@ impl WatchCache {
             if revision == 0 {
                 revision = page.revision;
             }
-            for stored in &page.items {
+            let entries = self.converter.entries(&self.kind, &page.items).await?;
+            for (stored, entry) in page.items.iter().zip(entries) {
                 let key = String::from_utf8_lossy(&stored.key).into_owned();
                 start = format!("{key}\0");
-                if let Some(entry) = Entry::from_stored(self.kind, &key, &stored.value, stored.mod_revision) {
+                if let Some(entry) = entry {
                     items.insert(key[prefix.len()..].to_owned(), Arc::new(entry));
                 }
             }
@@ -127,7 +132,7 @@ impl WatchCache {
                 Ok(batch) => batch,
                 Err(WatchError::Compacted(_)) => return Ok(Next::Relist),
                 Err(WatchError::Ended(why)) => {
-                    tracing::debug!(resource = self.kind.resource, why, "the watch on the store ended");
+                    tracing::debug!(resource = &self.kind.resource, why, "the watch on the store ended");
                     self.storage.leave_current_endpoint();
                     return Ok(Next::Resume);
                 }
@@ -138,28 +143,35 @@ impl WatchCache {
             if batch.is_progress && confirm(&watch, &mut progress_requests) {
                 continue;
             }
-            let changes = std::mem::take(&mut pending);
-            let changes = changes.into_iter().filter_map(|event| self.change(&prefix, event)).collect();
+            let mut changes = Vec::new();
+            for event in std::mem::take(&mut pending) {
+                changes.extend(self.change(&prefix, event).await?);
+            }
             self.apply(changes, complete_to);
         }
     }
 
-    fn change(&self, prefix: &str, event: mvccpb::Event) -> Option<(String, Change)> {
+    async fn change(&self, prefix: &str, event: mvccpb::Event) -> Result<Option<(String, Change)>, StoreFailure> {
         let deleted = event.r#type() == mvccpb::event::EventType::Delete;
-        let kv = event.kv?;
-        let key = String::from_utf8_lossy(&kv.key).into_owned();
+        let Some(kv) = event.kv else { return Ok(None) };
+        let below = String::from_utf8_lossy(&kv.key)[prefix.len()..].to_owned();
         let revision = kv.mod_revision;
-        let entry_of =
-            |kv: &mvccpb::KeyValue| Entry::from_stored(self.kind, &key, &kv.value, kv.mod_revision).map(Arc::new);
-        let below = key[prefix.len()..].to_owned();
         if deleted {
             // Prefer the cached state. The store's copy is the fallback.
-            let held = self.get(&below);
-            let previous = held.or_else(|| event.prev_kv.as_ref().and_then(entry_of));
-            return Some((below, Change { revision, current: None, previous }));
+            let previous = match (self.get(&below), event.prev_kv) {
+                (None, Some(stored)) => self.entry(stored).await?,
+                (held, _) => held,
+            };
+            return Ok(Some((below, Change { revision, current: None, previous })));
         }
-        let current = Some(entry_of(&kv)?);
-        Some((below, Change { revision, current, previous: None }))
+        let current = self.entry(kv).await?;
+        Ok(current.map(|current| (below, Change { revision, current: Some(current), previous: None })))
+    }
+
+    async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Option<Arc<Entry>>, StoreFailure> {
+        let stored = Stored { key: kv.key, value: kv.value, mod_revision: kv.mod_revision };
+        let entries = self.converter.entries(&self.kind, std::slice::from_ref(&stored)).await?;
+        Ok(entries.into_iter().flatten().next().map(Arc::new))
     }
 }
 

@@ -16,15 +16,17 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
-pub use entry::{Entry, decode, encode};
+pub use entry::{Entry, complete, encode, parse};
 pub use watcher::{WatchEvent, Watcher};
 
-use crate::catalog::Kind;
-use crate::io::etcd::Storage;
+use crate::io::conversion::Converter;
+use crate::io::etcd::{Storage, StoreFailure};
 use crate::limits;
-use crate::status::ApiError;
-use crate::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
 
 /// A change to an object.
 #[derive(Debug)]
@@ -38,13 +40,18 @@ pub struct Change {
 
 /// Cheap to share.
 pub struct WatchCache {
-    kind: &'static Kind,
+    kind: Arc<Kind>,
     storage: Storage,
+    converter: Converter,
     state: RwLock<State>,
     /// The revision that the feed has reached; 0 before the first list.
     reached: watch::Sender<i64>,
+    /// Why the first list fails for now, although the store answers.
+    obstacle: watch::Sender<Option<StoreFailure>>,
     /// Notified when a reader waits for a revision: the feed then requests a progress notification.
     progress_wanted: Notify,
+    /// Cancelled when the feed stops for good.
+    ended: CancellationToken,
 }
 
 impl std::fmt::Debug for WatchCache {
@@ -100,15 +107,37 @@ impl Filter<'_> {
 
 impl WatchCache {
     #[must_use]
-    pub fn new(kind: &'static Kind, storage: Storage) -> Self {
+    pub fn new(kind: Arc<Kind>, storage: Storage, converter: Converter) -> Self {
         let (reached, _) = watch::channel(0);
-        Self { kind, storage, state: RwLock::new(State::default()), reached, progress_wanted: Notify::new() }
+        let (obstacle, _) = watch::channel(None);
+        Self {
+            kind,
+            storage,
+            converter,
+            state: RwLock::new(State::default()),
+            reached,
+            obstacle,
+            progress_wanted: Notify::new(),
+            ended: CancellationToken::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn kind(&self) -> &Arc<Kind> {
+        &self.kind
     }
 
     /// Key prefix of the resource in the store.
     #[must_use]
     pub fn prefix(&self) -> String {
-        format!("/registry/{}/", self.kind.storage_prefix)
+        format!("/registry/{}/", &self.kind.storage_prefix)
+    }
+
+    /// Changes whenever an object does.
+    #[must_use]
+    pub fn version(&self) -> (u64, u64) {
+        let state = self.state.read();
+        (state.epoch, state.first_position + state.history.len() as u64)
     }
 
     /// The revision that the cache has reached.
@@ -131,8 +160,22 @@ impl WatchCache {
 
     /// Waits for the first list.
     pub async fn wait_ready(&self) -> Result<(), ApiError> {
-        let ready = self.wait_until(1, limits::STORE_DEADLINE).await;
-        if ready { Ok(()) } else { Err(ApiError::unavailable("the watch cache is not ready yet", 1)) }
+        let mut obstacle = self.obstacle.subscribe();
+        tokio::select! {
+            biased;
+            ready = self.wait_until(1, limits::STORE_DEADLINE) => {
+                if ready { Ok(()) } else { Err(ApiError::unavailable("the watch cache is not ready yet", 1)) }
+            }
+            Ok(failure) = obstacle.wait_for(Option::is_some) => {
+                Err(failure.clone().expect("waited for").into())
+            }
+        }
+    }
+
+    /// Whether the first list has neither succeeded nor met an obstacle outside the store.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.revision() == 0 && self.obstacle.borrow().is_none()
     }
 
     /// Waits until the cache has reached `revision`. 504 after a timeout.
@@ -192,6 +235,11 @@ impl WatchCache {
             last = Some(key);
         }
         Snapshot { revision, items, truncated: None }
+    }
+
+    #[must_use]
+    pub fn object_count(&self) -> usize {
+        self.state.read().items.len()
     }
 
     /// All objects of the resource.

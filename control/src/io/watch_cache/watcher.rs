@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
 use tokio::sync::watch;
 
 use super::{Change, Entry, Filter, WatchCache};
-use crate::status::ApiError;
-use crate::verbs::selector::{FieldSelector, LabelSelector};
 
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl Watcher {
     /// Waits for matching changes.
     ///
     /// # Errors
-    /// 410 if this watcher is too slow for the history.
+    /// 410 if this watcher is too slow for the history, 503 if the cache has stopped.
     pub async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
             self.reached.borrow_and_update();
@@ -94,8 +94,9 @@ impl Watcher {
             if !events.is_empty() {
                 return Ok(events);
             }
-            if self.reached.changed().await.is_err() {
-                return Err(ApiError::unavailable("the watch cache has stopped", 1));
+            tokio::select! {
+                _ = self.reached.changed() => {}
+                () = self.cache.ended.cancelled() => return Err(ApiError::unavailable("the watch cache has stopped", 1)),
             }
         }
     }

@@ -1,8 +1,10 @@
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::controllers::object::Object;
 
 fn node(name: &str, change: Value) -> Arc<Node> {
     let mut node = json!({
@@ -14,13 +16,13 @@ fn node(name: &str, change: Value) -> Arc<Node> {
     Arc::new(serde_json::from_value(node).unwrap())
 }
 
-fn pod(name: &str, change: Value) -> Pod {
+fn pod(name: &str, change: Value) -> Arc<Pod> {
     let mut pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")},
         "spec": {"containers": [{"name": "c"}]},
     });
     merge(&mut pod, change);
-    serde_json::from_value(pod).unwrap()
+    Arc::new(serde_json::from_value(pod).unwrap())
 }
 
 fn merge(into: &mut Value, change: Value) {
@@ -183,4 +185,23 @@ fn a_deleted_node_is_skipped_but_its_pods_still_count_when_it_returns() {
     assert_eq!(decided(&view, &pod("p", json!({}))), "no nodes available to schedule pods");
     view.set_node(node("n", json!({})));
     assert_ne!(decided(&view, &pod("p", cpu("1"))), "n");
+}
+
+#[test]
+fn every_node_gets_its_turn_and_neighbours_do_not_follow_each_other() {
+    for nodes in [0, 1, 100, 101, 125, 1000, 5000] {
+        let mut seen: Vec<usize> = visits(nodes, &mut |_| 7).collect();
+        let is_mixed = seen.windows(2).all(|pair| pair[0].abs_diff(pair[1]) > nodes / 4);
+        assert_eq!(is_mixed, !(2..=limits::NODES_COMPARED_MIN).contains(&nodes), "{nodes} nodes");
+        seen.sort_unstable();
+        assert!(seen.into_iter().eq(0..nodes), "{nodes} nodes");
+    }
+}
+
+#[test]
+fn a_part_of_a_large_cluster_is_compared() {
+    let table = [(50, 100), (100, 100), (400, 188), (1000, 420), (5000, 500), (10_000, 500)];
+    for (nodes, expected) in table {
+        assert_eq!(compared(nodes), expected, "{nodes} nodes");
+    }
 }

@@ -1,7 +1,8 @@
-//! Prepares volumes: `emptyDir`, volumes from API objects, `hostPath`.
+//! Prepares volumes: `emptyDir`, volumes from API objects, `hostPath`, persistent ones.
 
 mod atomic;
 mod host_path;
+mod persistent;
 
 use std::fs::DirBuilder;
 use std::io;
@@ -10,6 +11,7 @@ use std::path::Path;
 
 pub use atomic::write as write_atomically;
 pub use host_path::{HostPathError, prepare as prepare_host_path};
+pub use persistent::{link, make as make_persistent, share};
 
 use super::directory::Directory;
 

@@ -1,5 +1,6 @@
 //! The state of one container.
 
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::jiff::Timestamp;
 
 use crate::pod::backoff::{Backoff, Retry};
@@ -30,12 +31,22 @@ pub enum Activity {
     Starting,
 }
 
+/// The `postStart` hook of the running instance. Until it has ended, the status shows the container as waiting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PostStart {
+    /// Or there is none.
+    Ended,
+    Due,
+    Running,
+}
+
 #[derive(Debug, Clone)]
 pub struct ContainerRecord {
     pub kind: ContainerKind,
     pub name: String,
     pub run: RunState,
     pub activity: Activity,
+    pub post_start: PostStart,
     /// The previous instance.
     pub last: Option<Termination>,
     /// The latest start, counted from 0, and so the restart count. `None` before the first start.
@@ -48,12 +59,16 @@ pub struct ContainerRecord {
     pub crash_backoff: Backoff,
     pub start_retry: Retry,
     pub is_ready: bool,
-    /// The startup probe has succeeded, or there is none.
+    /// The `postStart` hook and the startup probe have succeeded, or there are none.
     pub is_started: bool,
     /// Grace period of the latest `Stop` step. Only a shorter one is issued again.
     pub issued_grace_s: Option<i64>,
-    /// Set if a probe requires a restart: the grace period for it.
+    /// Set if a probe or a resize requires a restart: the grace period for it.
     pub restart_grace_s: Option<i64>,
+    /// The container starts again with other resources, whatever its exit code and the pod's restart policy.
+    pub restarts_for_resize: bool,
+    /// What the latest instance has. `None` if a previous agent did not report it.
+    pub resources: Option<ResourceRequirements>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +85,7 @@ impl ContainerRecord {
             name: name.to_owned(),
             run: RunState::Waiting { reason: "ContainerCreating", message: None },
             activity: Activity::Idle,
+            post_start: PostStart::Ended,
             last: None,
             attempt: None,
             image: None,
@@ -82,11 +98,18 @@ impl ContainerRecord {
             is_started: false,
             issued_grace_s: None,
             restart_grace_s: None,
+            restarts_for_resize: false,
+            resources: None,
         }
     }
 
     pub fn is_running(&self) -> bool {
         matches!(self.run, RunState::Running { .. })
+    }
+
+    /// Runs, and has finished its `postStart` hook.
+    pub fn is_up(&self) -> bool {
+        self.is_running() && self.post_start == PostStart::Ended
     }
 
     /// A process exists or is being started.

@@ -6,7 +6,10 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 
 use super::container::ImageFailure;
-use super::{Activity, Ending, Finished, Input, Machine, Phase, RunState, Sandbox, StartFailure, Verdict, Volumes};
+use super::{
+    Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState, Sandbox, StartFailure,
+    Verdict, Volumes, ephemeral_of,
+};
 use crate::limits::{GRACE_DEFAULT_S, ORPHAN_GRACE_S};
 use crate::pod::restart::ContainerKind;
 use crate::pod::termination::{self, Termination};
@@ -19,10 +22,13 @@ impl Machine {
                 self.ending = Some(Ending::Gone);
                 self.stop_grace_s = self.stop_grace_s.min(ORPHAN_GRACE_S);
             }
+            Input::ResizeDeferred(reason) => self.on_resize_deferred(reason),
+            Input::Resized { error } => self.on_resized(error, now),
             Input::Rejected { reason, message } => {
                 self.note(None, true, reason, message.clone());
                 self.finished = Some(Finished { phase: Phase::Failed, reason: Some(reason), message: Some(message) });
             }
+            Input::Evicted(eviction) => self.on_evicted(eviction),
             Input::VolumesReady => {
                 self.volumes_retry.succeeded();
                 self.volumes = Volumes::Ready;
@@ -56,8 +62,12 @@ impl Machine {
             Input::StartFailed { container, attempt, failure } => {
                 self.on_start_failed(container, attempt, failure, now)
             }
+            Input::PostStartEnded { container, attempt, is_success } => {
+                self.on_post_start_ended(container, attempt, is_success)
+            }
             Input::Exited { container, termination } => self.on_exited(container, termination),
             Input::Probed { container, attempt, verdict } => self.on_probed(container, attempt, verdict),
+            Input::VolumesRemoved => self.volumes = Volumes::Removed,
             Input::TornDown => self.volumes = Volumes::TornDown,
             Input::Deleted => self.is_over = true,
         }
@@ -65,6 +75,15 @@ impl Machine {
 
     pub(super) fn update_pod(&mut self, pod: Arc<Pod>, now: Timestamp) {
         self.pod = pod;
+        let ephemeral = ephemeral_of(self.spec());
+        // One that has disappeared may still be running.
+        self.ephemeral.retain(|old| ephemeral.iter().all(|new| new.name != old.name));
+        for spec in ephemeral {
+            if self.find(&spec.name).is_none() {
+                self.containers.push(ContainerRecord::new(ContainerKind::Ephemeral, &spec.name));
+            }
+            self.ephemeral.push(spec);
+        }
         let meta = &self.pod.metadata;
         let Some(deadline) = &meta.deletion_timestamp else { return };
         let grace_s = meta.deletion_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
@@ -87,8 +106,7 @@ impl Machine {
     }
 
     fn on_started(&mut self, container: usize, attempt: u32, container_id: String, at: Timestamp) {
-        let probes = self.container_spec(container);
-        let (has_startup, has_readiness) = (probes.startup_probe.is_some(), probes.readiness_probe.is_some());
+        let has_hook = self.post_start_of(container).is_some();
         let name = self.containers[container].name.clone();
         self.note(Some(container), false, "Created", format!("Created container: {name}"));
         self.note(Some(container), false, "Started", format!("Started container {name}"));
@@ -102,9 +120,37 @@ impl Machine {
         record.last = record.terminated().cloned().or(record.last.take());
         record.run = RunState::Running { container_id, started_at: at };
         record.attempt = Some(attempt);
-        record.is_started = !has_startup;
-        record.is_ready = !has_startup && !has_readiness;
+        record.post_start = if has_hook { PostStart::Due } else { PostStart::Ended };
+        (record.is_started, record.is_ready) = (false, false);
         (record.issued_grace_s, record.restart_grace_s) = (None, None);
+        record.restarts_for_resize = false;
+        if !has_hook {
+            self.on_up(container);
+        }
+    }
+
+    /// Without probes, a container is ready as soon as it is up.
+    fn on_up(&mut self, container: usize) {
+        let probes = self.container_spec(container);
+        let (has_startup, has_readiness) = (probes.startup_probe.is_some(), probes.readiness_probe.is_some());
+        let record = &mut self.containers[container];
+        record.is_started = !has_startup;
+        record.is_ready = !has_startup && !has_readiness && record.kind != ContainerKind::Ephemeral;
+    }
+
+    fn on_post_start_ended(&mut self, container: usize, attempt: u32, is_success: bool) {
+        let record = &mut self.containers[container];
+        if !record.is_running() || record.attempt != Some(attempt) || self.ending.is_some() {
+            return;
+        }
+        if is_success {
+            record.post_start = PostStart::Ended;
+            return self.on_up(container);
+        }
+        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        self.containers[container].restart_grace_s = Some(grace_s);
+        self.note(Some(container), true, "FailedPostStartHook", "PostStartHook failed".to_owned());
+        self.note(Some(container), false, "Killing", "FailedPostStartHook".to_owned());
     }
 
     fn on_start_failed(&mut self, container: usize, attempt: u32, failure: StartFailure, now: Timestamp) {
@@ -112,7 +158,11 @@ impl Machine {
         record.activity = Activity::Idle;
         let (reason, message) = match failure {
             StartFailure::Config(message) => ("CreateContainerConfigError", message),
-            StartFailure::Create(message) => ("CreateContainerError", message),
+            StartFailure::Create(message) => {
+                // The image may have been removed meanwhile.
+                record.is_image_ready = false;
+                ("CreateContainerError", message)
+            }
             StartFailure::Command { container_id, message } => {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();
@@ -186,8 +236,7 @@ impl Machine {
         // Init containers run again, because they may have configured the namespaces that were lost.
         let continues = self.ending.is_none()
             && self.containers.iter().any(|record| {
-                record.kind == ContainerKind::Main
-                    && record.ended().is_none_or(|ended| self.policy.restarts(record.kind, ended.exit_code))
+                record.kind == ContainerKind::Main && record.ended().is_none_or(|ended| self.restarts(record, ended))
             });
         if continues {
             self.note(

@@ -6,6 +6,7 @@
 
 mod container;
 mod input;
+mod resize;
 mod restore;
 mod shutdown;
 mod startup;
@@ -21,9 +22,11 @@ use super::backoff::Retry;
 use super::restart::{ContainerKind, RestartPolicy};
 use super::spec_of;
 use super::termination::Termination;
+use crate::eviction::Eviction;
 use crate::limits::GRACE_DEFAULT_S;
 
-pub use container::{Activity, ContainerRecord, ImageRef, RunState};
+pub use container::{Activity, ContainerRecord, ImageRef, PostStart, RunState};
+pub use resize::Resizing;
 pub use restore::{Restored, RestoredContainer, RestoredState};
 
 /// An observation. `container` is an index into [`Machine::containers`].
@@ -33,11 +36,18 @@ pub enum Input {
     Pod(Arc<Pod>),
     /// The object no longer exists in the API, e.g. after a forced deletion.
     Gone,
+    /// The node has no room for a resize, for this reason, or has found it.
+    ResizeDeferred(Option<String>),
+    Resized {
+        error: Option<String>,
+    },
     /// The node has no room for the pod.
     Rejected {
         reason: &'static str,
         message: String,
     },
+    /// The node needs what the pod uses, or the pod exceeds a limit.
+    Evicted(Eviction),
     VolumesReady,
     VolumesFailed {
         message: String,
@@ -71,6 +81,11 @@ pub enum Input {
         attempt: u32,
         failure: StartFailure,
     },
+    PostStartEnded {
+        container: usize,
+        attempt: u32,
+        is_success: bool,
+    },
     Exited {
         container: usize,
         termination: Termination,
@@ -80,6 +95,7 @@ pub enum Input {
         attempt: u32,
         verdict: Verdict,
     },
+    VolumesRemoved,
     TornDown,
     Deleted,
 }
@@ -123,6 +139,15 @@ pub enum Step {
         container: usize,
         attempt: u32,
     },
+    /// Give the pod and these running containers the resources in their spec → `Resized`
+    Resize {
+        containers: Vec<usize>,
+    },
+    /// Run the container's `postStart` hook → `PostStartEnded`
+    PostStart {
+        container: usize,
+        attempt: u32,
+    },
     /// Send the stop signal, and SIGKILL after the grace period → `Exited`
     Stop {
         container: usize,
@@ -130,6 +155,8 @@ pub enum Step {
     },
     /// → `SandboxRemoved`
     RemoveSandbox,
+    /// Remove the volumes of a finished pod, which keeps its logs → `VolumesRemoved`
+    RemoveVolumes,
     /// Remove volumes, logs and other files of the pod → `TornDown`
     TearDown,
     /// Delete the object from the API, after its last status update → `Deleted`
@@ -175,6 +202,8 @@ pub enum Volumes {
     Pending,
     Preparing,
     Ready,
+    Removing,
+    Removed,
     TearingDown,
     TornDown,
 }
@@ -184,6 +213,7 @@ pub enum Volumes {
 pub enum Ending {
     Deleted,
     Deadline,
+    Evicted,
     /// The pod no longer exists in the API, so its status is not reported.
     Gone,
 }
@@ -207,8 +237,10 @@ pub struct Finished {
 #[derive(Debug)]
 pub struct Machine {
     pub pod: Arc<Pod>,
-    /// Init containers first, then the main ones, in the order of the spec.
+    /// Init containers first, then the main ones, in the order of the spec, then ephemeral ones as they are added.
     pub containers: Vec<ContainerRecord>,
+    /// The specs of the ephemeral containers, in any order.
+    ephemeral: Vec<Container>,
     pub sandbox: Sandbox,
     /// Addresses of the latest sandbox. The status keeps them after the pod has finished.
     pub ips: Vec<String>,
@@ -216,6 +248,9 @@ pub struct Machine {
     pub start_time: Timestamp,
     pub ending: Option<Ending>,
     pub finished: Option<Finished>,
+    pub resizing: Resizing,
+    /// Why the node has stopped the pod in favour of others.
+    pub disruption: Option<String>,
     policy: RestartPolicy,
     stop_grace_s: i64,
     sandbox_retry: Retry,
@@ -236,12 +271,15 @@ impl Machine {
         let mut machine = Self {
             policy: RestartPolicy::of(spec),
             containers: records,
+            ephemeral: Vec::new(),
             sandbox: Sandbox::Absent,
             ips: Vec::new(),
             volumes: Volumes::Pending,
             start_time,
             ending: None,
             finished: None,
+            resizing: Resizing::of(spec),
+            disruption: None,
             stop_grace_s: GRACE_DEFAULT_S,
             sandbox_retry: Retry::default(),
             volumes_retry: Retry::default(),
@@ -280,10 +318,20 @@ impl Machine {
     }
 
     pub fn container_spec(&self, container: usize) -> &Container {
-        containers_of(self.spec())
-            .nth(container)
-            .expect("invariant: there is a record for each container in the spec, whose containers never change")
-            .1
+        let record = &self.containers[container];
+        let found = match record.kind {
+            ContainerKind::Ephemeral => self.ephemeral.iter().find(|spec| spec.name == record.name),
+            _ => containers_of(self.spec()).nth(container).map(|(_, spec)| spec),
+        };
+        found.expect("invariant: there is a record for each container in the spec, which never loses one")
+    }
+
+    /// The container whose processes an ephemeral container sees.
+    pub fn target_of(&self, container: usize) -> Option<&str> {
+        let name = &self.containers[container].name;
+        let mut ephemeral = self.spec().ephemeral_containers.iter().flatten();
+        let target = ephemeral.find(|spec| spec.name == *name)?.target_container_name.as_deref();
+        target.filter(|target| !target.is_empty())
     }
 
     pub fn find(&self, name: &str) -> Option<usize> {
@@ -293,7 +341,11 @@ impl Machine {
     /// `spec.containers{name}`, which identifies a container in Events.
     pub fn field_path(&self, container: usize) -> String {
         let record = &self.containers[container];
-        let list = if record.kind == ContainerKind::Main { "containers" } else { "initContainers" };
+        let list = match record.kind {
+            ContainerKind::Main => "containers",
+            ContainerKind::Init | ContainerKind::Sidecar => "initContainers",
+            ContainerKind::Ephemeral => "ephemeralContainers",
+        };
         format!("spec.{list}{{{}}}", record.name)
     }
 
@@ -303,7 +355,13 @@ impl Machine {
     }
 }
 
-/// The containers of a pod with their kinds, in the order of [`Machine::containers`].
+/// The ephemeral containers of a pod as ordinary ones, whose fields they share.
+fn ephemeral_of(spec: &PodSpec) -> Vec<Container> {
+    let as_container = |ephemeral| serde_json::to_value(ephemeral).and_then(serde_json::from_value).ok();
+    spec.ephemeral_containers.iter().flatten().filter_map(as_container).collect()
+}
+
+/// The containers that a pod starts with and their kinds, in the order of [`Machine::containers`].
 pub fn containers_of(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Container)> {
     let init = spec.init_containers.iter().flatten().map(|container| {
         let is_sidecar = container.restart_policy.as_deref() == Some("Always");

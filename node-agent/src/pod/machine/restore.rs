@@ -8,7 +8,9 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use super::{Finished, Machine, Phase, RunState, Sandbox};
+use crate::eviction::EVICTED;
 use crate::pod::machine::ImageRef;
+use crate::pod::status::all_containers;
 use crate::pod::termination::{self, Termination};
 
 /// A pod's state as found on the node.
@@ -76,9 +78,7 @@ impl Machine {
             message: status.message.clone(),
         });
         self.ips = status.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
-        let statuses =
-            status.init_container_statuses.iter().flatten().chain(status.container_statuses.iter().flatten());
-        for reported in statuses {
+        for reported in all_containers(status) {
             let Some(container) = self.find(&reported.name) else { continue };
             let record = &mut self.containers[container];
             let restart_count = u32::try_from(reported.restart_count).unwrap_or(0);
@@ -95,6 +95,7 @@ impl Machine {
             record.attempt = was_started.then_some(restart_count);
             record.image = Some(ImageRef { name: reported.image.clone(), id: reported.image_id.clone() })
                 .filter(|image| !image.id.is_empty());
+            record.resources.clone_from(&reported.resources);
             record.is_started = reported.started == Some(true);
             record.is_ready = reported.ready;
         }
@@ -177,10 +178,12 @@ fn known_reason(reason: &str) -> Option<&'static str> {
         termination::START_ERROR,
         termination::STATUS_UNKNOWN,
         termination::DEADLINE_EXCEEDED,
+        EVICTED,
         "OutOfcpu",
         "OutOfmemory",
         "OutOfpods",
         "NodeAffinity",
+        "PodOSNotSupported",
         "UnexpectedAdmissionError",
     ];
     known.into_iter().find(|known| *known == reason)

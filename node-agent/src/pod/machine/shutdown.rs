@@ -3,6 +3,8 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
+use crate::eviction::{EVICTED, Eviction};
+use crate::limits::EVICTION_GRACE_S;
 use crate::pod::backoff::after;
 use crate::pod::restart::ContainerKind;
 use crate::pod::termination::DEADLINE_EXCEEDED;
@@ -26,23 +28,36 @@ impl Machine {
             Some(Finished { phase: Phase::Failed, reason: Some(DEADLINE_EXCEEDED), message: Some(message) });
     }
 
+    /// Stops the pod almost at once, because the node needs what it uses.
+    pub(super) fn on_evicted(&mut self, eviction: Eviction) {
+        if self.finished.is_some() {
+            return;
+        }
+        self.stop_grace_s = self.stop_grace_s.min(EVICTION_GRACE_S);
+        // A pod that is being deleted just ends earlier.
+        if self.ending.is_some() {
+            return;
+        }
+        let Eviction { message, is_under_pressure } = eviction;
+        self.note(None, true, EVICTED, message.clone());
+        self.ending = Some(Ending::Evicted);
+        self.disruption = is_under_pressure.then(|| message.clone());
+        self.finished = Some(Finished { phase: Phase::Failed, reason: Some(EVICTED), message: Some(message) });
+    }
+
     /// Sets the terminal phase, once no container is left to run.
     pub(super) fn check_finished(&mut self) {
-        if self.finished.is_some()
-            || self.containers.iter().any(|record| record.kind != ContainerKind::Sidecar && record.is_active())
-        {
+        if self.finished.is_some() || self.containers.iter().any(|record| record.kind.is_work() && record.is_active()) {
             return;
         }
         let is_ending = self.ending.is_some();
         let is_failed_init = self.containers.iter().any(|record| {
             let ended = record.terminated().filter(|_| record.kind == ContainerKind::Init);
-            ended.is_some_and(|ended| ended.exit_code != 0 && !self.policy.restarts(record.kind, ended.exit_code))
+            ended.is_some_and(|ended| ended.exit_code != 0 && !self.restarts(record, ended))
         });
         let mut mains = self.containers.iter().filter(|record| record.kind == ContainerKind::Main);
         let is_done = is_ending
-            || mains.clone().all(|record| {
-                record.terminated().is_some_and(|ended| !self.policy.restarts(record.kind, ended.exit_code))
-            });
+            || mains.clone().all(|record| record.terminated().is_some_and(|ended| !self.restarts(record, ended)));
         if !is_failed_init && !is_done {
             return;
         }
@@ -51,7 +66,7 @@ impl Machine {
         self.finished = Some(Finished { phase, reason: None, message: None });
     }
 
-    /// Stops the containers, then removes the sandbox. A finished pod keeps its volumes and logs until it is deleted.
+    /// Stops the containers, then removes the sandbox and the volumes. A finished pod keeps its logs until it is deleted.
     pub(super) fn shut_down(&mut self, next: &mut Next) {
         self.stop_containers(next);
         if self.containers.iter().any(super::ContainerRecord::is_active) {
@@ -65,15 +80,18 @@ impl Machine {
             }
             Sandbox::Creating | Sandbox::Removing => return,
         }
-        if !matches!(self.ending, Some(Ending::Deleted | Ending::Gone)) {
-            return;
-        }
+        let is_leaving = matches!(self.ending, Some(Ending::Deleted | Ending::Gone));
         match self.volumes {
-            Volumes::Pending | Volumes::Ready => {
+            Volumes::Preparing | Volumes::Removing | Volumes::TearingDown => return,
+            Volumes::Pending | Volumes::Ready if !is_leaving => {
+                self.volumes = Volumes::Removing;
+                return next.steps.push(Step::RemoveVolumes);
+            }
+            Volumes::Removed if !is_leaving => return,
+            Volumes::Pending | Volumes::Ready | Volumes::Removed => {
                 self.volumes = Volumes::TearingDown;
                 return next.steps.push(Step::TearDown);
             }
-            Volumes::Preparing | Volumes::TearingDown => return,
             Volumes::TornDown => {}
         }
         if self.ending == Some(Ending::Gone) {

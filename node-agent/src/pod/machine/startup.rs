@@ -1,12 +1,13 @@
 //! Starts a pod: prepares volumes, sandbox and images concurrently, then starts the containers in order.
 
+use k8s_openapi::api::core::v1::LifecycleHandler;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::{Activity, Machine, Next, RunState, Sandbox, Step, Volumes};
+use super::{Activity, Machine, Next, PostStart, RunState, Sandbox, Step, Volumes};
 use crate::pod::backoff::after;
-use crate::pod::full_name;
 use crate::pod::go_duration::go_duration;
 use crate::pod::restart::ContainerKind;
+use crate::pod::{full_name, spec_of};
 
 /// How long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const PULL_ERROR_SHOWN: SignedDuration = SignedDuration::from_secs(2);
@@ -26,6 +27,7 @@ impl Machine {
             (Sandbox::Absent, Some(until)) => next.wake_at(until),
             (Sandbox::Absent, None) => {
                 self.sandbox = Sandbox::Creating;
+                self.resizing.reset(spec_of(&self.pod));
                 next.steps.push(Step::CreateSandbox);
             }
             (Sandbox::Lost, _) => {
@@ -34,15 +36,19 @@ impl Machine {
             }
             (Sandbox::Creating | Sandbox::Ready | Sandbox::Removing, _) => {}
         }
+        self.resize(now, next);
         for container in self.due() {
             self.advance(container, now, next);
         }
-        self.stop_for_probes(next);
+        self.run_hooks(next);
+        self.stop_for_restart(next);
     }
 
     /// The containers that should be running now.
     fn due(&self) -> Vec<usize> {
-        let mut due = Vec::new();
+        // Ephemeral containers do not wait for others: they may be there to find out why those do not start.
+        let is_ephemeral = |container: &usize| self.containers[*container].kind == ContainerKind::Ephemeral;
+        let mut due: Vec<usize> = (0..self.containers.len()).filter(is_ephemeral).collect();
         for (container, record) in self.containers.iter().enumerate() {
             match record.kind {
                 ContainerKind::Init if record.has_succeeded() => {}
@@ -59,6 +65,7 @@ impl Machine {
                     }
                 }
                 ContainerKind::Main => due.push(container),
+                ContainerKind::Ephemeral => {}
             }
         }
         due
@@ -70,7 +77,7 @@ impl Machine {
         if record.activity != Activity::Idle || record.is_running() {
             return;
         }
-        if record.terminated().is_some_and(|ended| !self.policy.restarts(record.kind, ended.exit_code)) {
+        if record.terminated().is_some_and(|ended| !self.restarts(record, ended)) {
             return;
         }
         if self.is_crash_looping(container, now, next) {
@@ -82,22 +89,54 @@ impl Machine {
         if let Some(until) = self.containers[container].start_retry.until(now) {
             return next.wake_at(until);
         }
-        if self.volumes != Volumes::Ready || !matches!(self.sandbox, Sandbox::Ready) {
+        if self.volumes != Volumes::Ready || !matches!(self.sandbox, Sandbox::Ready) || self.awaits_hook(container) {
             return;
         }
+        if self.resizing.is_in_flight() {
+            return;
+        }
+        let resources = self.container_spec(container).resources.clone().unwrap_or_default();
         let record = &mut self.containers[container];
         let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
-        if record.ended().is_some() && record.start_retry == Default::default() {
+        record.resources = Some(resources);
+        if record.ended().is_some() && record.start_retry == Default::default() && !record.restarts_for_resize {
             record.crash_backoff.step(now);
         }
         record.activity = Activity::Starting;
         next.steps.push(Step::Start { container, attempt });
     }
 
+    /// Whether an earlier container with a `postStart` hook starts for the first time. Service meshes rely on this order:
+    /// the hook of their proxy waits until it is ready.
+    fn awaits_hook(&self, container: usize) -> bool {
+        if self.containers[container].kind == ContainerKind::Ephemeral {
+            return false;
+        }
+        self.containers[..container].iter().enumerate().any(|(earlier, record)| {
+            let is_hook_pending = record.is_running() && !record.is_up() && record.restart_grace_s.is_none();
+            let is_starting = record.activity != Activity::Idle || is_hook_pending;
+            let is_first = record.last.is_none() && record.terminated().is_none();
+            record.kind == ContainerKind::Main && is_starting && is_first && self.post_start_of(earlier).is_some()
+        })
+    }
+
+    pub fn post_start_of(&self, container: usize) -> Option<&LifecycleHandler> {
+        self.container_spec(container).lifecycle.as_ref()?.post_start.as_ref()
+    }
+
+    fn run_hooks(&mut self, next: &mut Next) {
+        for (container, record) in self.containers.iter_mut().enumerate() {
+            if record.is_running() && record.post_start == PostStart::Due {
+                record.post_start = PostStart::Running;
+                next.steps.push(Step::PostStart { container, attempt: record.attempt.unwrap_or(0) });
+            }
+        }
+    }
+
     /// Whether the restart of a container is still delayed. Changes its state from terminated to waiting.
     fn is_crash_looping(&mut self, container: usize, now: Timestamp, next: &mut Next) -> bool {
         let record = &self.containers[container];
-        let Some(ended) = record.ended() else { return false };
+        let Some(ended) = record.ended().filter(|_| !record.restarts_for_resize) else { return false };
         let Some(until) = record.crash_backoff.until(ended.finished_at, now) else { return false };
         next.wake_at(until);
         if record.terminated().is_some() {
@@ -140,7 +179,7 @@ impl Machine {
         self.note(Some(container), true, "Failed", "Error: ImagePullBackOff".to_owned());
     }
 
-    fn stop_for_probes(&mut self, next: &mut Next) {
+    fn stop_for_restart(&mut self, next: &mut Next) {
         for (container, record) in self.containers.iter_mut().enumerate() {
             if let (true, None, Some(grace_s)) = (record.is_running(), record.issued_grace_s, record.restart_grace_s) {
                 record.issued_grace_s = Some(grace_s);

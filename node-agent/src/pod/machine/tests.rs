@@ -173,8 +173,9 @@ fn a_successful_command_completes_the_pod() {
         c {"running":{"startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=true
     "#]]
     .assert_eq(&replay.status(2));
-    replay.exited(3, 0, 0, 0).see(3, Input::SandboxRemoved).script(expect![[r#"
+    replay.exited(3, 0, 0, 0).see(3, Input::SandboxRemoved).see(3, Input::VolumesRemoved).script(expect![[r#"
         3: RemoveSandbox
+        3: RemoveVolumes
     "#]]);
     expect![[r#"
         Succeeded PodReadyToStartContainers=False Initialized=True(PodCompleted) Ready=False(PodCompleted) ContainersReady=False(PodCompleted) PodScheduled=True
@@ -357,6 +358,44 @@ fn the_deadline_fails_the_pod_and_stops_it() {
     assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("DeadlineExceeded")));
 }
 
+fn evicted(is_under_pressure: bool) -> Input {
+    Input::Evicted(Eviction { message: "The node was low on resource: memory. ".to_owned(), is_under_pressure })
+}
+
+#[test]
+fn an_evicted_pod_fails_and_frees_what_it_used() {
+    let mut replay = Replay::new(one("Always"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.script.clear();
+    replay.see(5, evicted(true)).see(5, evicted(true)).exited(6, 0, 0, 143).see(6, Input::SandboxRemoved);
+    replay.script(expect![[r#"
+        5: "Evicted: The node was low on resource: memory. "
+        5: "Killing: Stopping container c"
+        5: Stop { container: 0, grace_s: 1 }
+        6: RemoveSandbox
+        6: RemoveVolumes
+    "#]]);
+    let status = status::of(&replay.machine, None, &[], at(6));
+    assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("Evicted")));
+    assert!(replay.status(6).contains("DisruptionTarget=True(TerminationByKubelet)"), "{}", replay.status(6));
+    // Deleting the pod has to wait for the step in progress.
+    replay.deleted_by_user(7, 30).see(8, Input::VolumesRemoved).script(expect![[r#"
+        8: TearDown
+    "#]]);
+}
+
+#[test]
+fn eviction_hurries_a_pod_that_is_being_deleted() {
+    let mut replay = Replay::new(one("Always"));
+    replay.prepared(0).started(1, 0, 0).deleted_by_user(2, 30);
+    replay.script.clear();
+    replay.see(3, evicted(true)).exited(4, 0, 0, 143).script(expect![[r#"
+        3: Stop { container: 0, grace_s: 1 }
+        4: RemoveSandbox
+    "#]]);
+    assert!(replay.machine.disruption.is_none());
+}
+
 #[test]
 fn a_new_sandbox_runs_the_init_containers_again() {
     let mut replay = Replay::new(pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]})));
@@ -418,4 +457,185 @@ fn unsatisfied_readiness_gates_are_reported() {
              the status of pod readiness gate \"b\" is not \"True\", but False"
         )
     );
+}
+
+/// `c` has a `postStart` hook, `d` comes after it.
+fn hooked() -> Arc<Pod> {
+    let hook = json!({"postStart": {"exec": {"command": ["wait"]}}});
+    pod(json!({"terminationGracePeriodSeconds": 7, "containers": [{"name": "c", "lifecycle": hook}, {"name": "d"}]}))
+}
+
+#[test]
+fn a_container_waits_for_its_post_start_hook_and_later_ones_too() {
+    let mut replay = Replay::new(hooked());
+    replay.script.clear();
+    replay.prepared(1).image(1, 1).started(2, 0, 0).script(expect![[r#"
+        1: Start { container: 0, attempt: 0 }
+        2: "Created: Created container: c"
+        2: "Started: Started container c"
+        2: PostStart { container: 0, attempt: 0 }
+    "#]]);
+    expect![[r#"
+        Pending PodReadyToStartContainers=True Initialized=True Ready=False(ContainersNotReady) ContainersReady=False(ContainersNotReady) PodScheduled=True
+        c {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
+        d {"waiting":{"reason":"ContainerCreating"}} restarts=0 ready=false
+    "#]].assert_eq(&replay.status(2));
+    replay.see(5, Input::PostStartEnded { container: 0, attempt: 0, is_success: true }).started(6, 1, 0);
+    replay.script(expect![[r#"
+        5: Start { container: 1, attempt: 0 }
+        6: "Created: Created container: d"
+        6: "Started: Started container d"
+    "#]]);
+    expect![[r#"
+        Running PodReadyToStartContainers=True Initialized=True Ready=True ContainersReady=True PodScheduled=True
+        c {"running":{"startedAt":"1970-01-01T00:00:02Z"}} restarts=0 ready=true
+        d {"running":{"startedAt":"1970-01-01T00:00:06Z"}} restarts=0 ready=true
+    "#]]
+    .assert_eq(&replay.status(6));
+}
+
+#[test]
+fn a_failed_post_start_hook_restarts_the_container() {
+    let mut replay = Replay::new(hooked());
+    replay.prepared(1).image(1, 1).started(2, 0, 0);
+    replay.script.clear();
+    replay.see(5, Input::PostStartEnded { container: 0, attempt: 0, is_success: false }).exited(6, 0, 0, 137);
+    replay.script(expect![[r#"
+        5: "FailedPostStartHook: PostStartHook failed"
+        5: "Killing: FailedPostStartHook"
+        5: Start { container: 1, attempt: 0 }
+        5: Stop { container: 0, grace_s: 7 }
+        6: EnsureImage { container: 0 }
+    "#]]);
+}
+
+#[test]
+fn a_pod_can_be_deleted_while_a_hook_runs() {
+    let mut replay = Replay::new(hooked());
+    replay.prepared(1).image(1, 1).started(2, 0, 0);
+    replay.script.clear();
+    replay.deleted_by_user(3, 30).see(4, Input::PostStartEnded { container: 0, attempt: 0, is_success: false });
+    replay.exited(5, 0, 0, 143).script(expect![[r#"
+        3: "Killing: Stopping container c"
+        3: Stop { container: 0, grace_s: 30 }
+        5: RemoveSandbox
+    "#]]);
+}
+
+fn with_ephemeral(pod: &Pod, name: &str) -> Arc<Pod> {
+    let mut pod = pod.clone();
+    let ephemeral = json!({"name": name, "image": "busybox", "targetContainerName": "c"});
+    pod.spec
+        .as_mut()
+        .unwrap()
+        .ephemeral_containers
+        .get_or_insert_default()
+        .push(serde_json::from_value(ephemeral).unwrap());
+    Arc::new(pod)
+}
+
+#[test]
+fn ephemeral_containers_start_at_once_and_never_again() {
+    let spec =
+        json!({"initContainers": [{"name": "i", "image": "debian"}], "containers": [{"name": "c", "image": "debian"}]});
+    let mut replay = Replay::new(pod(spec));
+    replay.prepared(0).started(1, 0, 0);
+    replay.script.clear();
+    let changed = with_ephemeral(&replay.machine.pod, "debug");
+    replay.see(2, Input::Pod(changed)).image(2, 2).started(3, 2, 0).exited(4, 2, 0, 1);
+    replay.script(expect![[r#"
+        2: EnsureImage { container: 2 }
+        2: Start { container: 2, attempt: 0 }
+        3: "Created: Created container: debug"
+        3: "Started: Started container debug"
+    "#]]);
+    assert_eq!(replay.machine.target_of(2), Some("c"));
+    let status = status::of(&replay.machine, None, &[], at(4));
+    let ephemeral = &status.ephemeral_container_statuses.unwrap()[0];
+    assert_eq!(ephemeral.state.as_ref().unwrap().terminated.as_ref().unwrap().exit_code, 1);
+    assert_eq!(status.phase.as_deref(), Some("Pending"));
+}
+
+#[test]
+fn a_finished_pod_does_not_wait_for_ephemeral_containers() {
+    let mut replay = Replay::new(one("Never"));
+    replay.prepared(0).started(1, 0, 0);
+    let changed = with_ephemeral(&replay.machine.pod, "debug");
+    replay.see(2, Input::Pod(changed)).image(2, 1).started(3, 1, 0);
+    replay.script.clear();
+    replay.exited(4, 0, 0, 0).script(expect![[r#"
+        4: "Killing: Stopping container debug"
+        4: Stop { container: 1, grace_s: 30 }
+    "#]]);
+    assert!(replay.status(4).starts_with("Succeeded "), "{}", replay.status(4));
+}
+
+/// A pod whose container may use this much CPU, and restarts if its memory changes.
+fn limited(policy: &str, cpu: &str, memory: &str) -> Arc<Pod> {
+    let resources = json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"cpu": cpu, "memory": memory}});
+    let resize = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+    let container = json!({"name": "c", "image": "debian", "resources": resources, "resizePolicy": resize});
+    pod(json!({"restartPolicy": policy, "terminationGracePeriodSeconds": 5, "containers": [container]}))
+}
+
+impl Replay {
+    /// The CPU that the container has, and the conditions about its resize.
+    fn resize_status(&self, second: i64) -> String {
+        let status = status::of(&self.machine, None, &[], at(second));
+        let container = &status.container_statuses.as_ref().unwrap()[0];
+        let cpu = |list: &Option<
+            std::collections::BTreeMap<_, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
+        >| { list.as_ref().unwrap()["cpu"].0.clone() };
+        let mut out = format!(
+            "{} of {}",
+            cpu(&container.resources.as_ref().unwrap().requests),
+            cpu(&container.allocated_resources)
+        );
+        for condition in status.conditions.iter().flatten().filter(|condition| condition.type_.starts_with("PodResize"))
+        {
+            out += &format!(", {} {:?} {:?}", condition.type_, condition.reason, condition.message);
+        }
+        out
+    }
+}
+
+#[test]
+fn cpu_changes_while_the_container_runs() {
+    let mut replay = Replay::new(limited("Always", "1", "1Gi"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.script.clear();
+    replay.see(2, Input::Pod(limited("Always", "2", "1Gi")));
+    expect!["1 of 2, PodResizeInProgress None None"].assert_eq(&replay.resize_status(2));
+    replay.see(3, Input::Resized { error: Some("busy".into()) });
+    expect![[r#"1 of 2, PodResizeInProgress Some("Error") Some("busy")"#]].assert_eq(&replay.resize_status(3));
+    replay.run(10).see(11, Input::Resized { error: None });
+    expect!["2 of 2"].assert_eq(&replay.resize_status(11));
+    replay.see(12, Input::ResizeDeferred(Some("full".into())));
+    expect![[r#"2 of 2, PodResizePending Some("Deferred") Some("full")"#]].assert_eq(&replay.resize_status(12));
+    replay.script(expect![[r#"
+        2: Resize { containers: [0] }
+        3: "ResizeError: Pod resize error: busy"
+        3: … until 3
+        10: Resize { containers: [0] }
+        11: "ResizeCompleted: Pod resize completed"
+        12: "ResizeDeferred: Pod resize Deferred: full"
+    "#]]);
+}
+
+#[test]
+fn a_container_restarts_for_a_resize_if_its_policy_says_so() {
+    let mut replay = Replay::new(limited("OnFailure", "1", "1Gi"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.script.clear();
+    replay.see(2, Input::Pod(limited("OnFailure", "1", "2Gi"))).exited(3, 0, 0, 0);
+    replay.see(4, Input::Resized { error: None }).image(4, 0).started(5, 0, 1).script(expect![[r#"
+        2: "Killing: Container c resize requires restart"
+        2: Stop { container: 0, grace_s: 5 }
+        3: Resize { containers: [] }
+        3: EnsureImage { container: 0 }
+        4: "ResizeCompleted: Pod resize completed"
+        4: Start { container: 0, attempt: 1 }
+        5: "Created: Created container: c"
+        5: "Started: Started container c"
+    "#]]);
 }

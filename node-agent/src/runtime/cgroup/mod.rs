@@ -6,6 +6,7 @@
 
 mod devices;
 mod hierarchy;
+mod usage;
 mod v1;
 mod v2;
 
@@ -16,8 +17,10 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
 
+use super::limits::FREEZE_TIMEOUT;
 use super::plan::{CgroupLimits, QosClass};
 use hierarchy::Mounts;
+pub use usage::Usage;
 
 /// Paths are relative to the root of each hierarchy, e.g. `kontiki/kubepods/burstable/pod<uid>/<container>`.
 pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
@@ -27,6 +30,10 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     fn create_container(&self, path: &Path, limits: &CgroupLimits) -> io::Result<Vec<String>> {
         self.create(path, limits)
     }
+    /// Changes the limits of a cgroup that is in use. Returns a warning for each one that could not be set.
+    fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String>;
+    /// Stops all processes in `path`, or lets them continue. Blocks until they have stopped.
+    fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()>;
     /// Denies processes in `path` all devices except the standard ones, such as `/dev/null`, and terminals.
     fn restrict_devices(&self, path: &Path) -> io::Result<()>;
     /// Opens `path` for `CLONE_INTO_CGROUP`. `None` without a unified hierarchy.
@@ -37,6 +44,10 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     fn kill(&self, path: &Path) -> io::Result<()>;
     /// Number of processes in `path` that the OOM killer has killed.
     fn oom_kills(&self, path: &Path) -> u64;
+    /// What the processes in `path` and below use. `None` if it does not exist.
+    fn usage(&self, path: &Path) -> Option<Usage>;
+    /// How much memory the processes in `path` and below may use. Without a limit `None`, or more than any machine has.
+    fn memory_limit(&self, path: &Path) -> Option<u64>;
     /// Removes `path` with its descendants from all hierarchies. Fails with EBUSY while there are processes.
     fn remove_once(&self, path: &Path) -> io::Result<()>;
     /// Missing features of this machine.
@@ -92,6 +103,24 @@ pub(super) fn kill_and_remove(driver: &dyn CgroupDriver, path: &Path, timeout: D
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Implements [`CgroupDriver::freeze`] for a directory of the unified hierarchy, which needs no controller for it.
+fn freeze(directory: &Path, is_frozen: bool) -> io::Result<()> {
+    let switch = directory.join("cgroup.freeze");
+    if !is_frozen {
+        return std::fs::write(switch, "0");
+    }
+    std::fs::write(&switch, "1")?;
+    let deadline = Instant::now() + FREEZE_TIMEOUT;
+    while keyed_value(&std::fs::read_to_string(directory.join("cgroup.events"))?, "frozen") != Some(1) {
+        if Instant::now() >= deadline {
+            std::fs::write(switch, "0")?;
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "its processes do not stop"));
+        }
+        std::thread::sleep(Duration::from_micros(200));
+    }
+    Ok(())
 }
 
 /// Converts v1 shares to a v2 weight with the kubelet's formula.

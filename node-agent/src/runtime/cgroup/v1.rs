@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
-use super::{CgroupDriver, keyed_value, open, remove_tree, set};
+use super::usage::{MemoryKeys, Usage, number};
+use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits};
 use crate::runtime::sys;
 
@@ -91,6 +92,22 @@ impl CgroupDriver for V1 {
         Ok(self.set_limits(path, limits))
     }
 
+    fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String> {
+        // The limit of memory and swap together is never below that of memory: raise it first, lower it last.
+        let with_swap = self.control_file("memory", path, "memory.memsw.limit_in_bytes").filter(|file| file.exists());
+        if let (Some(bytes), Some(file)) = (limits.memory_bytes, with_swap) {
+            let _ = std::fs::write(file, bytes.to_string());
+        }
+        self.set_limits(path, limits)
+    }
+
+    fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()> {
+        match &self.mounts.unified {
+            Some(unified) => freeze(&unified.join(path), is_frozen),
+            None => Err(io::Error::new(io::ErrorKind::Unsupported, "there is no unified cgroup hierarchy")),
+        }
+    }
+
     fn restrict_devices(&self, path: &Path) -> io::Result<()> {
         self.devices.apply(path)
     }
@@ -124,6 +141,20 @@ impl CgroupDriver for V1 {
         let file = self.control_file("memory", path, "memory.oom_control");
         let content = file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
         keyed_value(&content, "oom_kill").unwrap_or(0)
+    }
+
+    fn usage(&self, path: &Path) -> Option<Usage> {
+        let cpu_ns = number(&self.control_file("cpuacct", path, "cpuacct.usage")?)?;
+        let memory = |file| self.control_file("memory", path, file);
+        let used = memory("memory.usage_in_bytes").and_then(|file| number(&file)).unwrap_or(0);
+        let stat = memory("memory.stat").and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
+        let keys = MemoryKeys { inactive_file: "total_inactive_file", rss: "total_rss" };
+        let processes = self.control_file("pids", path, "pids.current").and_then(|file| number(&file));
+        Some(Usage { processes: processes.unwrap_or(0), ..Usage::new(cpu_ns, used, &stat, &keys) })
+    }
+
+    fn memory_limit(&self, path: &Path) -> Option<u64> {
+        number(&self.control_file("memory", path, "memory.limit_in_bytes")?)
     }
 
     fn remove_once(&self, path: &Path) -> io::Result<()> {

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
-use super::{CgroupDriver, keyed_value, open, remove_tree, set, weight_from_shares};
+use super::usage::{MemoryKeys, Usage, number};
+use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set, weight_from_shares};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
@@ -108,6 +109,16 @@ impl CgroupDriver for V2 {
         Ok(warnings)
     }
 
+    fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String> {
+        let mut warnings = Vec::new();
+        self.set_limits(path, limits, &mut warnings);
+        warnings
+    }
+
+    fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()> {
+        freeze(&self.root.join(path), is_frozen)
+    }
+
     fn restrict_devices(&self, path: &Path) -> io::Result<()> {
         self.devices.apply(path)
     }
@@ -134,6 +145,21 @@ impl CgroupDriver for V2 {
     fn oom_kills(&self, path: &Path) -> u64 {
         let content = std::fs::read_to_string(self.root.join(path).join("memory.events")).unwrap_or_default();
         keyed_value(&content, "oom_kill").unwrap_or(0)
+    }
+
+    fn usage(&self, path: &Path) -> Option<Usage> {
+        let directory = self.root.join(path);
+        let cpu_us = keyed_value(&std::fs::read_to_string(directory.join("cpu.stat")).ok()?, "usage_usec")?;
+        let used = number(&directory.join("memory.current")).unwrap_or(0);
+        let stat = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
+        let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
+        let processes = number(&directory.join("pids.current")).unwrap_or(0);
+        Some(Usage { processes, ..Usage::new(cpu_us * 1000, used, &stat, &keys) })
+    }
+
+    fn memory_limit(&self, path: &Path) -> Option<u64> {
+        // `max` is no limit.
+        number(&self.root.join(path).join("memory.max"))
     }
 
     fn remove_once(&self, path: &Path) -> io::Result<()> {

@@ -1,10 +1,14 @@
 //! The agent's side of the runtime: one [`Runtime`] per node, with a connection to each pod's shim.
 
 mod connection;
+mod resize;
 mod sandbox;
+mod session;
 mod spawn;
+mod usage;
 
 use std::collections::HashMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,12 +20,15 @@ use tokio::sync::mpsc;
 use super::cgroup::{self, CgroupDriver};
 use super::error::{RuntimeError, Stage, StartError};
 use super::journal::{pods_dir, state_dir};
+use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::NodeNetwork;
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
-use super::protocol::{Answer, Call};
+use super::protocol::{Answer, Call, SHARES_PIDS};
 use crate::io::removal::remove_tree;
 use connection::{CallError, Connection};
+pub use session::CommandResult;
+pub(super) use session::SessionHandle;
 use spawn::{ShimProcess, ShimProgram};
 
 #[derive(Debug, Clone)]
@@ -30,11 +37,8 @@ pub struct RuntimeConfig {
     pub run_dir: PathBuf,
     /// Relative to the root of each cgroup hierarchy, e.g. `kontiki/node-1`. Pods are in `<cgroup_parent>/kubepods/…`.
     pub cgroup_parent: PathBuf,
-    /// Name of the node's bridge, at most 15 bytes and unique per agent of a machine.
+    /// Name of the node's bridge, at most 12 bytes and unique per agent of a machine.
     pub bridge: String,
-    /// The cluster's pod network, e.g. `10.244.0.0/16`. Traffic to it is not masqueraded. `None` masquerades all
-    /// traffic that leaves the bridge.
-    pub pod_network: Option<String>,
     /// Command line of the shim. `None` is the running program with the argument `shim`. Shims run from a sealed copy.
     pub shim_command: Option<Vec<String>>,
 }
@@ -97,6 +101,8 @@ struct Pod {
     plan: SandboxPlan,
     connection: Connection,
     shim: ShimProcess,
+    /// Of the protocol.
+    shim_version: u32,
     /// Set before the shim is asked to exit, so that its exit is not reported as a loss.
     removing: AtomicBool,
 }
@@ -145,14 +151,35 @@ impl Runtime {
     /// Creates the bridge with the first address of `pod_cidr`, e.g. `10.244.1.0/24`. Required before the first sandbox
     /// with [`NetworkMode::Pod`](super::plan::NetworkMode::Pod). Idempotent.
     pub async fn set_pod_cidr(&self, pod_cidr: &str) -> Result<(), RuntimeError> {
-        let warnings = self.inner.network.set_up(pod_cidr, self.inner.config.pod_network.as_deref()).await?;
+        let warnings = self.inner.network.set_up(pod_cidr)?;
         self.inner.warn(warnings);
         Ok(())
+    }
+
+    /// The current period of the node's lease.
+    #[must_use]
+    pub fn lease_period(&self) -> u64 {
+        lease::read(&lease::path(&self.inner.config.run_dir)).period
+    }
+
+    /// Extends the node's lease, by the clock of [`lease::now`].
+    pub fn extend_lease(&self, until: Duration) -> io::Result<()> {
+        lease::extend(&lease::path(&self.inner.config.run_dir), until)
+    }
+
+    /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr) has succeeded.
+    #[must_use]
+    pub fn gateway(&self) -> Option<std::net::Ipv4Addr> {
+        self.inner.network.gateway()
     }
 
     /// Starts a container. Returns after `execve` has succeeded or failed.
     pub async fn start_container(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError> {
         let pod = self.inner.pod(pod_uid).map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
+        if plan.pid_namespace_of.is_some() && pod.shim_version < SHARES_PIDS {
+            let reason = "the pod was started by an older version of the agent, which supports no ephemeral containers";
+            return Err(StartError::new(Stage::Plan, reason));
+        }
         let scratch = plan.scratch_dir.join(&plan.id);
         let error = match pod.connection.call(Call::StartContainer(Box::new(plan))).await {
             Ok(Answer::Started(started)) => return Ok(started),

@@ -16,12 +16,12 @@ use super::{
     ContainerState, Inner, Pod, RecoveredContainer, RecoveredPod, Runtime, RuntimeEvent, expect_done, remove_directory,
 };
 use crate::limits::HOSTNAME_BYTES_MAX;
-use crate::runtime::cgroup;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, state_dir};
 use crate::runtime::limits::{CGROUP_EMPTY_TIMEOUT, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT};
 use crate::runtime::plan::{NetworkMode, QosClass, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Address, Answer, Call, CreateSandbox, VERSION};
+use crate::runtime::{cgroup, lease};
 
 impl Runtime {
     /// Starts a shim and creates the pod's linux namespaces, shared mounts and cgroup in it.
@@ -91,7 +91,7 @@ impl Runtime {
         if !inner.pods.lock().is_empty() {
             return Err(RuntimeError::Refused("cannot tear down the runtime while it has pods".to_owned()));
         }
-        inner.network.tear_down().await.map_err(RuntimeError::io("cannot remove the pod network"))?;
+        inner.network.tear_down().map_err(RuntimeError::io("cannot remove the pod network"))?;
         let task = move || {
             let parent = &inner.config.cgroup_parent;
             cgroup::kill_and_remove(inner.driver.as_ref(), parent, CGROUP_EMPTY_TIMEOUT)?;
@@ -122,8 +122,8 @@ impl Inner {
             pod_uid: plan.pod_uid.clone(),
             reason: format!("{error}; {}", last_log_line(&directory)),
         };
-        let shim_pid = match connection.call(Call::Hello { version: VERSION }).await.map_err(ended)? {
-            Answer::Hello { pid, .. } => pid,
+        let (shim_pid, version) = match connection.call(Call::Hello { version: VERSION }).await.map_err(ended)? {
+            Answer::Hello { pid, version, .. } => (pid, version),
             other => return Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
         };
         let request = CreateSandbox {
@@ -131,6 +131,7 @@ impl Inner {
             state_dir: directory.clone(),
             cgroup_parent: self.config.cgroup_parent.clone(),
             address,
+            lease: lease::path(&self.config.run_dir),
         };
         let result = self.set_up_sandbox(&connection, request, shim_pid, address).await;
         if let Err(error) = result {
@@ -141,7 +142,7 @@ impl Inner {
         }
         let ip = address.map(|address| address.address);
         let sandbox = Sandbox { pod_uid: plan.pod_uid.clone(), ip, shim_pid, created_at: SystemTime::now() };
-        self.supervise(plan, shim_pid, connection);
+        self.supervise(plan, shim_pid, version, connection);
         Ok(sandbox)
     }
 
@@ -169,9 +170,9 @@ impl Inner {
     }
 
     /// Registers the pod, and reports the loss of its shim.
-    fn supervise(self: &Arc<Self>, plan: SandboxPlan, shim_pid: u32, connection: Connection) {
+    fn supervise(self: &Arc<Self>, plan: SandboxPlan, shim_pid: u32, shim_version: u32, connection: Connection) {
         let shim = ShimProcess::open(shim_pid);
-        let pod = Arc::new(Pod { plan, connection, shim, removing: AtomicBool::new(false) });
+        let pod = Arc::new(Pod { plan, connection, shim, shim_version, removing: AtomicBool::new(false) });
         self.pods.lock().insert(pod.plan.pod_uid.clone(), Arc::clone(&pod));
         let inner = Arc::clone(self);
         tokio::spawn(async move {
@@ -205,12 +206,12 @@ impl Inner {
         let live = self.connect(&directory).await;
         let lost = live.is_none();
         let (connection, state) = match live {
-            Some((connection, state)) => (Some(connection), state),
+            Some((connection, version, state)) => (Some((connection, version)), state),
             None => (None, ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default()),
         };
         let Some((plan, sandbox)) = state.sandbox.clone() else {
             // The previous agent died while creating this sandbox.
-            if let Some(connection) = connection {
+            if let Some((connection, _)) = connection {
                 let _ = connection.call(Call::RemoveSandbox).await;
                 connection.closed().await;
             }
@@ -223,16 +224,17 @@ impl Inner {
             self.network.reserve(ip);
         }
         match connection {
-            Some(connection) => self.supervise(plan.clone(), sandbox.shim_pid, connection),
+            Some((connection, version)) => self.supervise(plan.clone(), sandbox.shim_pid, version, connection),
             None => self.kill_pod(&pod_uid, plan.qos).await,
         }
         Some(RecoveredPod { plan, sandbox, containers: recovered_containers(&state, lost), lost })
     }
 
-    async fn connect(&self, directory: &Path) -> Option<(Connection, ShimState)> {
+    /// Returns the connection, the shim's protocol version and its state.
+    async fn connect(&self, directory: &Path) -> Option<(Connection, u32, ShimState)> {
         let connection = Connection::open(directory, self.events.clone()).await.ok()?;
         match connection.call(Call::Hello { version: VERSION }).await {
-            Ok(Answer::Hello { state, .. }) => Some((connection, *state)),
+            Ok(Answer::Hello { version, state, .. }) => Some((connection, version, *state)),
             answer => {
                 tracing::error!(?answer, directory = %directory.display(), "a shim does not respond");
                 None

@@ -64,6 +64,10 @@ impl ShimProcess {
         tokio::time::timeout(timeout, pidfd.readable()).await.is_ok()
     }
 
+    pub(super) fn pidfd(&self) -> Option<&OwnedFd> {
+        self.pidfd.as_ref().map(AsyncFd::get_ref)
+    }
+
     pub(super) fn kill(&self) {
         if let Some(pidfd) = &self.pidfd {
             // Fails only if it has exited.

@@ -1,4 +1,4 @@
-//! The container's process between `clone3` and `execve`: mounts its file systems and drops its privileges.
+//! The container's first process between `clone3` and `execve`: mounts its file systems and drops its privileges.
 //!
 //! The order matters: mounts need privileges, `pivot_root` follows them, then every descriptor of the node is closed
 //! before a path of the container is resolved; ids and capabilities are dropped last. The first system call that fails
@@ -17,7 +17,8 @@ use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 use super::filesystems::{attach, attach_volume, existing, make_read_only, mask, mount_dev, mount_proc, mount_sys};
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
-use super::prepare::Prepared;
+use super::prepare::{Prepared, PreparedProcess};
+use super::streams::ProcessStreams;
 use crate::runtime::error::Stage;
 use crate::runtime::plan::ContainerPlan;
 use crate::runtime::sys::{self, MountAttributes, set_mount_attributes};
@@ -25,7 +26,7 @@ use crate::runtime::sys::{self, MountAttributes, set_mount_attributes};
 /// The part of the setup that failed; sent through the pipe as its discriminant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Step {
+pub(in crate::runtime) enum Step {
     Release,
     CgroupNamespace,
     Root,
@@ -44,10 +45,13 @@ pub(super) enum Step {
     User,
     Cwd,
     Exec,
+    Join,
+    Null,
+    Clone,
 }
 
 impl Step {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 21] = [
         Self::Release,
         Self::CgroupNamespace,
         Self::Root,
@@ -66,6 +70,9 @@ impl Step {
         Self::User,
         Self::Cwd,
         Self::Exec,
+        Self::Join,
+        Self::Null,
+        Self::Clone,
     ];
 
     pub(super) fn stage(self) -> Stage {
@@ -79,7 +86,8 @@ impl Step {
             | Self::Mask
             | Self::ReadOnly
             | Self::Pivot => Stage::Mount,
-            Self::Stdio => Stage::Stdio,
+            Self::Stdio | Self::Null => Stage::Stdio,
+            Self::Join | Self::Clone => Stage::Clone,
             Self::Rlimit | Self::Keyring | Self::Seccomp | Self::Capabilities | Self::User => Stage::Privileges,
             Self::Cwd => Stage::Cwd,
             Self::Exec => Stage::Exec,
@@ -89,7 +97,7 @@ impl Step {
 
 /// The first system call that failed. `index` is the position of the volume, path or limit in the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(in crate::runtime) struct Failure {
     pub(super) step: Step,
     pub(super) index: u8,
     pub(super) errno: i32,
@@ -98,7 +106,7 @@ pub(super) struct Failure {
 impl Failure {
     pub(super) const SIZE: usize = 6;
 
-    fn to_bytes(self) -> [u8; Self::SIZE] {
+    pub(super) fn to_bytes(self) -> [u8; Self::SIZE] {
         let Self { step, index, errno } = self;
         let errno = errno.to_le_bytes();
         [step as u8, index, errno[0], errno[1], errno[2], errno[3]]
@@ -117,10 +125,7 @@ pub(super) struct ChildEnds {
     pub(super) release: OwnedFd,
     /// Receives a [`Failure`].
     pub(super) report: OwnedFd,
-    /// `None` is the container's `/dev/null`.
-    pub(super) stdin: Option<OwnedFd>,
-    pub(super) stdout: OwnedFd,
-    pub(super) stderr: OwnedFd,
+    pub(super) streams: ProcessStreams,
 }
 
 /// Sets up the container and executes its command. Returns only on failure.
@@ -130,9 +135,9 @@ pub(super) fn run(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) {
     let _ = rustix::io::write(&ends.report, &failure.to_bytes());
 }
 
-type Outcome<T> = Result<T, Failure>;
+pub(super) type Outcome<T> = Result<T, Failure>;
 
-fn at<T>(step: Step, index: usize, result: Result<T, impl Into<io::Error>>) -> Outcome<T> {
+pub(super) fn at<T>(step: Step, index: usize, result: Result<T, impl Into<io::Error>>) -> Outcome<T> {
     result.map_err(|error| {
         let errno = error.into().raw_os_error().unwrap_or(libc::EIO);
         Failure { step, index: u8::try_from(index).unwrap_or(u8::MAX), errno }
@@ -140,7 +145,7 @@ fn at<T>(step: Step, index: usize, result: Result<T, impl Into<io::Error>>) -> O
 }
 
 fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcome<Infallible> {
-    at(Step::Release, 0, wait_for_release(ends))?;
+    at(Step::Release, 0, wait_for_release(&ends.release))?;
     at(Step::CgroupNamespace, 0, sys::unshare_cgroup())?;
     // Device nodes and directories need the exact modes passed.
     rustix::process::umask(Mode::empty());
@@ -160,21 +165,19 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     }
     at(Step::Cwd, 0, make_cwd(root, &prepared.cwd_target, plan))?;
     at(Step::Pivot, 0, pivot(prepared))?;
-    at(Step::Stdio, 0, take_stdio(ends, null, plan))?;
+    at(Step::Stdio, 0, rustix::process::setsid())?;
+    at(Step::Stdio, 0, take_stdio(&ends.streams, Some(null)))?;
+    at(Step::Stdio, 0, take_terminal(&ends.streams))?;
     // The working directory and the command are resolved from here on. A path such as /proc/self/fd/7/../.. would
     // escape through any open directory of the node (CVE-2024-21626). The remaining pipe is harmless.
     at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
-    for (index, (resource, limit)) in prepared.rlimits.iter().enumerate() {
-        at(Step::Rlimit, index, rustix::process::setrlimit(*resource, *limit))?;
-    }
-    at(Step::Keyring, 0, sys::join_new_session_keyring())?;
-    drop_privileges(plan, prepared)?;
-    Err(exec(prepared))
+    drop_privileges(plan, &prepared.process)?;
+    Err(exec(&prepared.process))
 }
 
-fn wait_for_release(ends: &ChildEnds) -> Result<(), Errno> {
+pub(super) fn wait_for_release(release: &OwnedFd) -> Result<(), Errno> {
     let mut byte = [0];
-    match rustix::io::read(&ends.release, &mut byte)? {
+    match rustix::io::read(release, &mut byte)? {
         1 => Ok(()),
         _ => Err(Errno::PIPE),
     }
@@ -207,26 +210,25 @@ fn pivot(prepared: &Prepared) -> io::Result<()> {
     Ok(rustix::process::chdir(c"/")?)
 }
 
-fn take_stdio(ends: &ChildEnds, null: OwnedFd, plan: &ContainerPlan) -> Result<(), Errno> {
-    rustix::process::setsid()?;
-    rustix::stdio::dup2_stdin(ends.stdin.as_ref().unwrap_or(&null))?;
-    rustix::stdio::dup2_stdout(&ends.stdout)?;
-    rustix::stdio::dup2_stderr(&ends.stderr)?;
-    // Lets programs that are not root reopen /dev/stdout or their terminal.
-    for output in [&ends.stdout, &ends.stderr] {
-        rustix::fs::fchown(output, Some(Uid::from_raw(plan.user.uid)), None)?;
-    }
-    if let Some(terminal) = &ends.stdin {
-        rustix::process::ioctl_tiocsctty(terminal)?;
-    }
+pub(super) fn take_stdio(streams: &ProcessStreams, null: Option<OwnedFd>) -> Result<(), Errno> {
+    streams.connect(null.as_ref())?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
     sys::reset_signals();
     Ok(())
 }
 
-/// Drops capabilities, switches user and loads the seccomp filter. Without `no_new_privs`, loading needs
+/// Makes the terminal on descriptor 0, if there is one, the controlling terminal of this session.
+pub(super) fn take_terminal(streams: &ProcessStreams) -> Result<(), Errno> {
+    if streams.is_terminal { rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()) } else { Ok(()) }
+}
+
+/// Sets resource limits, drops capabilities, switches user and loads the seccomp filter. Without `no_new_privs`, loading needs
 /// `CAP_SYS_ADMIN` and must come first.
-fn drop_privileges(plan: &ContainerPlan, prepared: &Prepared) -> Outcome<()> {
+pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) -> Outcome<()> {
+    for (index, (resource, limit)) in prepared.rlimits.iter().enumerate() {
+        at(Step::Rlimit, index, rustix::process::setrlimit(*resource, *limit))?;
+    }
+    at(Step::Keyring, 0, sys::join_new_session_keyring())?;
     if let (Some(program), false) = (&prepared.seccomp, plan.no_new_privileges) {
         at(Step::Seccomp, 0, sys::load_seccomp(program))?;
     }
@@ -279,7 +281,7 @@ fn enter_cwd(cwd: &CStr) -> Result<(), Errno> {
 }
 
 /// Tries the candidates like `execvp`: skips missing files, and reports EACCES only if no later candidate runs.
-fn exec(prepared: &Prepared) -> Failure {
+pub(super) fn exec(prepared: &PreparedProcess) -> Failure {
     let mut errno = libc::ENOENT;
     for candidate in &prepared.candidates {
         let error = match open_no_magiclinks(candidate).map(drop) {

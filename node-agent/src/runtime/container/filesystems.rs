@@ -7,7 +7,9 @@ use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, mkdirat, mknodat, openat, openat2, symlinkat};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, ResolveFlags, chmodat, mkdirat, mknodat, openat, openat2, symlinkat,
+};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
@@ -16,7 +18,7 @@ use rustix::mount::{
 
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
-use super::prepare::{Prepared, PreparedMount};
+use super::prepare::{Devices, Prepared, PreparedMount};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes};
 
 const MOVE: MoveMountFlags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH.union(MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH);
@@ -77,23 +79,24 @@ const LINKS: [(&CStr, &CStr); 5] = [
     (c"/proc/self/fd/2", c"stderr"),
     (c"pts/ptmx", c"ptmx"),
 ];
-pub(super) const PTS: [(&CStr, &CStr); 3] = [(c"ptmxmode", c"0666"), (c"mode", c"0620"), (c"gid", c"5")];
+/// The group `tty` of terminals.
+pub(super) const TTY_GROUP: u32 = 5;
 pub(super) const NO_SUID_EXEC: MountAttrFlags =
     MountAttrFlags::MOUNT_ATTR_NOSUID.union(MountAttrFlags::MOUNT_ATTR_NOEXEC);
 
 /// Mounts `/dev` and returns `/dev/null`, open for reading.
 pub(super) fn mount_dev(root: BorrowedFd<'_>, prepared: &Prepared) -> Result<OwnedFd, Errno> {
     let target = real_directory(root, c"dev")?;
-    match &prepared.node_devices {
+    match &prepared.devices {
         // Privileged: the node's /dev with the pod's pts, shm and mqueue.
-        Some(dev) => {
+        Devices::Node(dev) => {
             attach(dev, target)?;
             fill_dev(dev.as_fd(), prepared)
         }
-        None => {
+        Devices::Own(nodes) => {
             let dev = new_mount(c"tmpfs", &[(c"mode", c"755"), (c"size", c"65536k")], NO_SUID_DEV_EXEC)?;
             attach(&dev, target)?;
-            add_nodes(dev.as_fd())?;
+            add_nodes(dev.as_fd(), nodes)?;
             for (to, name) in LINKS {
                 symlinkat(to, &dev, name)?;
             }
@@ -111,20 +114,25 @@ fn fill_dev(dev: BorrowedFd<'_>, prepared: &Prepared) -> Result<OwnedFd, Errno> 
 }
 
 /// Creates the container's device nodes instead of bind-mounting the node's, whose mode and owner the container could
-/// change. They are on a tmpfs that is not reachable from the container, and each is bind-mounted to a file in `/dev`,
-/// which itself is `nodev`. So a container cannot create a device where it could open it.
-fn add_nodes(dev: BorrowedFd<'_>) -> Result<(), Errno> {
+/// change. They are on a tmpfs that is not reachable from the container. Runs in the shim, because root in a user
+/// namespace cannot create devices.
+pub(super) fn make_nodes() -> Result<OwnedFd, Errno> {
     let nodes = new_mount(c"tmpfs", &[(c"mode", c"700"), (c"size", c"4k")], NO_SUID_EXEC)?;
-    attach(&nodes, open_directory(PodMounts::DEVICES)?)?;
+    let mode = Mode::from_raw_mode(0o666);
     for (name, major, minor) in NODES {
-        mknodat(
-            &nodes,
-            name,
-            FileType::CharacterDevice,
-            Mode::from_raw_mode(0o666),
-            rustix::fs::makedev(major, minor),
-        )?;
-        let node = openat(&nodes, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        mknodat(&nodes, name, FileType::CharacterDevice, mode, rustix::fs::makedev(major, minor))?;
+        // Overrides the umask.
+        chmodat(&nodes, name, mode, AtFlags::empty())?;
+    }
+    Ok(nodes)
+}
+
+/// Bind-mounts each device node to a file in `/dev`, which itself is `nodev`. So a container cannot create a device where
+/// it could open it.
+fn add_nodes(dev: BorrowedFd<'_>, nodes: &OwnedFd) -> Result<(), Errno> {
+    attach(nodes, open_directory(PodMounts::DEVICES)?)?;
+    for (name, ..) in NODES {
+        let node = openat(nodes, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let target = openat(dev, name, flags, Mode::from_raw_mode(0o666))?;
         attach(clone_of(node.as_fd())?, target)?;
@@ -151,7 +159,7 @@ pub(super) fn attach_volume(root: BorrowedFd<'_>, mount: &PreparedMount) -> Resu
     attach(&mount.tree, target)
 }
 
-/// Covers `target` with an empty directory or a null device. The device is the one from [`add_nodes`], not the
+/// Covers `target` with an empty directory or a null device. The device is the one from [`make_nodes`], not the
 /// container's path `/dev/null`, which an image could replace by a symlink to unmask the file (CVE-2025-31133).
 pub(super) fn mask(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
     let Some(found) = existing(root, target)? else { return Ok(()) };

@@ -1,43 +1,60 @@
-//! Starts containers: the parent's half, which runs in the shim. `child` is the other half.
+//! Starts containers: the parent's half, which runs in the shim. `child` is the other half. [`mod@join`] starts more
+//! processes in a running container.
 
 mod child;
 mod filesystems;
+mod init;
+mod join;
 mod overlay;
 mod paths;
 mod pod_mounts;
 mod prepare;
 mod seccomp;
+mod streams;
 mod user;
+mod users;
 
 use std::io::{self, Read as _};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::SystemTime;
 
-use rustix::fs::{Mode, OFlags};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{WaitId, WaitIdOptions};
-use rustix::pty::OpenptFlags;
+use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType, move_into_link_name_space, move_into_thread_name_spaces};
 
 use super::cgroup::CgroupDriver;
 use super::error::{Stage, StartError, errno_text};
 use super::plan::{ContainerPlan, Started};
 use super::sys::{self, Child, SingleThreaded};
 use child::{ChildEnds, Failure, Step};
+pub(super) use init::start_init;
+pub(super) use join::{Joining, Report, Target, join};
 pub(super) use pod_mounts::PodMounts;
 use prepare::{Prepared, prepare};
+pub(super) use streams::Streams;
 pub use user::{User, UserError, lookup_user};
+pub(super) use users::UserNamespace;
 
 /// A running container and the shim's ends of its output pipes.
 #[derive(Debug)]
 pub(super) struct Launched {
     pub(super) started: Started,
     pub(super) pidfd: OwnedFd,
-    /// The terminal's master if the container has one.
-    pub(super) stdout: OwnedFd,
-    /// `None` with a terminal.
-    pub(super) stderr: Option<OwnedFd>,
+    pub(super) streams: Streams,
+    /// The container's devpts instance.
+    pub(super) terminals: OwnedFd,
+    /// The plan's environment with what the runtime added.
+    pub(super) env: Vec<String>,
     pub(super) warnings: Vec<String>,
+}
+
+/// Where a container's processes get their pids.
+pub(super) enum PidNamespace<'a> {
+    New,
+    Node,
+    /// That of a running process.
+    Of(BorrowedFd<'a>),
 }
 
 /// Starts a container in `cgroup`. Returns after `execve` has succeeded or failed.
@@ -47,6 +64,7 @@ pub(super) fn launch(
     pod_mounts: &PodMounts,
     driver: &dyn CgroupDriver,
     cgroup: &Path,
+    pids: &PidNamespace<'_>,
 ) -> Result<Launched, StartError> {
     let warnings = driver
         .create_container(cgroup, &plan.limits)
@@ -54,7 +72,7 @@ pub(super) fn launch(
     let restricted = if plan.privileged { Ok(()) } else { driver.restrict_devices(cgroup) };
     let result = restricted
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))
-        .and_then(|()| launch_in(proof, plan, pod_mounts, driver, cgroup))
+        .and_then(|()| launch_in(proof, plan, pod_mounts, driver, cgroup, pids))
         .map(|launched| Launched { warnings, ..launched });
     if result.is_err() {
         let _ = super::cgroup::kill_and_remove(driver, cgroup, super::limits::CGROUP_EMPTY_TIMEOUT);
@@ -68,21 +86,20 @@ fn launch_in(
     pod_mounts: &PodMounts,
     driver: &dyn CgroupDriver,
     cgroup: &Path,
+    pids: &PidNamespace<'_>,
 ) -> Result<Launched, StartError> {
     let prepared = prepare(plan, pod_mounts)?;
-    let (ends, ours) = pipes(plan.tty.then_some(&prepared.pts))
+    let (ends, ours) = open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid))
         .map_err(|error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error))?;
     let tracker =
         driver.open_tracker(cgroup).map_err(|error| StartError::io(Stage::Cgroup, "cannot open the cgroup", &error))?;
     let mut flags = libc::CLONE_NEWNS;
-    if !plan.host_pid {
+    if matches!(pids, PidNamespace::New) {
         flags |= libc::CLONE_NEWPID;
     }
     let tracker_fd = tracker.as_ref().map(|tracker| tracker.as_fd());
-    let clone = || sys::clone3(proof, flags, tracker_fd, || child::run(plan, &prepared, &ends));
     let child = pod_mounts
-        .within(clone)
-        .flatten()
+        .spawn(proof, flags, tracker_fd, pids, || child::run(plan, &prepared, &ends))
         .map_err(|error| StartError::io(Stage::Clone, "cannot create the container's process", &error))?;
     drop(ends);
     let released = release(plan, driver, cgroup, &child, tracker.is_some(), &ours.release);
@@ -91,7 +108,8 @@ fn launch_in(
         Ok(None) => {
             let Child { pid, pidfd } = child;
             let started = Started { pid, started_at: SystemTime::now() };
-            Ok(Launched { started, pidfd, stdout: ours.stdout, stderr: ours.stderr, warnings: Vec::new() })
+            let Prepared { pts: terminals, env, .. } = prepared;
+            Ok(Launched { started, pidfd, streams: ours.streams, terminals, env, warnings: Vec::new() })
         }
         Ok(Some(failure)) => {
             reap(&child);
@@ -105,42 +123,50 @@ fn launch_in(
     }
 }
 
+impl PodMounts {
+    /// Creates a child with `flags` (`CLONE_NEW…`) in the pod's mount namespace, or a copy of it, as one of the pod's users
+    /// if it has its own.
+    fn spawn(
+        &self,
+        proof: &SingleThreaded,
+        flags: i32,
+        cgroup: Option<BorrowedFd<'_>>,
+        pids: &PidNamespace<'_>,
+        run: impl FnOnce(),
+    ) -> io::Result<Child> {
+        let Some(users) = &self.users else {
+            return within_pids(pids, || self.within(|| sys::clone3(proof, flags, cgroup, run))).flatten().flatten();
+        };
+        let target = if let PidNamespace::Of(target) = pids { Some(*target) } else { None };
+        self.within(|| users.clone(proof, flags, cgroup, target, run)).flatten()
+    }
+}
+
+/// Runs `task` so that its children enter the namespace.
+fn within_pids<T>(pids: &PidNamespace<'_>, task: impl FnOnce() -> T) -> io::Result<T> {
+    let PidNamespace::Of(target) = pids else { return Ok(task()) };
+    let own = std::fs::File::open("/proc/self/ns/pid")?;
+    move_into_thread_name_spaces(*target, ThreadNameSpaceType::PROCESS_ID)?;
+    let result = task();
+    move_into_link_name_space(own.as_fd(), Some(LinkNameSpaceType::ProcessID))
+        .expect("invariant: the shim can return to its PID namespace");
+    Ok(result)
+}
+
 /// The shim's ends of the child's pipes; see [`ChildEnds`].
 struct ShimEnds {
     release: OwnedFd,
     report: OwnedFd,
-    stdout: OwnedFd,
-    stderr: Option<OwnedFd>,
+    streams: Streams,
 }
 
-/// Opens a terminal in the container's devpts instance, if given, and pipes otherwise.
-fn pipes(terminals: Option<&OwnedFd>) -> io::Result<(ChildEnds, ShimEnds)> {
+fn open_ends(plan: &ContainerPlan, prepared: &Prepared, owner: u32) -> io::Result<(ChildEnds, ShimEnds)> {
     let (release_read, release_write) = pipe_with(PipeFlags::CLOEXEC)?;
     let (report_read, report_write) = pipe_with(PipeFlags::CLOEXEC)?;
-    if let Some(terminals) = terminals {
-        let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let master = rustix::fs::openat(terminals, c"ptmx", flags, Mode::empty())?;
-        rustix::pty::unlockpt(&master)?;
-        // TIOCGPTPEER instead of a path in the container, which the image could redirect (CVE-2025-52565).
-        let peer =
-            rustix::pty::ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
-        rustix::io::ioctl_fionbio(&master, true)?;
-        let ends = ChildEnds {
-            release: release_read,
-            report: report_write,
-            stdin: Some(peer.try_clone()?),
-            stdout: peer.try_clone()?,
-            stderr: peer,
-        };
-        return Ok((ends, ShimEnds { release: release_write, report: report_read, stdout: master, stderr: None }));
-    }
-    let (stdout_read, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
-    let (stderr_read, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
-    // Only the shim's ends: few programs handle EAGAIN on their standard streams.
-    rustix::io::ioctl_fionbio(&stdout_read, true)?;
-    rustix::io::ioctl_fionbio(&stderr_read, true)?;
-    let ends = ChildEnds { release: release_read, report: report_write, stdin: None, stdout, stderr };
-    Ok((ends, ShimEnds { release: release_write, report: report_read, stdout: stdout_read, stderr: Some(stderr_read) }))
+    let (theirs, ours) = streams::open(plan.tty.then_some(&prepared.pts), plan.stdin)?;
+    theirs.give_to(owner)?;
+    let ends = ChildEnds { release: release_read, report: report_write, streams: theirs };
+    Ok((ends, ShimEnds { release: release_write, report: report_read, streams: ours }))
 }
 
 /// Moves the child into the cgroups that `clone3` did not reach, then lets it continue.
@@ -155,13 +181,17 @@ fn release(
     driver
         .attach(cgroup, child.pid, tracked)
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot move the container into its cgroup", &error))?;
-    if let Some(adjustment) = plan.oom_score_adj {
-        // Best effort: lowering the value needs CAP_SYS_RESOURCE, which the agent may lack in a nested container.
-        let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.pid), adjustment.to_string());
-    }
+    adjust_oom_score(plan, child.pid);
     rustix::io::write(release, &[1])
         .map_err(|error| StartError::io(Stage::Clone, "the container died during setup", &error.into()))?;
     Ok(())
+}
+
+/// Best effort: lowering the value needs CAP_SYS_RESOURCE, which the agent may lack in a nested container.
+fn adjust_oom_score(plan: &ContainerPlan, pid: u32) {
+    if let Some(adjustment) = plan.oom_score_adj {
+        let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), adjustment.to_string());
+    }
 }
 
 /// Reads the child's failure. `None` if `execve` succeeded and closed the pipe.
@@ -191,19 +221,32 @@ fn describe(plan: &ContainerPlan, prepared: &Prepared, failure: Failure) -> Star
         mount.map_or_else(String::new, |mount| mount.target.to_string())
     };
     let message = match step {
-        Step::Exec => exec_message(&plan.argv[0], errno, &text),
-        Step::Cwd => format!("chdir to cwd ({:?}) set in config failed: {text}", prepared.cwd),
         Step::Volume => format!("cannot mount a volume on {}: {text}", mount_name()),
         Step::Mask => format!("cannot mask {}: {text}", prepared.masked[usize::from(index)]),
         Step::ReadOnly => format!("cannot make {} read-only: {text}", prepared.read_only[usize::from(index)]),
-        Step::Rlimit => format!("cannot set {}: {text}", plan.rlimits[usize::from(index)].name),
-        Step::User => format!("cannot switch to user {} and group {}: {text}", plan.user.uid, plan.user.gid),
         Step::Proc => format!("cannot mount /proc: {text}"),
         Step::Sys => format!("cannot mount /sys: {text}"),
         Step::Dev => format!("cannot set up /dev: {text}"),
-        other => format!("container setup failed at {other:?}: {text}"),
+        _ => return failure.describe(plan, &plan.argv[0]),
     };
     StartError { stage: step.stage(), errno, message }
+}
+
+impl Failure {
+    /// Describes a failure that both the container's first process and a joining one can have.
+    pub(super) fn describe(self, plan: &ContainerPlan, argv0: &str) -> StartError {
+        let Self { step, index, errno } = self;
+        let text = errno_text(&io::Error::from_raw_os_error(errno));
+        let message = match step {
+            Step::Exec => exec_message(argv0, errno, &text),
+            Step::Cwd => format!("chdir to cwd ({:?}) set in config failed: {text}", plan.cwd),
+            Step::Rlimit => format!("cannot set {}: {text}", plan.rlimits[usize::from(index)].name),
+            Step::User => format!("cannot switch to user {} and group {}: {text}", plan.user.uid, plan.user.gid),
+            Step::Null => format!("cannot open the container's /dev/null: {text}"),
+            other => format!("container setup failed at {other:?}: {text}"),
+        };
+        StartError { stage: step.stage(), errno, message }
+    }
 }
 
 /// Uses runc's wording, which users and tools search for.

@@ -11,18 +11,19 @@
 
 use std::ffi::CString;
 use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, UnmountFlags, fsconfig_create,
-    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, open_tree, unmount,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
+    fsconfig_create, fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, mount, move_mount, open_tree, unmount,
 };
 use rustix::process::fchdir;
 
 use super::paths::open_directory;
 use super::pod_mounts::MountNamespace;
+use super::users::UserNamespace;
 use crate::runtime::limits::MOUNT_OPTIONS_SIZE_MAX;
 use crate::runtime::sys;
 
@@ -35,9 +36,15 @@ pub(super) fn mount_read_only(layers: &[PathBuf]) -> io::Result<OwnedFd> {
 
 /// Mounts the root of a container instance, with its writable layer in the new directory `scratch`.
 ///
-/// Only for the single-threaded shim: on old kernels it temporarily leaves its mount namespace `node`.
-pub(super) fn mount_writable(layers: &[PathBuf], scratch: &Path, node: &MountNamespace) -> io::Result<OwnedFd> {
-    writable(MountApi::of_this_kernel(), layers, scratch, node)
+/// Only for the single-threaded shim: on old kernels, and for the users of a pod, it temporarily leaves its mount namespace
+/// `node`.
+pub(super) fn mount_writable(
+    layers: &[PathBuf],
+    scratch: &Path,
+    node: &MountNamespace,
+    users: Option<&UserNamespace>,
+) -> io::Result<OwnedFd> {
+    writable(MountApi::of_this_kernel(), layers, scratch, node, users)
 }
 
 /// The system calls used to mount, which differ in how they take the layers.
@@ -74,24 +81,51 @@ fn read_only(api: MountApi, layers: &[PathBuf]) -> io::Result<OwnedFd> {
     }
 }
 
-fn writable(api: MountApi, layers: &[PathBuf], scratch: &Path, node: &MountNamespace) -> io::Result<OwnedFd> {
+fn writable(
+    api: MountApi,
+    layers: &[PathBuf],
+    scratch: &Path,
+    node: &MountNamespace,
+    users: Option<&UserNamespace>,
+) -> io::Result<OwnedFd> {
     let (upper, work) = (scratch.join("upper"), scratch.join("work"));
     std::fs::create_dir_all(&work)?;
     std::fs::create_dir_all(&upper)?;
     copy_mode(layers.last(), &upper)?;
+    if let Some(users) = users {
+        std::os::unix::fs::chown(&upper, users.on_node(0), users.on_node(0))?;
+    }
     let directories = || {
         let upper_and_work = Some((open_directory(&upper)?, open_directory(&work)?));
-        Ok(Directories { lowers: open_topmost_first(layers)?, upper_and_work })
+        let lowers = match users {
+            Some(users) => mapped(layers, scratch, users)?,
+            None => open_topmost_first(layers)?,
+        };
+        Ok(Directories { lowers, upper_and_work })
     };
-    match api {
-        MountApi::Fsconfig => mount_with_fsconfig(&directories()?),
-        MountApi::Classic => {
-            sys::unshare_mounts_of_thread()?;
-            let mounted = directories().and_then(|directories| mount_classic(&directories, scratch));
-            node.enter()?;
-            mounted
-        }
+    if api == MountApi::Fsconfig && users.is_none() {
+        return mount_with_fsconfig(&directories()?);
     }
+    sys::unshare_mounts_of_thread()?;
+    let mounted = directories().and_then(|directories| match api {
+        MountApi::Fsconfig => mount_with_fsconfig(&directories),
+        MountApi::Classic => mount_classic(&directories, scratch),
+    });
+    node.enter()?;
+    mounted
+}
+
+/// The layers, topmost first, with files that belong to the pod's users. Overlayfs cannot translate ids itself, but accepts
+/// mounts that do, if they are attached. That happens on top of `on`, in a mount namespace that is left afterwards. The
+/// writable layer needs no translation: it is never used again.
+fn mapped(layers: &[PathBuf], on: &Path, users: &UserNamespace) -> io::Result<Vec<OwnedFd>> {
+    let map = |layer: &PathBuf| {
+        let tree = open_tree(CWD, layer, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+        users.map(tree.as_fd())?;
+        move_mount(&tree, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        Ok(tree)
+    };
+    layers.iter().rev().map(map).collect()
 }
 
 /// Gives the root directory the mode it has in the image. The shim's umask would make it 0700.
@@ -186,7 +220,6 @@ fn in_private_mount_namespace<T: Send>(task: impl FnOnce() -> io::Result<T> + Se
 mod tests {
     use std::fs;
     use std::io::Read as _;
-    use std::os::fd::AsFd as _;
 
     use rustix::fs::{FileType, Mode, OFlags, RawDir, XattrFlags, mkdirat, mknodat, openat, setxattr};
 
@@ -300,7 +333,7 @@ mod tests {
                 )
             };
             let before = state();
-            let result = writable(api, &image.layers, &image.scratch(), &own);
+            let result = writable(api, &image.layers, &image.scratch(), &own, None);
             assert_eq!(state(), before, "{api:?}");
             result
         })

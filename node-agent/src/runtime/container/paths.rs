@@ -5,12 +5,12 @@
 //! instead of the path (CVE-2021-30465, CVE-2024-45310).
 
 use std::ffi::{CStr, CString};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat};
 use rustix::io::{Errno, Result};
 
-use crate::runtime::limits::OPEN_ATTEMPTS_MAX;
+use crate::io::confined::open_confined;
 
 /// A parsed path in a container, allocated before the child is cloned.
 #[derive(Debug, Clone)]
@@ -65,21 +65,9 @@ pub(super) fn open_directory(path: impl rustix::path::Arg) -> Result<OwnedFd> {
     rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Opens `path` below `root`, which symlinks cannot leave. Retries `EAGAIN`, the result of a race with a rename, up to
-/// [`OPEN_ATTEMPTS_MAX`] times.
+/// Opens `path` below `root`, which symlinks cannot leave.
 pub(super) fn open_in(root: BorrowedFd<'_>, path: &CStr, flags: OFlags) -> Result<OwnedFd> {
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    retry(|| openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), how))
-}
-
-fn retry<T>(mut open: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 1..OPEN_ATTEMPTS_MAX {
-        match open() {
-            Err(Errno::AGAIN | Errno::INTR) => {}
-            result => return result,
-        }
-    }
-    open()
+    open_confined(root, path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
 }
 
 /// Opens `target`, which must exist, with `O_PATH`.
@@ -89,16 +77,34 @@ pub(super) fn find(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
 
 /// Opens the directory `target`. Missing directories are created with mode 0755.
 pub(super) fn make_directory(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
+    make_directories(root, target, |_| Ok(()))
+}
+
+/// Like [`make_directory`], but missing directories get the mode of `root`, as in the kubelet: whoever can write to a
+/// volume can write to a new directory in it.
+pub(super) fn make_directory_like(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
+    let mode = Mode::from_raw_mode(fstat(root)?.st_mode & 0o7777);
+    // A descriptor of `O_PATH` has no `fchmod`. Regardless of the umask.
+    let set_mode = |made: &OwnedFd| chmodat(CWD, format!("/proc/self/fd/{}", made.as_raw_fd()), mode, AtFlags::empty());
+    make_directories(root, target, set_mode)
+}
+
+fn make_directories(root: BorrowedFd<'_>, target: &Target, made: impl Fn(&OwnedFd) -> Result<()>) -> Result<OwnedFd> {
     let mut current = open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?;
     for (prefix, name) in target.prefixes.iter().zip(&target.names) {
         current = match open_in(root, prefix, OFlags::PATH | OFlags::DIRECTORY) {
             Err(Errno::NOENT) => {
-                match mkdirat(&current, name.as_c_str(), Mode::from_raw_mode(0o755)) {
-                    // EEXIST: a dangling symlink, on which the next open fails.
-                    Ok(()) | Err(Errno::EXIST) => {}
+                let is_new = match mkdirat(&current, name.as_c_str(), Mode::from_raw_mode(0o755)) {
+                    Ok(()) => true,
+                    // A dangling symlink, on which the next open fails.
+                    Err(Errno::EXIST) => false,
                     Err(error) => return Err(error),
+                };
+                let found = open_in(root, prefix, OFlags::PATH | OFlags::DIRECTORY)?;
+                if is_new {
+                    made(&found)?;
                 }
-                open_in(root, prefix, OFlags::PATH | OFlags::DIRECTORY)?
+                found
             }
             result => result?,
         };
@@ -144,23 +150,25 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_keeps_changing_is_given_up() {
-        let mut attempts = 0;
-        let opened: Result<()> = retry(|| {
-            attempts += 1;
-            assert!(attempts < 10_000, "still retrying");
-            Err(Errno::AGAIN)
-        });
-        assert_eq!(opened, Err(Errno::AGAIN));
-    }
-
-    #[test]
     fn missing_directories_and_files_are_created() {
         let root = tempfile::tempdir().unwrap();
         let root_fd = open_directory(root.path()).unwrap();
         make_directory(root_fd.as_fd(), &Target::parse(Path::new("/a/b")).unwrap()).unwrap();
         make_file(root_fd.as_fd(), &Target::parse(Path::new("/a/c/file")).unwrap()).unwrap();
         assert!(root.path().join("a/b").is_dir() && root.path().join("a/c/file").is_file());
+    }
+
+    #[test]
+    fn directories_in_a_volume_get_its_mode() {
+        use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("old")).unwrap();
+        std::fs::set_permissions(root.path().join("old"), std::fs::Permissions::from_mode(0o700)).unwrap();
+        std::fs::set_permissions(root.path(), std::fs::Permissions::from_mode(0o2777)).unwrap();
+        let root_fd = open_directory(root.path()).unwrap();
+        make_directory_like(root_fd.as_fd(), &Target::parse(Path::new("/old/a/b")).unwrap()).unwrap();
+        let mode = |path: &str| std::fs::metadata(root.path().join(path)).unwrap().mode() & 0o7777;
+        assert_eq!((mode("old"), mode("old/a"), mode("old/a/b")), (0o700, 0o2777, 0o2777));
     }
 
     #[test]

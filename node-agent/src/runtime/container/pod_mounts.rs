@@ -15,8 +15,10 @@ use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
 use rustix::process::{chdir, chroot, fchdir, pivot_root};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
 use super::prepare::tmpfs;
+use super::users::UserNamespace;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
 
@@ -51,6 +53,8 @@ fn current_namespace() -> io::Result<OwnedFd> {
 pub(in crate::runtime) struct PodMounts {
     pub(super) node: MountNamespace,
     pod: MountNamespace,
+    /// Those to whom the containers' files belong, if they are not the node's.
+    pub(super) users: Option<UserNamespace>,
 }
 
 impl PodMounts {
@@ -69,12 +73,23 @@ impl PodMounts {
     }
 
     /// Creates the pod's mount namespace. `on` is any directory of the node, used as a temporary mount point.
-    pub(in crate::runtime) fn create(plan: &SandboxPlan, on: &Path) -> io::Result<Self> {
+    pub(in crate::runtime) fn create(plan: &SandboxPlan, on: &Path, users: Option<UserNamespace>) -> io::Result<Self> {
         let node = MountNamespace::current()?;
         unshare_mounts_of_thread()?;
         let pod = set_up(plan, on);
         node.enter()?;
-        Ok(Self { node, pod: pod? })
+        Ok(Self { node, pod: pod?, users })
+    }
+
+    /// Fails if the kernel cannot give files on a tmpfs to the pod's users, as before Linux 6.3.
+    pub(in crate::runtime) fn check_users(&self) -> io::Result<()> {
+        let Some(users) = &self.users else { return Ok(()) };
+        users.map(tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o700 }, false)?.as_fd())
+    }
+
+    /// The id on the node of a user in the containers.
+    pub(super) fn owner(&self, id: u32) -> u32 {
+        self.users.as_ref().and_then(|users| users.on_node(id)).unwrap_or(id)
     }
 
     /// Runs `task` in the pod's mount namespace.
@@ -89,7 +104,8 @@ impl PodMounts {
 /// Replaces the mounts of the current namespace, a fresh copy of the node's, with the pod's.
 fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     let namespace = current_namespace()?;
-    let root = tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o700 }, false)?;
+    // Open to the users of a pod that has its own.
+    let root = tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o711 }, false)?;
     move_mount(&root, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
     for path in [PodMounts::DEVICES, PodMounts::ROOT] {
         create_directory(root.as_fd(), path)?;
@@ -100,6 +116,9 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         mount(root.as_fd(), &path, plan)?;
     }
+    if plan.user_namespace {
+        mount_kernel_views(root.as_fd())?;
+    }
     for tree in [&empty, &root] {
         set_mount_attributes(tree.as_fd(), MountAttributes::READ_ONLY)?;
     }
@@ -108,6 +127,18 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     unmount(c".", UnmountFlags::DETACH)?;
     chdir(c"/")?;
     Ok(MountNamespace { namespace, root: open_directory(c"/")? })
+}
+
+/// Mounts `/proc` and `/sys` where the containers cannot reach them. The kernel lets root in a user namespace mount its own
+/// only beside complete ones, so that it cannot see what was hidden from it.
+fn mount_kernel_views(root: BorrowedFd<'_>) -> io::Result<()> {
+    mkdirat(root, c"kernel", Mode::RWXU)?;
+    for (kind, path) in [(c"proc", c"kernel/proc"), (c"sysfs", c"kernel/sys")] {
+        mkdirat(root, path, Mode::RWXU)?;
+        let tree = new_mount(kind, &[], NO_SUID_EXEC)?;
+        move_mount(&tree, c"", root, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+    }
+    Ok(())
 }
 
 /// For a tmpfs that holds only directories. 0 would be unlimited.

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
+use rustix::fs::{CWD, OFlags, ResolveFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
     open_tree,
@@ -15,10 +15,12 @@ use rustix::mount::{
 use rustix::process::{Resource, Rlimit};
 use rustix::thread::Gid;
 
-use super::filesystems::{NO_SUID_EXEC, PTS, new_mount};
+use super::filesystems::{NO_SUID_EXEC, TTY_GROUP, make_nodes, new_mount};
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
+use super::users::UserNamespace;
 use super::{overlay, seccomp, user};
+use crate::io::confined::open_confined;
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::{ContainerPlan, MountSource, Propagation, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes};
@@ -34,6 +36,14 @@ pub(super) struct PreparedMount {
     pub(super) is_directory: bool,
 }
 
+/// What becomes the container's `/dev`.
+pub(super) enum Devices {
+    /// The node's, for a privileged container.
+    Node(OwnedFd),
+    /// The standard ones.
+    Own(OwnedFd),
+}
+
 /// Input of the child.
 pub(super) struct Prepared {
     pub(super) root: OwnedFd,
@@ -41,16 +51,22 @@ pub(super) struct Prepared {
     pub(super) shm: OwnedFd,
     /// A new devpts instance, so that the container cannot open terminals of the node.
     pub(super) pts: OwnedFd,
-    /// The node's `/dev`, if the container is privileged.
-    pub(super) node_devices: Option<OwnedFd>,
+    pub(super) devices: Devices,
     /// Whether the node has cgroup v2 only.
     pub(super) is_unified: bool,
     pub(super) mounts: Vec<PreparedMount>,
     pub(super) masked: Vec<Target>,
     pub(super) read_only: Vec<Target>,
+    pub(super) cwd_target: Target,
+    pub(super) process: PreparedProcess,
+    /// The strings of `process.env`.
+    pub(super) env: Vec<String>,
+}
+
+/// What the container's first process and those that join it have in common.
+pub(super) struct PreparedProcess {
     pub(super) rlimits: Vec<(Resource, Rlimit)>,
     pub(super) cwd: CString,
-    pub(super) cwd_target: Target,
     pub(super) candidates: Vec<CString>,
     pub(super) argv: StringVector,
     pub(super) env: StringVector,
@@ -59,46 +75,70 @@ pub(super) struct Prepared {
 }
 
 pub(super) fn prepare(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Prepared, StartError> {
-    let argv0 = plan.argv.first().ok_or_else(|| StartError::new(Stage::Plan, "no command specified"))?;
-    check_ids(plan)?;
+    let users = pod_mounts.users.as_ref();
+    check_ids(plan, users)?;
     let root = mount_root(plan, pod_mounts)?;
     let env = environment(plan, &root);
-    let cwd = if plan.cwd.as_os_str().is_empty() { Path::new("/") } else { &plan.cwd };
     let cannot_mount =
         |path: &'static str| move |error| StartError::io(Stage::Mount, format!("cannot mount {path}"), &error);
     Ok(Prepared {
         root_read_only: plan.read_only_root,
-        shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten()).map_err(cannot_mount("/dev/shm"))?,
-        pts: new_mount(c"devpts", &PTS, NO_SUID_EXEC).map_err(|error| cannot_mount("/dev/pts")(error.into()))?,
-        node_devices: node_devices(plan.privileged).map_err(cannot_mount("/dev"))?,
+        shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten())
+            .and_then(|shm| mapped(shm, users))
+            .map_err(cannot_mount("/dev/shm"))?,
+        pts: terminals(users).map_err(cannot_mount("/dev/pts"))?,
+        devices: devices(plan.privileged, users).map_err(cannot_mount("/dev"))?,
         is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
         mounts: mounts(plan, pod_mounts)?,
         masked: if plan.privileged { Vec::new() } else { targets(&plan.masked_paths)? },
         read_only: if plan.privileged { Vec::new() } else { targets(&plan.read_only_paths)? },
+        cwd_target: target(cwd(plan))?,
+        process: prepare_process(plan, &plan.argv, &env)?,
+        env,
+        root,
+    })
+}
+
+/// Prepares `argv` to run with the privileges that `plan` gives to the container.
+pub(super) fn prepare_process(
+    plan: &ContainerPlan,
+    argv: &[String],
+    env: &[String],
+) -> Result<PreparedProcess, StartError> {
+    let argv0 = argv.first().ok_or_else(|| StartError::new(Stage::Plan, "no command specified"))?;
+    Ok(PreparedProcess {
         rlimits: plan.rlimits.iter().map(rlimit).collect::<Result<_, _>>()?,
-        cwd: c_string(cwd.as_os_str().as_bytes())?,
-        cwd_target: target(cwd)?,
-        candidates: candidates(argv0, &env)?,
-        argv: strings(&plan.argv)?,
-        env: strings(&env)?,
+        cwd: c_string(cwd(plan).as_os_str().as_bytes())?,
+        candidates: candidates(argv0, env)?,
+        argv: strings(argv)?,
+        env: strings(env)?,
         groups: groups(plan),
         seccomp: if plan.privileged {
             None
         } else {
             seccomp::program(plan.seccomp, plan.capabilities, plan.packet_sockets)
         },
-        root,
     })
 }
 
+fn cwd(plan: &ContainerPlan) -> &Path {
+    if plan.cwd.as_os_str().is_empty() { Path::new("/") } else { &plan.cwd }
+}
+
 /// Rejects id 4294967295, which `setresuid` takes as -1, "no change": the container would keep running as root (compare
-/// CVE-2024-40635).
-fn check_ids(plan: &ContainerPlan) -> Result<(), StartError> {
+/// CVE-2024-40635), and those that a pod with its own users does not have.
+fn check_ids(plan: &ContainerPlan, users: Option<&UserNamespace>) -> Result<(), StartError> {
     let user = &plan.user;
-    match user.groups.iter().chain([&user.uid, &user.gid]).any(|id| *id == u32::MAX) {
-        true => Err(StartError::new(Stage::Plan, format!("{} is not a user or group id", u32::MAX))),
-        false => Ok(()),
+    for id in user.groups.iter().chain([&user.uid, &user.gid]) {
+        if *id == u32::MAX {
+            return Err(StartError::new(Stage::Plan, format!("{id} is not a user or group id")));
+        }
+        if users.is_some_and(|users| users.on_node(*id).is_none()) {
+            let message = format!("a pod with hostUsers: false has no user or group {id}: the highest is 65535");
+            return Err(StartError::new(Stage::Plan, message));
+        }
     }
+    Ok(())
 }
 
 /// Adds the primary group to the supplementary ones. Otherwise running a set-group-id program would drop it, and open
@@ -108,16 +148,33 @@ fn groups(plan: &ContainerPlan) -> Vec<Gid> {
     others.chain([&plan.user.gid]).map(|group| Gid::from_raw(*group)).collect()
 }
 
-/// A non-recursive clone of the node's `/dev`.
-fn node_devices(privileged: bool) -> io::Result<Option<OwnedFd>> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    Ok(if privileged { Some(open_tree(CWD, c"/dev", flags)?) } else { None })
+fn devices(privileged: bool, users: Option<&UserNamespace>) -> io::Result<Devices> {
+    if privileged {
+        // Not recursive.
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        return Ok(Devices::Node(open_tree(CWD, c"/dev", flags)?));
+    }
+    Ok(Devices::Own(mapped(make_nodes()?, users)?))
+}
+
+fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
+    let group = users.and_then(|users| users.on_node(TTY_GROUP)).unwrap_or(TTY_GROUP);
+    let group = CString::new(group.to_string())?;
+    Ok(new_mount(c"devpts", &[(c"ptmxmode", c"0666"), (c"mode", c"0620"), (c"gid", &group)], NO_SUID_EXEC)?)
+}
+
+/// Gives the files of a detached mount to the pod's users, if it has its own.
+fn mapped(tree: OwnedFd, users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
+    if let Some(users) = users {
+        users.map(tree.as_fd())?;
+    }
+    Ok(tree)
 }
 
 fn mount_root(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<OwnedFd, StartError> {
     let scratch = plan.scratch_dir.join(&plan.id);
     let mount = || {
-        let root = overlay::mount_writable(&plan.layers, &scratch, &pod_mounts.node)?;
+        let root = overlay::mount_writable(&plan.layers, &scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
         let set = if plan.privileged { 0 } else { libc::MOUNT_ATTR_NODEV };
         set_mount_attributes(root.as_fd(), MountAttributes { set, ..MountAttributes::default() })?;
         Ok(root)
@@ -135,7 +192,12 @@ fn environment(plan: &ContainerPlan, root: &OwnedFd) -> Vec<String> {
     if !has("HOME") {
         env.push(format!("HOME={}", user::home_of(root.as_fd(), plan.user.uid)));
     }
-    if plan.tty && !has("TERM") {
+    if plan.tty { with_terminal(env) } else { env }
+}
+
+/// Adds `TERM` unless it is set.
+pub(super) fn with_terminal(mut env: Vec<String>) -> Vec<String> {
+    if !env.iter().any(|entry| entry.starts_with("TERM=")) {
         env.push("TERM=xterm".to_owned());
     }
     env
@@ -159,6 +221,7 @@ fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMo
             return Err(StartError::new(Stage::Plan, "a volume cannot be mounted on /"));
         }
         let tree = source_tree(&mount.source, pod_mounts, plan.privileged)
+            .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
             .and_then(|tree| set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged))
             .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
         prepared.push(prepared_mount(tree, target)?);
@@ -166,6 +229,7 @@ fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMo
     if let Some(log) = &plan.termination_log {
         let tree = make_termination_log(&log.host_path)
             .and_then(|()| clone_tree(&log.host_path))
+            .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
             .and_then(|tree| set_volume_attributes(tree, false, Propagation::Private, plan.privileged))
             .map_err(|error| {
                 StartError::io(Stage::Mount, format!("cannot mount {}", log.host_path.display()), &error)
@@ -219,10 +283,10 @@ fn clone_tree(path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
 fn clone_below(root: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
     let root = open_directory(root)?;
     let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let found = match rustix::fs::openat2(&root, sub_path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how) {
+    let found = match open_confined(&root, sub_path, OFlags::PATH, how) {
         Err(rustix::io::Errno::NOENT) => {
             let wanted = Target::parse(&Path::new("/").join(sub_path)).ok_or(rustix::io::Errno::INVAL)?;
-            paths::make_directory(root.as_fd(), &wanted)?
+            paths::make_directory_like(root.as_fd(), &wanted)?
         }
         result => result?,
     };

@@ -8,9 +8,10 @@ use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{OFlags, ResolveFlags};
 
 use super::{overlay, paths};
+use crate::io::confined::open_confined;
 use crate::runtime::limits::USER_FILE_SIZE_MAX;
 
 /// The identity of a container's process.
@@ -54,8 +55,7 @@ pub(super) fn home_of(root: BorrowedFd<'_>, uid: u32) -> String {
 
 fn read_below(root: BorrowedFd<'_>, path: &str) -> io::Result<Option<String>> {
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    match rustix::fs::openat2(root, path, flags, Mode::empty(), how) {
+    match open_confined(root, path, OFlags::RDONLY | OFlags::NONBLOCK, how) {
         Ok(file) => read_small(std::fs::File::from(file)).map(Some),
         Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => Ok(None),
         Err(error) => Err(error.into()),
@@ -177,7 +177,14 @@ mod tests {
         std::os::unix::fs::symlink("/etc/real", layers[1].join("etc/passwd")).unwrap();
         std::fs::write(layers[0].join("etc/group"), GROUP).unwrap();
         let removed = layers[1].join("etc/group");
-        rustix::fs::mknodat(rustix::fs::CWD, removed, rustix::fs::FileType::CharacterDevice, Mode::empty(), 0).unwrap();
+        rustix::fs::mknodat(
+            rustix::fs::CWD,
+            removed,
+            rustix::fs::FileType::CharacterDevice,
+            rustix::fs::Mode::empty(),
+            0,
+        )
+        .unwrap();
         let user = lookup_user(&layers, "web").unwrap();
         assert_eq!((user.uid, user.gid, user.groups), (33, 34, Vec::new()));
         assert!(matches!(lookup_user(&layers, "web:logs"), Err(UserError::UnknownGroup(name)) if name == "logs"));

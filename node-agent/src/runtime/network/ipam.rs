@@ -8,43 +8,8 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use crate::pod_network::Network;
 use crate::runtime::limits::ADDRESS_REUSE_DELAY;
-
-/// An IPv4 network, e.g. `10.244.1.0/24`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Network {
-    first: u32,
-    pub(super) prefix_length: u8,
-}
-
-impl Network {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let (address, length) = text.split_once('/')?;
-        let address: Ipv4Addr = address.parse().ok()?;
-        let prefix_length: u8 = length.parse().ok()?;
-        // A /30 has room for the gateway and one pod beside the network and broadcast addresses.
-        if !(8..=30).contains(&prefix_length) {
-            return None;
-        }
-        let mask = u32::MAX << (32 - prefix_length);
-        Some(Self { first: address.to_bits() & mask, prefix_length })
-    }
-
-    /// The first address, which the bridge has.
-    pub(super) fn gateway(self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first + 1)
-    }
-
-    fn size(self) -> u32 {
-        1 << (32 - self.prefix_length)
-    }
-}
-
-impl std::fmt::Display for Network {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{}/{}", Ipv4Addr::from_bits(self.first), self.prefix_length)
-    }
-}
 
 #[derive(Debug, Clone)]
 pub(super) struct Ipam {
@@ -71,7 +36,7 @@ impl Ipam {
             .or_else(|| self.longest_released())?;
         self.taken.insert(offset, None);
         self.cursor = offset + 1;
-        Some(Ipv4Addr::from_bits(self.network.first + offset))
+        Some(Ipv4Addr::from_bits(self.network.first().to_bits() + offset))
     }
 
     fn longest_released(&self) -> Option<u32> {
@@ -94,7 +59,7 @@ impl Ipam {
     }
 
     fn offset(&self, address: Ipv4Addr) -> Option<u32> {
-        address.to_bits().checked_sub(self.network.first).filter(|offset| *offset < self.network.size())
+        address.to_bits().checked_sub(self.network.first().to_bits()).filter(|offset| *offset < self.network.size())
     }
 }
 
@@ -140,13 +105,5 @@ mod tests {
         let mut ipam = ipam("10.1.2.0/24");
         ipam.reserve(Ipv4Addr::new(10, 1, 2, 2));
         assert_eq!(ipam.allocate(Duration::ZERO), Some(Ipv4Addr::new(10, 1, 2, 3)));
-    }
-
-    #[test]
-    fn invalid_networks_are_rejected() {
-        for text in ["10.0.0.0", "10.0.0.0/31", "x/24", "fd00::/64"] {
-            assert_eq!(Network::parse(text), None, "{text}");
-        }
-        assert_eq!(Network::parse("10.1.2.9/24").unwrap().to_string(), "10.1.2.0/24");
     }
 }

@@ -1,11 +1,18 @@
 //! The node's pod network: a bridge with the first address of the podCIDR, and a veth pair per pod.
 //!
 //! A pod's veth pair is deleted by closing its network namespace, which the kernel does in the background. Deleting it
-//! explicitly would hold the kernel's global network lock for 40 ms. Traffic between bridges of one machine is routed;
-//! traffic that leaves the pod network is masqueraded if `nft` is available.
+//! explicitly would hold the kernel's global network lock for 40 ms. Pods send everything to the node, which routes it:
+//! so the node sees all answers, also those between its own pods, and can undo its changes to a connection. Traffic
+//! that leaves the pod network is masqueraded.
 
+mod boundary_rules;
+mod conntrack;
 mod ipam;
 mod netlink;
+mod nftables;
+mod pod_routes;
+mod policy_rules;
+mod service_rules;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,15 +20,21 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use tokio::io::AsyncWriteExt as _;
 
 use super::error::RuntimeError;
 use super::protocol::Address;
-use ipam::{Ipam, Network};
+use crate::pod_network::Network;
+use ipam::Ipam;
 pub use netlink::Netlink;
+use nftables::{Block, Socket, Transaction};
+pub use pod_routes::{Links, PodRoutes};
+pub use policy_rules::PolicyRules;
+pub use service_rules::ServiceRules;
 
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";
+
+const LOOPBACK: &Block = &Block { first: [127, 0, 0, 0], mask: [255, 0, 0, 0] };
 
 #[derive(Debug)]
 pub(super) struct NodeNetwork {
@@ -39,8 +52,8 @@ impl NodeNetwork {
     }
 
     /// Creates the bridge. Returns warnings about missing features.
-    pub(super) async fn set_up(&self, pod_cidr: &str, pod_network: Option<&str>) -> Result<Vec<String>, RuntimeError> {
-        let network = Network::parse(pod_cidr).ok_or_else(|| {
+    pub(super) fn set_up(&self, pod_cidr: &str) -> Result<Vec<String>, RuntimeError> {
+        let network = Network::parse_range(pod_cidr).ok_or_else(|| {
             RuntimeError::InvalidPlan(format!("podCIDR {pod_cidr:?} is not an IPv4 network between /8 and /30"))
         })?;
         if let Some(ipam) = self.ipam.lock().as_ref() {
@@ -55,15 +68,20 @@ impl NodeNetwork {
         if let Err(error) = std::fs::write("/proc/sys/net/ipv4/ip_forward", "1") {
             warnings.push(format!("network: cannot enable IPv4 forwarding ({error}): pods reach only this node"));
         }
-        if let Err(error) = masquerade(&self.bridge, network, pod_network).await {
+        if let Err(error) = boundary_rules::create(&self.bridge, network) {
             warnings.push(format!(
-                "network: cannot masquerade ({error}): pods reach only networks with a route to the podCIDR"
+                "network: cannot use nf_tables ({error}): pods reach neither Services nor networks without a route to the \
+                 podCIDR"
             ));
         }
         let mut ipam = Ipam::new(network);
         self.early.lock().drain(..).for_each(|address| ipam.reserve(address));
         *self.ipam.lock() = Some(ipam);
         Ok(warnings)
+    }
+
+    pub(super) fn gateway(&self) -> Option<Ipv4Addr> {
+        self.ipam.lock().as_ref().map(|ipam| ipam.network.gateway())
     }
 
     fn now(&self) -> Duration {
@@ -77,7 +95,8 @@ impl NodeNetwork {
         let address = ipam.allocate(self.now()).ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
         Ok(Address {
             address: IpAddr::V4(address),
-            prefix_length: network.prefix_length,
+            // Even its neighbours are behind the gateway.
+            prefix_length: 32,
             gateway: IpAddr::V4(network.gateway()),
         })
     }
@@ -118,12 +137,20 @@ impl NodeNetwork {
             result => result?,
         }
         let index = netlink.index(&name)?.ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
+        netlink.set_up_port(index)?;
         netlink.set_up(index)
     }
 
-    /// Deletes the bridge and the nftables rules.
-    pub(super) async fn tear_down(&self) -> io::Result<()> {
-        let _ = nft(&format!("delete table ip {}\n", table_name(&self.bridge))).await;
+    /// Deletes the bridge, the nftables rules and the routes to other nodes.
+    pub(super) fn tear_down(&self) -> io::Result<()> {
+        let table = table_name(&self.bridge);
+        let mut transaction = Transaction::new(&table);
+        transaction.delete_table();
+        // Both fail only if the kernel has no nf_tables, and then there are none.
+        let _ = Socket::open().and_then(|socket| transaction.commit(&socket));
+        let _ = service_rules::remove(&self.bridge);
+        let _ = PolicyRules::new(&self.bridge).remove();
+        PodRoutes::new(&self.bridge).remove()?;
         let mut netlink = Netlink::open()?;
         match netlink.index(&self.bridge)? {
             Some(index) => netlink.delete_link(index),
@@ -140,9 +167,20 @@ pub(super) fn configure_pod(address: Address) -> io::Result<()> {
     let loopback = netlink.index("lo")?.ok_or_else(|| missing("lo"))?;
     netlink.set_up(loopback)?;
     let interface = netlink.index(POD_INTERFACE)?.ok_or_else(|| missing(POD_INTERFACE))?;
+    // Pods have no IPv6 addresses. Those of the link would lead past the rules of NetworkPolicies.
+    match std::fs::write(format!("/proc/sys/net/ipv6/conf/{POD_INTERFACE}/disable_ipv6"), "1") {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
     netlink.set_up(interface)?;
     netlink.add_address(interface, address, prefix_length)?;
-    netlink.add_default_route(gateway)
+    netlink.add_default_route(interface, gateway)?;
+    // The gateway would tell pods to talk to their neighbours directly.
+    for scope in ["all", POD_INTERFACE] {
+        std::fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/accept_redirects"), "0")?;
+    }
+    Ok(())
 }
 
 fn make_bridge(name: &str, network: Network) -> io::Result<()> {
@@ -152,16 +190,16 @@ fn make_bridge(name: &str, network: Network) -> io::Result<()> {
         _ => {}
     }
     let index = netlink.index(name)?.ok_or_else(|| io::Error::other("the bridge disappeared"))?;
-    ignore_spoofed_traffic(name)?;
-    netlink.add_address(index, IpAddr::V4(network.gateway()), network.prefix_length)?;
+    accept_from(name, "1")?;
+    netlink.add_address(index, IpAddr::V4(network.gateway()), network.prefix_length())?;
     netlink.set_up(index)
 }
 
 /// Ignores router advertisements, with which a pod could become the node's gateway (CVE-2020-10749), and drops packets
-/// with a spoofed source address.
-fn ignore_spoofed_traffic(bridge: &str) -> io::Result<()> {
-    for (family, setting, value) in [("ipv6", "accept_ra", "0"), ("ipv4", "rp_filter", "1")] {
-        match std::fs::write(format!("/proc/sys/net/{family}/conf/{bridge}/{setting}"), value) {
+/// with a spoofed source address, as `filter` says: 1 if their answers would go elsewhere, 2 if nowhere.
+fn accept_from(interface: &str, filter: &str) -> io::Result<()> {
+    for (family, setting, value) in [("ipv6", "accept_ra", "0"), ("ipv4", "rp_filter", filter)] {
+        match std::fs::write(format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
             // The kernel has no IPv6.
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -186,36 +224,6 @@ fn interface_name(bridge: &str, pod_uid: &str) -> String {
 fn table_name(bridge: &str) -> String {
     let plain = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
     format!("kontiki_{}", bridge.chars().map(plain).collect::<String>())
-}
-
-async fn masquerade(bridge: &str, network: Network, pod_network: Option<&str>) -> io::Result<()> {
-    let table = table_name(bridge);
-    let own = network.to_string();
-    let inside = pod_network.unwrap_or(&own);
-    if Network::parse(inside).is_none() {
-        return Err(io::Error::other(format!("{inside:?} is not an IPv4 network")));
-    }
-    nft(&format!(
-        "table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n  chain postrouting {{\n    \
-         type nat hook postrouting priority 100; policy accept;\n    \
-         ip saddr {own} ip daddr != {inside} oifname != \"{bridge}\" masquerade\n  }}\n}}\n"
-    ))
-    .await
-}
-
-async fn nft(script: &str) -> io::Result<()> {
-    let mut command = tokio::process::Command::new("nft");
-    command.args(["-f", "-"]).stdin(std::process::Stdio::piped());
-    command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::piped());
-    let mut child = command.spawn().map_err(|error| io::Error::other(format!("nft: {error}")))?;
-    if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(script.as_bytes()).await?;
-    }
-    let output = child.wait_with_output().await?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
-    }
 }
 
 #[cfg(test)]

@@ -4,10 +4,13 @@
 //! `kontiki bench` to isolate a member. The shim is single-threaded and has no async executor, which rules out the
 //! usual library.
 
+mod routes;
+
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 
+pub(super) use routes::{Route, Tunnel, Via};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
 
 const IFLA_INFO_KIND: u16 = 1;
@@ -84,6 +87,26 @@ impl Netlink {
         self.exchange(Encoder::link(libc::RTM_NEWLINK, 0, index, 0, libc::IFF_UP.cast_unsigned()))
     }
 
+    /// Configures a pod's port of the bridge.
+    pub(super) fn set_up_port(&mut self, port: u32) -> io::Result<()> {
+        const IFLA_BRPORT_MODE: u16 = 4;
+        const IFLA_BRPORT_MCAST_FLOOD: u16 = 27;
+        const IFLA_BRPORT_BCAST_FLOOD: u16 = 30;
+        let mut request = Encoder::new(libc::RTM_SETLINK, 0);
+        request.raw(&[libc::AF_BRIDGE.to_ne_bytes()[0], 0, 0, 0]);
+        request.raw(&port.to_ne_bytes());
+        request.raw(&[0; 8]);
+        request.nested(libc::IFLA_PROTINFO | NESTED, |port| {
+            // Lets it send packets back to where they came from. Otherwise, the module `br_netfilter` drops what a pod
+            // sends to itself through a Service.
+            port.attribute(IFLA_BRPORT_MODE, &[1]);
+            // Pods cannot look for their neighbours, and reach them only through the node with its rules.
+            port.attribute(IFLA_BRPORT_MCAST_FLOOD, &[0]);
+            port.attribute(IFLA_BRPORT_BCAST_FLOOD, &[0]);
+        });
+        self.exchange(request)
+    }
+
     pub(super) fn delete_link(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
     }
@@ -97,13 +120,16 @@ impl Netlink {
         self.exchange(request)
     }
 
-    pub(super) fn add_default_route(&mut self, gateway: IpAddr) -> io::Result<()> {
-        let mut request = Encoder::new(libc::RTM_NEWROUTE, CREATE_OR_REPLACE);
-        let (table, protocol, scope, kind) =
-            (libc::RT_TABLE_MAIN, libc::RTPROT_BOOT, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST);
-        request.raw(&[family(gateway), 0, 0, 0, table, protocol, scope, kind]);
-        request.raw(&0u32.to_ne_bytes());
-        request.attribute(libc::RTA_GATEWAY, &octets(gateway));
+    /// Sends everything through a gateway on the link of an interface, even if no address shares a network with it.
+    pub(super) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
+        let octets = octets(gateway);
+        let bits = u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
+        let mut to_gateway = route(gateway, bits, libc::RT_SCOPE_LINK);
+        to_gateway.attribute(libc::RTA_DST, &octets);
+        to_gateway.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
+        self.exchange(to_gateway)?;
+        let mut request = route(gateway, 0, libc::RT_SCOPE_UNIVERSE);
+        request.attribute(libc::RTA_GATEWAY, &octets);
         self.exchange(request)
     }
 
@@ -122,6 +148,14 @@ impl Netlink {
     }
 }
 
+fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {
+    let mut request = Encoder::new(libc::RTM_NEWROUTE, CREATE_OR_REPLACE);
+    let (table, protocol, kind) = (libc::RT_TABLE_MAIN, libc::RTPROT_BOOT, libc::RTN_UNICAST);
+    request.raw(&[family(family_of), destination_bits, 0, 0, table, protocol, scope, kind]);
+    request.raw(&0u32.to_ne_bytes());
+    request
+}
+
 fn family(address: IpAddr) -> u8 {
     let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     u8::try_from(family).expect("invariant: address families are small")
@@ -134,8 +168,43 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
+/// Asks for all objects of a kind, and passes on each without its header.
+pub(super) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    send(socket, request, SendFlags::empty())?;
+    let mut buffer = vec![0; 1 << 15];
+    loop {
+        let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
+        let mut rest = &buffer[..length];
+        while let Some(header) = rest.first_chunk::<8>() {
+            let [a, b, c, d, kind @ .., _, _] = *header;
+            let (length, kind) = (u32::from_ne_bytes([a, b, c, d]) as usize, i32::from(u16::from_ne_bytes(kind)));
+            let Some(message) = rest.get(..length.max(16)) else { break };
+            if kind == libc::NLMSG_DONE || kind == libc::NLMSG_ERROR {
+                let code = message.get(16..20).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes);
+                return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
+            }
+            each(&message[16..]);
+            rest = rest.get(length.next_multiple_of(4).max(16)..).unwrap_or_default();
+        }
+    }
+}
+
+/// Marks attributes that hold others.
+pub(super) const NESTED: u16 = 1 << 15;
+
+/// Splits attributes into type and value.
+pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let field = |at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
+        let (length, kind) = (usize::from(field(0)?), field(2)? & !NESTED);
+        let value = bytes.get(4..length)?;
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((kind, value))
+    })
+}
+
 /// Parses an `NLMSG_ERROR` with this sequence number, in which error 0 is success.
-fn acknowledgement(bytes: &[u8], sequence: u32) -> Option<io::Result<()>> {
+pub(super) fn acknowledgement(bytes: &[u8], sequence: u32) -> Option<io::Result<()>> {
     let field = |at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let kind = u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?);
     if i32::from(kind) != libc::NLMSG_ERROR || field(8)? != sequence {
@@ -151,13 +220,18 @@ const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const CREATE_OR_REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 
 /// Encodes a request: a header and attributes, each padded to four bytes.
-struct Encoder {
+pub(super) struct Encoder {
     bytes: Vec<u8>,
 }
 
 impl Encoder {
     fn new(kind: u16, flags: i32) -> Self {
-        let flags = u16::try_from(libc::NLM_F_REQUEST | libc::NLM_F_ACK | flags).expect("invariant: flags are 16 bits");
+        Self::unacknowledged(kind, libc::NLM_F_ACK | flags)
+    }
+
+    /// A request that the kernel answers only if it fails.
+    pub(super) fn unacknowledged(kind: u16, flags: i32) -> Self {
+        let flags = u16::try_from(libc::NLM_F_REQUEST | flags).expect("invariant: flags are 16 bits");
         let mut bytes = vec![0; 16];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&flags.to_ne_bytes());
@@ -174,21 +248,21 @@ impl Encoder {
         request
     }
 
-    fn raw(&mut self, bytes: &[u8]) {
+    pub(super) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    fn string(&mut self, kind: u16, value: &str) {
+    pub(super) fn string(&mut self, kind: u16, value: &str) {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
         self.attribute(kind, &bytes);
     }
 
-    fn attribute(&mut self, kind: u16, value: &[u8]) {
+    pub(super) fn attribute(&mut self, kind: u16, value: &[u8]) {
         self.nested(kind, |inner| inner.raw(value));
     }
 
-    fn nested(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
+    pub(super) fn nested(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let start = self.bytes.len();
         self.raw(&[0; 2]);
         self.raw(&kind.to_ne_bytes());
@@ -198,7 +272,7 @@ impl Encoder {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
 
-    fn finish(mut self, sequence: u32) -> Vec<u8> {
+    pub(super) fn finish(mut self, sequence: u32) -> Vec<u8> {
         let length = u32::try_from(self.bytes.len()).expect("invariant: requests are small");
         self.bytes[..4].copy_from_slice(&length.to_ne_bytes());
         self.bytes[8..12].copy_from_slice(&sequence.to_ne_bytes());
@@ -218,6 +292,9 @@ mod tests {
         assert_eq!(bytes.len(), 16 + 4 + 12);
         assert_eq!(bytes[16..20], [16, 0, 18, 0]);
         assert_eq!(bytes[20..29], *b"\x09\x00\x01\x00veth\0");
+        let (kind, value) = attributes(&bytes[16..]).next().unwrap();
+        assert_eq!((kind, attributes(value).collect::<Vec<_>>()), (18, vec![(1, &b"veth\0"[..])]));
+        assert_eq!(attributes(&[9, 0, 1, 0]).count(), 0, "longer than the message");
     }
 
     #[test]

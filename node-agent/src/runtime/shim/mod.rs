@@ -6,7 +6,11 @@
 //! a separate one (`container::pod_mounts`). An epoll loop serves the agent's connection, a pidfd per container, which
 //! unlike SIGCHLD cannot be missed, and the containers' output.
 
+mod attach;
+mod exec;
+mod lease;
 mod log;
+mod pids;
 mod running;
 mod sandbox;
 mod session;
@@ -26,10 +30,13 @@ use super::cgroup::{self, CgroupDriver};
 use super::container;
 use super::error::{Stage, StartError};
 use super::journal::{Record, ShimState, exit_of, key_of};
-use super::limits::CGROUP_EMPTY_TIMEOUT;
+use super::limits::{CGROUP_EMPTY_TIMEOUT, LAST_OUTPUT_SIZE_MAX, PIPE_READ_SIZE};
 use super::plan::{ContainerKey, ContainerPlan};
 use super::protocol::{Answer, Call, Message, Request, VERSION};
 use super::sys::{self, SingleThreaded};
+use attach::Attachment;
+use exec::Exec;
+use lease::LeaseWatch;
 use running::{Output, Running};
 use sandbox::ShimSandbox;
 use session::Session;
@@ -50,7 +57,8 @@ pub fn shim_main() -> ! {
 
 const LISTENER: u64 = 0;
 const SESSION: u64 = 1;
-/// Each container owns four consecutive epoll tokens: pidfd, stdout, stderr, unused.
+const LEASE: u64 = 2;
+/// Each container owns four consecutive epoll tokens: pidfd, stdout, stderr, unused. So do commands and attachments.
 const FIRST_CONTAINER: u64 = 4;
 
 struct Shim {
@@ -60,12 +68,18 @@ struct Shim {
     session: Option<Session>,
     driver: Box<dyn CgroupDriver>,
     sandbox: Option<ShimSandbox>,
+    /// Of an exclusive pod.
+    lease: Option<LeaseWatch>,
     state: ShimState,
     /// Keyed by first token.
     running: BTreeMap<u64, Running>,
+    execs: BTreeMap<u64, Exec>,
+    attachments: BTreeMap<u64, Attachment>,
     next_token: u64,
     /// Number of the pending `RemoveSandbox` request, answered after the last container has exited.
     closing: Option<u64>,
+    /// Exits after the last container, as the node's lease has expired.
+    is_over: bool,
 }
 
 impl Shim {
@@ -93,10 +107,14 @@ impl Shim {
             session: None,
             driver: cgroup::detect()?,
             sandbox: None,
+            lease: None,
             state: ShimState::default(),
             running: BTreeMap::new(),
+            execs: BTreeMap::new(),
+            attachments: BTreeMap::new(),
             next_token: FIRST_CONTAINER,
             closing: None,
+            is_over: false,
         })
     }
 
@@ -129,7 +147,13 @@ impl Shim {
                 self.serve(flags);
                 Ok(())
             }
-            token => self.handle_container(token),
+            LEASE => self.check_lease(),
+            token if self.running.contains_key(&(token & !3)) => self.handle_container(token),
+            token if self.execs.contains_key(&(token & !3)) => self.handle_exec(token),
+            token => {
+                self.handle_attachment(token, flags);
+                Ok(())
+            }
         }
     }
 
@@ -142,7 +166,7 @@ impl Shim {
         };
         rustix::io::ioctl_fionbio(&socket, true)?;
         // Closing the old socket removes it from the epoll set.
-        self.session = None;
+        self.disconnect();
         epoll::add(&self.epoll, &socket, EventData::new_u64(SESSION), EventFlags::IN)?;
         self.session = Some(Session::new(socket));
         Ok(())
@@ -162,8 +186,16 @@ impl Shim {
             alive &= session.flush(&self.epoll, SESSION);
         }
         if !alive {
-            self.session = None;
+            self.disconnect();
         }
+    }
+
+    /// Forgets the agent and its clients. Their commands continue.
+    fn disconnect(&mut self) {
+        self.session = None;
+        self.execs.values_mut().for_each(|exec| exec.session = None);
+        let attached: Vec<u64> = self.attachments.keys().copied().collect();
+        attached.into_iter().for_each(|token| self.detach(token));
     }
 
     fn answer(&mut self, Request { number, call }: Request) {
@@ -195,15 +227,41 @@ impl Shim {
                 self.record(Record::Acknowledged { key: container });
                 Answer::Done
             }
+            Call::Exec { container, argv, stdin, tty } => match self.exec(number, &container, &argv, stdin, tty) {
+                Ok(()) => return,
+                Err(answer) => answer,
+            },
+            Call::Attach { container, stdin } => match self.attach(number, &container, stdin) {
+                Ok(()) => return,
+                Err(answer) => answer,
+            },
+            Call::EndSession { session } => {
+                self.end_session(session);
+                Answer::Done
+            }
         };
         self.send(&Message::Reply { number, answer });
     }
 
+    fn end_session(&mut self, session: u64) {
+        if let Some(exec) = self.execs.values().find(|exec| exec.session == Some(session)) {
+            exec.kill();
+        }
+        let attached = self.attachments.iter().find(|(_, attachment)| attachment.session == session);
+        if let Some(token) = attached.map(|(token, _)| *token) {
+            self.detach(token);
+        }
+    }
+
     fn send(&mut self, message: &Message) {
+        self.send_with(message, Vec::new());
+    }
+
+    fn send_with(&mut self, message: &Message, descriptors: Vec<OwnedFd>) {
         if let Some(session) = &mut self.session {
-            session.queue(message);
+            session.queue(message, descriptors);
             if !session.flush(&self.epoll, SESSION) {
-                self.session = None;
+                self.disconnect();
             }
         }
     }
@@ -234,6 +292,9 @@ impl Shim {
         }
         match ShimSandbox::create(&self.proof, self.driver.as_ref(), &request) {
             Ok((sandbox, record, warnings)) => {
+                if let Err(error) = self.watch_lease(&request) {
+                    return Answer::Failed(format!("cannot watch the node's lease: {error}"));
+                }
                 self.sandbox = Some(sandbox);
                 self.state.apply(record);
                 Answer::SandboxCreated { warnings }
@@ -242,9 +303,30 @@ impl Shim {
         }
     }
 
+    fn watch_lease(&mut self, request: &super::protocol::CreateSandbox) -> io::Result<()> {
+        let Some(period) = request.plan.lease_period else { return Ok(()) };
+        let lease = LeaseWatch::new(request.lease.clone(), period)?;
+        epoll::add(&self.epoll, &lease.timer, EventData::new_u64(LEASE), EventFlags::IN)?;
+        self.lease = Some(lease);
+        self.check_lease()
+    }
+
+    /// Ends the pod for good if the cluster may start it on another node from now on.
+    fn check_lease(&mut self) -> io::Result<()> {
+        let Some(lease) = &self.lease else { return Ok(()) };
+        if !lease.is_current()? {
+            warn(format_args!("the node's lease has expired: ending the pod"));
+            self.lease = None;
+            self.is_over = true;
+            self.kill_all();
+        }
+        Ok(())
+    }
+
     fn start(&mut self, plan: ContainerPlan) -> Result<super::plan::Started, StartError> {
         let no_sandbox = || StartError::new(Stage::Sandbox, "the pod has no sandbox");
-        let sandbox = self.sandbox.as_ref().filter(|_| self.closing.is_none()).ok_or_else(no_sandbox)?;
+        let is_ending = self.closing.is_some() || self.is_over;
+        let sandbox = self.sandbox.as_ref().filter(|_| !is_ending).ok_or_else(no_sandbox)?;
         if self.running.values().any(|running| running.key.name == plan.name) {
             return Err(StartError::new(Stage::Plan, format!("container {:?} is already running", plan.name)));
         }
@@ -253,7 +335,9 @@ impl Shim {
         let log = log::LogFile::open(&plan.log_path, plan.log_limits).map_err(|error| {
             StartError::io(Stage::Stdio, format!("cannot open {}", plan.log_path.display()), &error)
         })?;
-        let launched = container::launch(&self.proof, &plan, &sandbox.mounts, self.driver.as_ref(), &cgroup)?;
+        let pids = self.pids_for(&plan, sandbox)?;
+        let launched = container::launch(&self.proof, &plan, &sandbox.mounts, self.driver.as_ref(), &cgroup, &pids)?;
+        drop(pids);
         launched.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", plan.name)));
         let started = launched.started;
         let stop_signal = running::parse_signal(&plan.stop_signal);
@@ -287,35 +371,48 @@ impl Shim {
 
     fn handle_container(&mut self, token: u64) -> io::Result<()> {
         let first = token & !3;
-        let Some(running) = self.running.get_mut(&first) else { return Ok(()) };
         match token & 3 {
-            0 => self.finish(first),
-            1 => {
-                running.pump(Output::Stdout, SystemTime::now());
-                Ok(())
-            }
-            _ => {
-                running.pump(Output::Stderr, SystemTime::now());
-                Ok(())
-            }
+            0 => return self.finish(first),
+            1 => drop(self.pump(first, Output::Stdout)),
+            _ => drop(self.pump(first, Output::Stderr)),
         }
+        Ok(())
+    }
+
+    /// Copies one buffer of a container's output to its log and to the attached clients. Returns its length, or `None`
+    /// if there is no more.
+    fn pump(&mut self, container: u64, output: Output) -> Option<usize> {
+        let mut buffer = [0u8; PIPE_READ_SIZE];
+        let length = self.running.get_mut(&container)?.pump(output, &mut buffer, SystemTime::now())?;
+        self.copy_output(container, output, &buffer[..length]);
+        Some(length)
     }
 
     /// Reaps the container's first process and records the exit. The kernel has killed the rest of its PID namespace.
     fn finish(&mut self, token: u64) -> io::Result<()> {
-        let Some(mut running) = self.running.remove(&token) else { return Ok(()) };
+        let Some(running) = self.running.get(&token) else { return Ok(()) };
         let status = rustix::process::waitid(WaitId::PidFd(running.pidfd.as_fd()), WaitIdOptions::EXITED)?;
         let status = status.expect("invariant: a readable pidfd means that the process has exited");
         let finished_at = SystemTime::now();
         let oom = self.driver.oom_kills(&running.cgroup) > 0;
         // In the node's PID namespace (`hostPID`) other processes of the container survive.
         let _ = self.driver.kill(&running.cgroup);
-        running.drain(finished_at);
+        for output in [Output::Stdout, Output::Stderr] {
+            let mut total = 0;
+            while total < LAST_OUTPUT_SIZE_MAX
+                && let Some(length) = self.pump(token, output)
+            {
+                total += length;
+            }
+        }
+        let mut running = self.running.remove(&token).expect("invariant: nothing above removes the container");
+        running.finish_log(finished_at);
         let _ = self.driver.remove_once(&running.cgroup);
         let exit =
             exit_of(status.exit_status(), status.terminating_signal(), oom, running.started.started_at, finished_at);
         let key = running.key.clone();
         self.record(Record::Exited { key: key.clone(), exit: exit.clone() });
+        self.end_attachments(token, &exit);
         self.send(&Message::Exited { container: key, exit });
         Ok(())
     }
@@ -347,18 +444,27 @@ impl Shim {
             running.kill_at = None;
             let _ = self.driver.kill(&running.cgroup);
         }
+        for exec in self.execs.values_mut().filter(|exec| exec.deadline().is_some_and(|at| at <= now)) {
+            exec.give_up();
+        }
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        let next = self.running.values().filter_map(|running| running.kill_at).min()?;
+        let kills = self.running.values().filter_map(|running| running.kill_at);
+        let next = kills.chain(self.execs.values().filter_map(Exec::deadline)).min()?;
         Some(next.saturating_duration_since(Instant::now()))
     }
 
     /// Reaps orphans of containers in the node's PID namespace, which the shim adopts as subreaper. Its own children
-    /// are reaped in [`finish`](Self::finish).
+    /// are reaped in [`finish`](Self::finish) and [`finish_exec`](Self::finish_exec).
     fn reap_orphans(&self) {
+        // A starting exec has children that it does not know yet, and a helper that it waits for.
+        if self.execs.values().any(|exec| exec.deadline().is_some()) {
+            return;
+        }
         while let Some(pid) = sys::peek_ended_child() {
-            let ours = self.running.values().any(|running| running.started.pid == pid);
+            let ours = self.running.values().any(|running| running.started.pid == pid)
+                || self.execs.values().any(|exec| exec.pid() == Some(pid));
             let Some(pid) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw).filter(|_| !ours) else {
                 return;
             };
@@ -367,6 +473,9 @@ impl Shim {
     }
 
     fn close_when_empty(&mut self) -> bool {
+        if self.is_over && self.running.is_empty() {
+            return true;
+        }
         let Some(number) = self.closing.filter(|_| self.running.is_empty()) else { return false };
         self.send(&Message::Reply { number, answer: Answer::Done });
         true

@@ -11,8 +11,7 @@ use rustix::io::Errno;
 use super::log::{LineSplitter, LogFile, Stream};
 use super::warn;
 use crate::runtime::cgroup::CgroupDriver;
-use crate::runtime::container::Launched;
-use crate::runtime::limits::PIPE_READ_SIZE;
+use crate::runtime::container::{Launched, Streams};
 use crate::runtime::plan::{ContainerKey, Started};
 use crate::runtime::sys;
 
@@ -28,6 +27,14 @@ struct Pipe {
     /// `None` after end of file.
     fd: Option<OwnedFd>,
     splitter: LineSplitter,
+    /// Whether a client holds up the output, see [`Running::pause`].
+    is_paused: bool,
+}
+
+impl Pipe {
+    fn new(fd: Option<OwnedFd>, stream: Stream) -> Self {
+        Self { fd, splitter: LineSplitter::new(stream), is_paused: false }
+    }
 }
 
 #[derive(Debug)]
@@ -38,7 +45,14 @@ pub(super) struct Running {
     pub(super) cgroup: PathBuf,
     /// End of the grace period, when all processes are killed.
     pub(super) kill_at: Option<Instant>,
+    /// The environment of the first process.
+    pub(super) env: Vec<String>,
+    /// The container's devpts instance.
+    pub(super) terminals: OwnedFd,
     stop_signal: i32,
+    has_terminal: bool,
+    /// Open so that the container does not read an end of file. `None` without stdin, or after a client has taken it.
+    stdin: Option<OwnedFd>,
     stdout: Pipe,
     stderr: Pipe,
     log: LogFile,
@@ -46,16 +60,21 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn new(key: ContainerKey, launched: Launched, log: LogFile, cgroup: PathBuf, stop_signal: i32) -> Self {
-        let Launched { started, pidfd, stdout, stderr, warnings: _ } = launched;
+        let Launched { started, pidfd, streams, terminals, env, warnings: _ } = launched;
+        let Streams { stdin, stdout, stderr } = streams;
         Self {
             key,
             started,
             pidfd,
             cgroup,
             kill_at: None,
+            env,
+            terminals,
             stop_signal,
-            stdout: Pipe { fd: Some(stdout), splitter: LineSplitter::new(Stream::Stdout) },
-            stderr: Pipe { fd: stderr, splitter: LineSplitter::new(Stream::Stderr) },
+            has_terminal: stderr.is_none(),
+            stdin,
+            stdout: Pipe::new(Some(stdout), Stream::Stdout),
+            stderr: Pipe::new(stderr, Stream::Stderr),
             log,
         }
     }
@@ -91,51 +110,80 @@ impl Running {
         Ok(())
     }
 
-    /// Copies one buffer from a pipe to the log, and returns whether there may be more. Reading until the pipe is empty
-    /// would let a chatty container starve the others.
-    pub(super) fn pump(&mut self, output: Output, time: SystemTime) -> bool {
-        let Self { stdout, stderr, log, key, .. } = self;
-        let pipe = match output {
-            Output::Stdout => stdout,
-            Output::Stderr => stderr,
-        };
-        let Some(fd) = &pipe.fd else { return false };
-        let mut buffer = [0u8; PIPE_READ_SIZE];
+    fn pipe(&mut self, output: Output) -> &mut Pipe {
+        match output {
+            Output::Stdout => &mut self.stdout,
+            Output::Stderr => &mut self.stderr,
+        }
+    }
+
+    /// Stops reading an output, which stops the container when the pipe is full.
+    pub(super) fn pause(&mut self, output: Output, epoll: &OwnedFd) {
+        let pipe = self.pipe(output);
+        if let (Some(fd), false) = (&pipe.fd, pipe.is_paused) {
+            // Without events epoll would still report the end of the file again and again.
+            pipe.is_paused = epoll::delete(epoll, fd).is_ok();
+        }
+    }
+
+    pub(super) fn resume(&mut self, output: Output, epoll: &OwnedFd, token: u64) {
+        let pipe = self.pipe(output);
+        if let (Some(fd), true) = (&pipe.fd, pipe.is_paused) {
+            let added = epoll::add(epoll, fd, EventData::new_u64(token + output as u64), EventFlags::IN);
+            pipe.is_paused = added.is_err();
+        }
+    }
+
+    /// The write end of stdin, or the terminal's master. The container reads an end of file when all copies are closed,
+    /// including the shim's unless `keep`.
+    pub(super) fn share_stdin(&mut self, keep: bool) -> io::Result<Option<OwnedFd>> {
+        match (self.has_terminal, keep) {
+            (true, _) => self.stdout.fd.as_ref().map(OwnedFd::try_clone).transpose(),
+            (false, true) => self.stdin.as_ref().map(OwnedFd::try_clone).transpose(),
+            (false, false) => Ok(self.stdin.take()),
+        }
+    }
+
+    /// Copies one buffer from a pipe to the log and returns its length, or `None` if there is no more. Reading until the
+    /// pipe is empty would let a chatty container starve the others.
+    pub(super) fn pump(&mut self, output: Output, buffer: &mut [u8], time: SystemTime) -> Option<usize> {
+        let pipe = self.pipe(output);
+        let fd = pipe.fd.as_ref()?;
         let mut lines = Vec::new();
-        let more = match rustix::io::read(fd, &mut buffer) {
+        let read = match rustix::io::read(fd, &mut *buffer) {
             Ok(0) => {
                 pipe.fd = None;
-                false
+                None
             }
             Ok(length) => {
                 pipe.splitter.push(&buffer[..length], time, &mut lines);
-                true
+                Some(length)
             }
-            Err(Errno::INTR) => true,
-            Err(Errno::AGAIN) => false,
+            Err(Errno::INTR) => Some(0),
+            Err(Errno::AGAIN) => None,
             // Reading a terminal whose other end is closed fails with EIO.
             Err(_) => {
                 pipe.fd = None;
-                false
+                None
             }
         };
         if pipe.fd.is_none() {
             pipe.splitter.finish(time, &mut lines);
         }
-        if let Err(error) = log.write(&lines, time) {
-            warn(format_args!("{}: lost {} bytes of log: {error}", key.name, lines.len()));
-        }
-        more
+        self.write_log(&lines, time);
+        read
     }
 
-    /// Copies the rest of the output after the container has exited.
-    pub(super) fn drain(&mut self, time: SystemTime) {
-        while self.pump(Output::Stdout, time) {}
-        while self.pump(Output::Stderr, time) {}
+    /// Writes a last line without a newline, after the container has exited.
+    pub(super) fn finish_log(&mut self, time: SystemTime) {
         let mut lines = Vec::new();
         self.stdout.splitter.finish(time, &mut lines);
         self.stderr.splitter.finish(time, &mut lines);
-        if let Err(error) = self.log.write(&lines, time) {
+        self.write_log(&lines, time);
+    }
+
+    fn write_log(&mut self, lines: &[u8], time: SystemTime) {
+        if let Err(error) = self.log.write(lines, time) {
             warn(format_args!("{}: lost {} bytes of log: {error}", self.key.name, lines.len()));
         }
     }

@@ -7,12 +7,12 @@ use std::time::SystemTime;
 use rustix::thread::UnshareFlags;
 
 use crate::runtime::cgroup::{self, CgroupDriver};
-use crate::runtime::container::PodMounts;
+use crate::runtime::container::{self, PodMounts, UserNamespace};
 use crate::runtime::journal::{FILE_NAME, Journal, Record};
 use crate::runtime::limits::POD_PIDS_MAX;
 use crate::runtime::plan::{CgroupLimits, NetworkMode, Sandbox, SandboxPlan};
 use crate::runtime::protocol::CreateSandbox;
-use crate::runtime::sys::{self, SingleThreaded};
+use crate::runtime::sys::{self, Child, SingleThreaded};
 use crate::runtime::sysctl;
 
 /// The sandbox of this shim.
@@ -21,8 +21,13 @@ pub(super) struct ShimSandbox {
     pub(super) pod_uid: String,
     pub(super) cgroup: PathBuf,
     pub(super) mounts: PodMounts,
+    /// The first process of the PID namespace that all containers share.
+    pub(super) init: Option<Child>,
     pub(super) journal: Journal,
 }
+
+/// The usual reasons are the kernel's version and `user.max_user_namespaces`.
+const NO_USERS: &str = "hostUsers: false needs user namespaces and Linux 6.3 or later";
 
 /// As in containerd, binding low ports and `ping` need no capability in a pod with its own network namespace.
 const NETWORK_SYSCTLS: [(&str, &str); 2] =
@@ -36,7 +41,7 @@ impl ShimSandbox {
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
     ) -> Result<(Self, Record, Vec<String>), String> {
-        let CreateSandbox { plan, state_dir, cgroup_parent, address } = request;
+        let CreateSandbox { plan, state_dir, cgroup_parent, address, .. } = request;
         let context = |text: &'static str| move |error: io::Error| format!("{text}: {error}");
         let pid = std::process::id();
         let shims = cgroup::shim_path(cgroup_parent);
@@ -46,8 +51,16 @@ impl ShimSandbox {
         let pod_cgroup = cgroup::pod_path(cgroup_parent, plan.qos, &plan.pod_uid);
         let limits = CgroupLimits { pids: plan.limits.pids.or(Some(POD_PIDS_MAX)), ..plan.limits };
         warnings.extend(driver.create(&pod_cgroup, &limits).map_err(context("cannot create the pod's cgroup"))?);
-        sys::unshare(proof, namespaces(plan)).map_err(context("cannot create namespaces"))?;
-        let mounts = PodMounts::create(plan, state_dir).map_err(context("cannot mount the pod's file systems"))?;
+        let users = match plan.user_namespace {
+            true => Some(UserNamespace::create(proof, pid, namespaces(plan)).map_err(context(NO_USERS))?),
+            false => {
+                sys::unshare(proof, namespaces(plan)).map_err(context("cannot create namespaces"))?;
+                None
+            }
+        };
+        let mounts =
+            PodMounts::create(plan, state_dir, users).map_err(context("cannot mount the pod's file systems"))?;
+        mounts.check_users().map_err(context(NO_USERS))?;
         if plan.network == NetworkMode::Pod {
             rustix::system::sethostname(plan.hostname.as_bytes())
                 .map_err(|error| context("cannot set the hostname")(error.into()))?;
@@ -60,12 +73,14 @@ impl ShimSandbox {
         for (name, value) in &plan.sysctls {
             sysctl::set(name, value)?;
         }
+        let init = plan.share_pids.then(|| container::start_init(proof, &mounts)).transpose();
+        let init = init.map_err(context("cannot create the shared PID namespace"))?;
         let mut journal = Journal::create(&state_dir.join(FILE_NAME)).map_err(context("cannot create the journal"))?;
         let ip = address.map(|address| address.address);
         let sandbox = Sandbox { pod_uid: plan.pod_uid.clone(), ip, shim_pid: pid, created_at: SystemTime::now() };
         let record = Record::Sandbox { plan: Box::new(plan.clone()), sandbox };
         journal.append(&record).map_err(context("cannot write the journal"))?;
-        Ok((Self { pod_uid: plan.pod_uid.clone(), cgroup: pod_cgroup, mounts, journal }, record, warnings))
+        Ok((Self { pod_uid: plan.pod_uid.clone(), cgroup: pod_cgroup, mounts, init, journal }, record, warnings))
     }
 }
 

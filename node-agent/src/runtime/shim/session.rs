@@ -1,25 +1,37 @@
 //! The shim's end of the connection to the agent: a non-blocking socket with buffers for both directions.
 
-use std::os::fd::OwnedFd;
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use super::warn;
+use crate::runtime::limits::FRAME_DESCRIPTORS_MAX;
 use crate::runtime::protocol::{Message, Request, decode, encode};
 
 #[derive(Debug)]
 pub(super) struct Session {
     socket: OwnedFd,
     inbox: Vec<u8>,
-    outbox: Vec<u8>,
+    outbox: VecDeque<Frame>,
     /// Whether epoll also reports when the socket is writable.
     awaits_writable: bool,
 }
 
+/// The unsent rest of a message. Its descriptors go with the first byte.
+#[derive(Debug)]
+struct Frame {
+    bytes: Vec<u8>,
+    descriptors: Vec<OwnedFd>,
+}
+
 impl Session {
     pub(super) fn new(socket: OwnedFd) -> Self {
-        Self { socket, inbox: Vec::new(), outbox: Vec::new(), awaits_writable: false }
+        Self { socket, inbox: Vec::new(), outbox: VecDeque::new(), awaits_writable: false }
     }
 
     /// Appends complete requests to `requests`. Returns false if the connection must be closed.
@@ -53,17 +65,18 @@ impl Session {
         }
     }
 
-    pub(super) fn queue(&mut self, message: &Message) {
-        self.outbox.extend(encode(message));
+    pub(super) fn queue(&mut self, message: &Message, descriptors: Vec<OwnedFd>) {
+        assert!(descriptors.len() <= FRAME_DESCRIPTORS_MAX, "invariant: a process has three standard streams");
+        self.outbox.push_back(Frame { bytes: encode(message), descriptors });
     }
 
     /// Sends as much as the socket accepts. Returns false if the connection must be closed.
     pub(super) fn flush(&mut self, epoll: &OwnedFd, token: u64) -> bool {
-        while !self.outbox.is_empty() {
-            match rustix::net::send(&self.socket, &self.outbox, rustix::net::SendFlags::NOSIGNAL) {
-                Ok(length) => drop(self.outbox.drain(..length)),
+        while let Some(frame) = self.outbox.front_mut() {
+            match frame.send(&self.socket) {
+                Ok(()) if frame.bytes.is_empty() => drop(self.outbox.pop_front()),
+                Ok(()) | Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => break,
-                Err(Errno::INTR) => {}
                 Err(_) => return false,
             }
         }
@@ -76,5 +89,21 @@ impl Session {
             self.awaits_writable = is_blocked;
         }
         true
+    }
+}
+
+impl Frame {
+    fn send(&mut self, socket: &OwnedFd) -> Result<(), Errno> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        let descriptors: Vec<BorrowedFd<'_>> = self.descriptors.iter().map(|descriptor| descriptor.as_fd()).collect();
+        if !descriptors.is_empty() {
+            let fits = control.push(SendAncillaryMessage::ScmRights(&descriptors));
+            assert!(fits, "invariant: the buffer has room for all descriptors of a frame");
+        }
+        let sent = sendmsg(socket, &[IoSlice::new(&self.bytes)], &mut control, SendFlags::NOSIGNAL)?;
+        drop(self.bytes.drain(..sent));
+        self.descriptors.clear();
+        Ok(())
     }
 }

@@ -14,13 +14,14 @@ use std::ffi::c_long;
 use std::io;
 
 pub(super) use filter::{BpfInstruction, attach_device_program, load_device_program, load_seccomp};
-pub(super) use mount::{MountAttributes, set_mount_attributes};
+pub(super) use mount::{MountAttributes, map_users_of_mount, set_mount_attributes};
 pub use mount::{freeze_filesystem, thaw_filesystem};
 pub(super) use namespace::{unshare, unshare_cgroup};
 pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread};
 pub(super) use process::{
-    Child, SingleThreaded, StringVector, clone3, close_all_but, execve, join_new_session_keyring, kill_pid,
-    peek_ended_child, reset_signals, signal_pidfd, take_stdin, watch_pidfd,
+    Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, ignore_ended_children,
+    join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,
+    watch_pidfd, watch_terminal,
 };
 
 fn check(result: c_long) -> io::Result<c_long> {

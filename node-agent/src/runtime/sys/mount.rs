@@ -44,10 +44,18 @@ impl MountAttributes {
 pub(in crate::runtime) fn set_mount_attributes(mount: BorrowedFd<'_>, attributes: MountAttributes) -> io::Result<()> {
     let MountAttributes { set, propagation, recursive } = attributes;
     let argument = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
-    let mut flags = libc::AT_EMPTY_PATH;
-    if recursive {
-        flags |= libc::AT_RECURSIVE;
-    }
+    change(mount, &argument, if recursive { libc::AT_RECURSIVE } else { 0 })
+}
+
+/// Translates the owners of all files in a detached mount by the ids of a user namespace.
+pub(in crate::runtime) fn map_users_of_mount(mount: BorrowedFd<'_>, users: BorrowedFd<'_>) -> io::Result<()> {
+    let userns_fd = u64::from(users.as_raw_fd().cast_unsigned());
+    let argument = libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, attr_clr: 0, propagation: 0, userns_fd };
+    change(mount, &argument, 0)
+}
+
+fn change(mount: BorrowedFd<'_>, argument: &libc::mount_attr, flags: c_int) -> io::Result<()> {
+    let flags = flags | libc::AT_EMPTY_PATH;
     // SAFETY: `argument` is a valid `mount_attr` of the size given and outlives the call.
     let result = unsafe {
         libc::syscall(
@@ -55,7 +63,7 @@ pub(in crate::runtime) fn set_mount_attributes(mount: BorrowedFd<'_>, attributes
             mount.as_raw_fd(),
             c"".as_ptr(),
             flags,
-            &raw const argument,
+            std::ptr::from_ref(argument),
             size_of::<libc::mount_attr>(),
         )
     };

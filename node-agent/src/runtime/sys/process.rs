@@ -1,6 +1,6 @@
 //! Creates, signals and reaps processes, and closes inherited descriptors.
 
-use std::ffi::{CStr, CString, c_char, c_int};
+use std::ffi::{CStr, CString, c_char, c_int, c_long};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 
@@ -65,6 +65,24 @@ pub(in crate::runtime) fn clone3(
     }
 }
 
+/// Creates a sibling: a child of the caller's parent, with the caller's privileges and filters. Returns its pid; `flags`
+/// and `run` are as in [`clone3`]. Only for a child of [`clone3`], which is single-threaded like its parent. Uses `clone`,
+/// because the containers' seccomp filters reject `clone3`.
+pub(in crate::runtime) fn clone_sibling(flags: c_int, run: impl FnOnce()) -> io::Result<i32> {
+    // SAFETY: without CLONE_VM the sibling has a copy of this memory, in which no other thread holds a lock.
+    let result = unsafe {
+        let none = std::ptr::null::<c_char>();
+        libc::syscall(libc::SYS_clone, c_long::from(libc::CLONE_PARENT | flags), none, none, none, none)
+    };
+    match check(result)? {
+        0 => {
+            run();
+            exit_now(127)
+        }
+        pid => Ok(i32::try_from(pid).expect("invariant: a pid is an int")),
+    }
+}
+
 /// A null-terminated array of strings for `execve`, allocated before the child is cloned.
 pub(in crate::runtime) struct StringVector {
     strings: Vec<CString>,
@@ -109,6 +127,12 @@ pub(in crate::runtime) fn reset_signals() {
     }
 }
 
+/// Lets the kernel reap the children of this process.
+pub(in crate::runtime) fn ignore_ended_children() {
+    // SAFETY: SIG_IGN installs no handler.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
+}
+
 /// Closes all descriptors except the standard streams and `kept`. Only for a process in which no other owned descriptor
 /// is dropped later: one that has just started, or a child of [`clone3`], which ends in `execve` or `_exit`.
 pub(in crate::runtime) fn close_all_but(kept: BorrowedFd<'_>) -> io::Result<()> {
@@ -147,6 +171,20 @@ pub(in crate::runtime) fn signal_pidfd(pidfd: BorrowedFd<'_>, signal: c_int) -> 
 pub(in crate::runtime) fn watch_pidfd(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` refers to the same open descriptor as long as the `AsyncFd` owns it.
     Ok(unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }?)
+}
+
+/// Registers a terminal for reading and writing.
+pub(in crate::runtime) fn watch_terminal(terminal: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: an `OwnedFd` refers to the same open descriptor as long as the `AsyncFd` owns it.
+    Ok(unsafe { AsyncFd::register(terminal) }?)
+}
+
+/// Kills the process group that `leader` leads. It must be an unreaped child, whose pid cannot have been reused.
+pub(in crate::runtime) fn kill_group(leader: i32) {
+    if leader > 1 {
+        // SAFETY: no memory is involved.
+        unsafe { libc::kill(-leader, libc::SIGKILL) };
+    }
 }
 
 /// Kills a process by pid, for cgroups without `cgroup.kill`.

@@ -1,5 +1,0 @@
-//! Tests over all kinds.
-
-mod lifecycle;
-mod malformed;
-mod schema;

@@ -1,0 +1,133 @@
+//! When a schedule is due.
+//!
+//! Times follow the clock on the wall: those skipped when clocks go forward do not happen, and those repeated when
+//! clocks go back happen twice, as in upstream's parser.
+
+use std::time::Duration;
+
+use k8s_openapi::jiff::tz::TimeZone;
+use k8s_openapi::jiff::{Timestamp, ToSpan as _};
+use kontiki_kinds::catalog::batch::schedule::{Calendar, Schedule};
+
+/// A schedule that does not match within this time never does, such as 30 February.
+const YEARS_MAX: i16 = 5;
+/// Missed times that are tolerated without a warning.
+pub const MISSED_MAX: i64 = 100;
+
+/// The first time after `after`.
+#[must_use]
+pub fn next(schedule: &Schedule, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+    match schedule {
+        Schedule::Every { nanos } => {
+            let seconds = (nanos / 1_000_000_000).max(1);
+            Timestamp::from_second(after.as_second().checked_add(i64::try_from(seconds).ok()?)?).ok()
+        }
+        Schedule::Calendar(calendar) => next_match(calendar, zone, after),
+    }
+}
+
+fn has(bits: u64, value: i8) -> bool {
+    (bits >> value) & 1 == 1
+}
+
+fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+    let mut at = Timestamp::from_second((after.as_second().div_euclid(60) + 1) * 60).ok()?;
+    let mut local = at.to_zoned(zone.clone());
+    let last_year = local.year() + YEARS_MAX;
+    while local.year() <= last_year {
+        let date = local.date();
+        let on_date = has(calendar.days_of_month, date.day());
+        let on_weekday = has(calendar.days_of_week, date.weekday().to_sunday_zero_offset());
+        let is_day = if calendar.either_day { on_date || on_weekday } else { on_date && on_weekday };
+        if !has(calendar.months, date.month()) || !is_day {
+            at = date.tomorrow().ok()?.to_zoned(zone.clone()).ok()?.timestamp();
+        } else if !has(calendar.hours, local.hour()) {
+            at = at.checked_add((60 - i64::from(local.minute())).minutes()).ok()?;
+        } else if !has(calendar.minutes, local.minute()) {
+            at = at.checked_add(1.minute()).ok()?;
+        } else {
+            return Some(at);
+        }
+        local = at.to_zoned(zone.clone());
+    }
+    None
+}
+
+/// Times since the last Job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Missed {
+    pub latest: Option<Timestamp>,
+    /// An estimate, because a schedule may be irregular.
+    pub count: i64,
+}
+
+/// The times after `since`, up to `now`. Cheap even after years.
+#[must_use]
+pub fn missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Missed {
+    let Some(first) = next(schedule, zone, since).filter(|first| *first <= now) else { return Missed::default() };
+    let Some(second) = next(schedule, zone, first).filter(|second| *second <= now) else {
+        return Missed { latest: Some(first), count: 1 };
+    };
+    let interval = (second.as_second() - first.as_second()).max(1);
+    let count = (now.as_second() - first.as_second()) / interval + 1;
+    // Start one interval early, in case the schedule is irregular.
+    let skipped = Duration::from_secs(u64::try_from((count - 2).max(0) * interval).unwrap_or(0));
+    let mut latest = None;
+    let mut at = first + skipped;
+    while let Some(time) = next(schedule, zone, at).filter(|time| *time <= now) {
+        latest = Some(time);
+        at = time;
+    }
+    Missed { latest: latest.or(Some(second)), count }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_kinds::catalog::batch::schedule::parse;
+
+    use super::*;
+
+    /// The next three times, in the zone.
+    fn times(schedule: &str, zone: &str, after: &str) -> String {
+        let (schedule, zone) = (parse(schedule).unwrap(), TimeZone::get(zone).unwrap());
+        let mut at: Timestamp = after.parse().unwrap();
+        let mut times = Vec::new();
+        while let Some(time) = next(&schedule, &zone, at).filter(|_| times.len() < 3) {
+            times.push(time.to_zoned(zone.clone()).strftime("%d %b %H:%M").to_string());
+            at = time;
+        }
+        times.join(", ")
+    }
+
+    #[test]
+    fn times_match_all_fields_in_their_zone() {
+        for (schedule, zone, after, expected) in [
+            ("*/20 * * * *", "UTC", "2026-01-01T00:00:00Z", "01 Jan 00:20, 01 Jan 00:40, 01 Jan 01:00"),
+            ("30 8-18/5 * * MON-FRI", "UTC", "2026-01-02T10:00:00Z", "02 Jan 13:30, 02 Jan 18:30, 05 Jan 08:30"),
+            ("0 0 13 * 5", "UTC", "2026-01-10T00:00:00Z", "13 Jan 00:00, 16 Jan 00:00, 23 Jan 00:00"),
+            ("0 0 29 2 *", "UTC", "2026-01-01T00:00:00Z", "29 Feb 00:00, 29 Feb 00:00, 29 Feb 00:00"),
+            ("0 0 30 2 *", "UTC", "2026-01-01T00:00:00Z", ""),
+            ("@every 90m", "UTC", "2026-01-01T00:00:30Z", "01 Jan 01:30, 01 Jan 03:00, 01 Jan 04:30"),
+            ("0 9 * * *", "Asia/Kolkata", "2026-01-01T03:00:00Z", "01 Jan 09:00, 02 Jan 09:00, 03 Jan 09:00"),
+            // Clocks go forward from 2 to 3 o'clock, and back from 3 to 2 o'clock.
+            ("30 2 * * *", "Europe/Berlin", "2026-03-28T00:00:00Z", "28 Mar 02:30, 30 Mar 02:30, 31 Mar 02:30"),
+            ("30 2 * * *", "Europe/Berlin", "2026-10-24T12:00:00Z", "25 Oct 02:30, 25 Oct 02:30, 26 Oct 02:30"),
+        ] {
+            assert_eq!(times(schedule, zone, after), expected, "{schedule} {zone}");
+        }
+    }
+
+    #[test]
+    fn the_latest_missed_time_counts() {
+        let (schedule, now) = (parse("0 * * * *").unwrap(), "2026-01-08T10:30:00Z".parse().unwrap());
+        for (since, latest, count) in [
+            ("2026-01-08T10:00:00Z", None, 0),
+            ("2026-01-08T09:30:00Z", Some("2026-01-08T10:00:00Z"), 1),
+            ("2026-01-08T08:30:00Z", Some("2026-01-08T10:00:00Z"), 2),
+            ("2026-01-01T10:00:00Z", Some("2026-01-08T10:00:00Z"), 168),
+        ] {
+            let expected = Missed { latest: latest.map(|time| time.parse().unwrap()), count };
+            assert_eq!(missed(&schedule, &TimeZone::UTC, since.parse().unwrap(), now), expected, "{since}");
+        }
+    }
+}

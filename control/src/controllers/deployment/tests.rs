@@ -1,0 +1,114 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::controllers::informers::fixture::{now, stamp};
+
+fn deployment(replicas: i64, image: &str) -> Value {
+    json!({
+        "kind": "Deployment",
+        "metadata": {"name": "web", "namespace": "a", "generation": 1, "annotations": {"team": "blue"}},
+        "spec": {
+            "replicas": replicas,
+            "progressDeadlineSeconds": 600,
+            "selector": {"matchLabels": {"app": "web"}},
+            "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}},
+            "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}},
+        },
+    })
+}
+
+/// Runs the controller to its fixpoint, with ReplicaSets whose pods are available at once. Returns one line per action.
+fn settle(cluster: &mut Cluster, first_version: i64) -> Vec<String> {
+    let mut lines = Vec::new();
+    for version in first_version..first_version + 60 {
+        let plan = Deployments.reconcile(cluster, &Key::new("a", "web"), &Attempt::default(), now());
+        if plan.actions().next().is_none() {
+            return lines;
+        }
+        for action in plan.actions() {
+            lines.extend(apply(cluster, action, version));
+        }
+    }
+    panic!("does not settle: {lines:#?}");
+}
+
+fn apply(cluster: &mut Cluster, action: &Action, version: i64) -> Option<String> {
+    let (mut object, line) = match action {
+        Action::Create { object, .. } => (object.clone(), Some(format!("create {}", object["spec"]["replicas"]))),
+        Action::Patch { target, patch, subresource } => {
+            let set = cluster.replica_sets.get(&target.key).map(|set| json!(set.as_ref()));
+            let mut object = set.unwrap_or_else(|| json!(cluster.deployments.get(&target.key).unwrap().as_ref()));
+            object["kind"] = target.resource.kind.as_ref().into();
+            json_merge(&mut object, patch);
+            let is_scaling = subresource.is_none() && patch["spec"].get("replicas").is_some();
+            let image = object["spec"]["template"]["spec"]["containers"][0]["image"].clone();
+            (object, is_scaling.then(|| format!("scale {image} to {}", patch["spec"]["replicas"])))
+        }
+        Action::Event(_) => return None,
+        other => panic!("unexpected {other:?}"),
+    };
+    object["metadata"]["resourceVersion"] = version.to_string().into();
+    if object["kind"] == "ReplicaSet" {
+        let size = object["spec"]["replicas"].clone();
+        object["status"] = json!({"replicas": size, "readyReplicas": size, "availableReplicas": size});
+    }
+    cluster.put(object, now());
+    line
+}
+
+fn json_merge(object: &mut Value, patch: &Value) {
+    let (Value::Object(object), Value::Object(patch)) = (&mut *object, patch) else {
+        *object = patch.clone();
+        return;
+    };
+    for (key, value) in patch {
+        match value {
+            Value::Null => drop(object.remove(key)),
+            value => json_merge(object.entry(key.clone()).or_insert(Value::Null), value),
+        }
+    }
+}
+
+#[test]
+fn a_new_template_is_rolled_out() {
+    let mut cluster = Cluster::default().with([deployment(4, "one")]);
+    assert_eq!(settle(&mut cluster, 2), ["create 4"]);
+    let set = cluster.replica_sets.iter().next().unwrap().clone();
+    assert_eq!((set.annotation("team"), revisions::revision(set.as_ref())), (Some("blue"), 1));
+    assert_eq!(set.label(revisions::HASH_LABEL).unwrap(), set.name().strip_prefix("web-").unwrap());
+
+    let mut stored = json!(cluster.deployments.get(&Key::new("a", "web")).unwrap().as_ref());
+    stored["kind"] = "Deployment".into();
+    stored["spec"]["template"]["spec"]["containers"][0]["image"] = "two".into();
+    stored["metadata"]["resourceVersion"] = "100".into();
+    cluster.put(stored, now());
+    expect_test::expect![[r#"
+        [
+            "create 1",
+            "scale \"one\" to 2",
+            "scale \"two\" to 3",
+            "scale \"one\" to 0",
+            "scale \"two\" to 4",
+        ]
+    "#]]
+    .assert_debug_eq(&settle(&mut cluster, 101));
+    let deployment = cluster.deployments.get(&Key::new("a", "web")).unwrap();
+    assert_eq!(revisions::revision(deployment.as_ref()), 2);
+    let conditions = json!(deployment.status)["conditions"].clone();
+    assert_eq!(conditions[1]["reason"], "NewReplicaSetAvailable");
+}
+
+#[test]
+fn a_rollout_without_progress_times_out() {
+    let mut stuck = deployment(1, "one");
+    stuck["status"] = json!({"conditions": [
+        {"type": "Progressing", "status": "True", "reason": "ReplicaSetUpdated", "lastUpdateTime": stamp(-601)},
+    ]});
+    let stuck = Cluster::default().with([stuck]);
+    let plan = Deployments.reconcile(&stuck, &Key::new("a", "web"), &Attempt::default(), now());
+    let status = plan.actions().find_map(|action| match action {
+        Action::Patch { subresource: Some("status"), patch, .. } => Some(patch["status"]["conditions"].clone()),
+        _ => None,
+    });
+    assert_eq!(status.unwrap()[0]["reason"], "ProgressDeadlineExceeded");
+}

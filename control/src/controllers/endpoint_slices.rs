@@ -1,0 +1,267 @@
+//! The EndpointSlice controller: publishes the pods behind Services with a selector, in slices of limited size.
+//!
+//! Unlike Endpoints, slices also list terminating pods, so that clients can drain them. A Service without pods has one
+//! empty slice for each address family. Slices are deleted with their Service by the garbage collector.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::jiff::Timestamp;
+use serde_json::json;
+
+use super::controller::Controller;
+use super::endpoints::{resolve, selector, services_of};
+use super::informers::{Changed, Cluster};
+use super::object::{self, Object, selects};
+use super::plan::{Action, Attempt, Plan, Step};
+use super::pods::names::Suffixes;
+use super::resource::{Key, Resource};
+use super::{limits, pods};
+
+#[derive(Debug)]
+pub struct Slices;
+
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+const HEADLESS: &str = "service.kubernetes.io/headless";
+const US: &str = "endpointslice-controller.k8s.io";
+
+impl Controller for Slices {
+    fn name(&self) -> &'static str {
+        "endpointslice-controller"
+    }
+
+    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+        match changed {
+            Changed::Service(change) => keys.push(change.object().key()),
+            Changed::Pod(change) => services_of(cluster, change, keys),
+            Changed::EndpointSlice(change) => {
+                let slice = change.object();
+                let service = slice.label(SERVICE_NAME).filter(|_| slice.label(MANAGED_BY) == Some(US));
+                keys.extend(service.map(|service| Key::new(slice.namespace(), service)));
+            }
+            _ => {}
+        }
+    }
+
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
+        let service = cluster.services.get(key).filter(|service| !service.is_terminating());
+        match service.filter(|service| selector(service).is_some()) {
+            Some(service) => Plan { batches: sync(cluster, service), wake_at: None },
+            None => Plan::nothing(),
+        }
+    }
+}
+
+/// Address family, and names, numbers and protocols of ports.
+type Group = (String, Vec<(Option<String>, i32, String)>);
+
+fn sync(cluster: &Cluster, service: &Service) -> Vec<Vec<Step>> {
+    let mut wanted = endpoints(cluster, service);
+    let existing: Vec<&Arc<EndpointSlice>> = cluster
+        .endpoint_slices
+        .in_namespace(service.namespace())
+        .filter(|slice| slice.label(SERVICE_NAME) == Some(service.name()) && slice.label(MANAGED_BY) == Some(US))
+        .filter(|slice| !slice.is_terminating())
+        .collect();
+    let labels = labels(service);
+    let (mut writes, mut surplus, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+    for slice in existing {
+        let group = group_of(slice);
+        let Some(pending) = wanted.get_mut(&group) else {
+            surplus.push(slice);
+            continue;
+        };
+        // An endpoint stays in its slice, so that a change of one pod changes one slice.
+        let (own, rest) = pending.endpoints.drain(..).partition(|endpoint| holds(slice, endpoint));
+        pending.endpoints = rest;
+        kept.push((slice, group, own));
+    }
+    for (slice, group, mut endpoints) in kept {
+        let pending = wanted.entry(group).or_default();
+        let room = limits::ENDPOINTS_PER_SLICE_MAX.saturating_sub(endpoints.len()).min(pending.endpoints.len());
+        endpoints.extend(pending.endpoints.drain(..room));
+        if endpoints.is_empty() && pending.has_slice {
+            surplus.push(slice);
+            continue;
+        }
+        pending.has_slice = true;
+        writes.extend(update(slice, endpoints, &labels));
+    }
+    let suffixes = Suffixes::new(service.name(), service.uid());
+    let all = || cluster.endpoint_slices.in_namespace(service.namespace());
+    let mut new = Vec::new();
+    for (group, pending) in &wanted {
+        let chunks = pending.endpoints.chunks(limits::ENDPOINTS_PER_SLICE_MAX);
+        new.extend(chunks.map(|chunk| (group, chunk)));
+        if pending.endpoints.is_empty() && !pending.has_slice {
+            new.push((group, &[]));
+        }
+    }
+    let is_taken = |name: &str| all().any(|slice| slice.name() == name);
+    let names = suffixes.fresh(all().map(|slice| slice.name()), new.len(), is_taken);
+    writes.extend(new.iter().zip(&names).map(|((group, chunk), name)| create(service, group, chunk, name, &labels)));
+    // New addresses appear before old ones vanish.
+    let deletions: Vec<Step> = surplus.into_iter().map(|slice| delete(slice)).collect();
+    [writes, deletions].into_iter().filter(|batch| !batch.is_empty()).collect()
+}
+
+#[derive(Default)]
+struct Pending {
+    endpoints: Vec<Endpoint>,
+    /// Whether a slice of this group exists.
+    has_slice: bool,
+}
+
+/// Endpoints by group. Without any, there is one empty group for each address family.
+fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
+    let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
+    let Some(selector) = selector(service) else { return groups };
+    let spec = service.spec.clone().unwrap_or_default();
+    let publishes_all = spec.publish_not_ready_addresses == Some(true);
+    let pods = cluster.pods.in_namespace(service.namespace());
+    let families = spec.ip_families.filter(|families| !families.is_empty()).unwrap_or_else(|| vec!["IPv4".into()]);
+    for pod in pods.filter(|pod| selects(selector, pod.metadata.labels.as_ref()) && !pods::is_finished(pod)) {
+        let ports: Vec<_> = spec.ports.iter().flatten().filter_map(|port| resolve(port, pod)).collect();
+        for (family, address) in addresses(pod).into_iter().filter(|(family, _)| families.contains(family)) {
+            let endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
+            groups.entry((family, ports.clone())).or_default().endpoints.push(endpoint);
+        }
+    }
+    for family in families {
+        if !groups.keys().any(|(other, _)| *other == family) {
+            groups.insert((family, Vec::new()), Pending::default());
+        }
+    }
+    groups
+}
+
+/// Address families and addresses of a pod.
+fn addresses(pod: &Pod) -> Vec<(String, String)> {
+    let Some(status) = &pod.status else { return Vec::new() };
+    let mut addresses: Vec<&String> = status.pod_ips.iter().flatten().map(|ip| &ip.ip).collect();
+    if addresses.is_empty() {
+        addresses.extend(&status.pod_ip);
+    }
+    let family = |address: &&String| match address.parse().ok()? {
+        IpAddr::V4(_) => Some("IPv4".to_owned()),
+        IpAddr::V6(_) => Some("IPv6".to_owned()),
+    };
+    addresses.into_iter().filter_map(|address| Some((family(&address)?, address.clone()))).collect()
+}
+
+fn endpoint(cluster: &Cluster, pod: &Pod, address: String, service: &str, publishes_all: bool) -> Endpoint {
+    let (is_ready, is_terminating) = (pods::is_ready(pod), pod.is_terminating());
+    let mut target_ref = object::reference(&Resource::POD, pod);
+    // Both would change without a change of the endpoint.
+    target_ref.resource_version = None;
+    target_ref.api_version = None;
+    let node = pods::node_name(pod);
+    let zone = node.and_then(|node| {
+        let node = cluster.nodes.get(&Key::cluster(node))?;
+        node.label("topology.kubernetes.io/zone").map(str::to_owned)
+    });
+    let spec = pod.spec.as_ref();
+    let hostname = spec.filter(|spec| spec.subdomain.as_deref() == Some(service));
+    Endpoint {
+        addresses: vec![address],
+        conditions: Some(EndpointConditions {
+            ready: Some(publishes_all || (is_ready && !is_terminating)),
+            serving: Some(is_ready),
+            terminating: Some(is_terminating),
+        }),
+        hostname: hostname.and_then(|spec| spec.hostname.clone()).filter(|name| !name.is_empty()),
+        node_name: node.map(str::to_owned),
+        target_ref: Some(target_ref),
+        zone,
+        ..Endpoint::default()
+    }
+}
+
+fn group_of(slice: &EndpointSlice) -> Group {
+    let ports = slice.ports.iter().flatten();
+    let port = |port: &EndpointPort| {
+        let name = port.name.clone().filter(|name| !name.is_empty());
+        (name, port.port.unwrap_or(0), port.protocol.clone().unwrap_or_else(|| "TCP".into()))
+    };
+    (slice.address_type.clone(), ports.map(port).collect())
+}
+
+fn holds(slice: &EndpointSlice, endpoint: &Endpoint) -> bool {
+    let uid = |endpoint: &Endpoint| endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
+    slice.endpoints.iter().flatten().any(|other| uid(other) == uid(endpoint))
+}
+
+/// The Service's own labels, and those by which clients find the slices.
+fn labels(service: &Service) -> BTreeMap<String, String> {
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS);
+    let cluster_ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
+    if cluster_ip.is_none_or(|address| address == "None" || address.is_empty()) {
+        labels.insert(HEADLESS.into(), String::new());
+    }
+    labels.insert(SERVICE_NAME.into(), service.name().to_owned());
+    labels.insert(MANAGED_BY.into(), US.into());
+    labels
+}
+
+fn update(slice: &EndpointSlice, mut kept: Vec<Endpoint>, labels: &BTreeMap<String, String>) -> Option<Step> {
+    kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
+    let mut old = slice.endpoints.clone().unwrap_or_default();
+    old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
+    if old == kept && slice.metadata.labels.as_ref() == Some(labels) {
+        return None;
+    }
+    let removed = slice.metadata.labels.iter().flatten().filter(|(name, _)| !labels.contains_key(*name));
+    let mut patched = json!(labels);
+    removed.for_each(|(name, _)| patched[name.as_str()] = serde_json::Value::Null);
+    let patch = object::guarded(slice, json!({"metadata": {"labels": patched}, "endpoints": kept}));
+    let target = object::target(&Resource::ENDPOINT_SLICE, slice);
+    Some(Action::Patch { target, subresource: None, patch }.into())
+}
+
+fn create(
+    service: &Service,
+    (family, ports): &Group,
+    endpoints: &[Endpoint],
+    name: &str,
+    labels: &BTreeMap<String, String>,
+) -> Step {
+    let protocols = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let app_protocol = |name: &Option<String>| {
+        protocols.clone().find(|port| port.name == *name).and_then(|port| port.app_protocol.clone())
+    };
+    let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
+        name: Some(name.clone().unwrap_or_default()),
+        port: Some(*port),
+        protocol: Some(protocol.clone()),
+        app_protocol: app_protocol(name),
+    };
+    let object = json!({
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {
+            "name": name,
+            "generateName": format!("{}-", service.name()),
+            "namespace": service.namespace(),
+            "labels": labels,
+            "ownerReferences": [object::controller_reference(&Resource::SERVICE, service)],
+        },
+        "addressType": family,
+        "endpoints": endpoints,
+        "ports": ports.iter().map(port).collect::<Vec<_>>(),
+    });
+    Action::Create { resource: Resource::ENDPOINT_SLICE, namespace: service.namespace().to_owned(), object }.into()
+}
+
+fn delete(slice: &EndpointSlice) -> Step {
+    let target = object::target(&Resource::ENDPOINT_SLICE, slice);
+    let uid = slice.uid().to_owned();
+    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+}
+
+#[cfg(test)]
+mod tests;

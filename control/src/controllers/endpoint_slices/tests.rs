@@ -1,0 +1,98 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::controllers::simulation::Simulation;
+
+fn service(spec: &Value) -> Value {
+    let mut service = json!({
+        "kind": "Service",
+        "metadata": {"name": "web", "namespace": "a", "labels": {"team": "blue"}},
+        "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]},
+    });
+    service["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+    service
+}
+
+fn pod(number: usize, is_ready: bool) -> Value {
+    let ports = json!([{"name": "http", "containerPort": 8080}]);
+    let status = if is_ready { "True" } else { "False" };
+    json!({
+        "kind": "Pod",
+        "metadata": {"name": format!("p{number}"), "namespace": "a", "labels": {"app": "web"}},
+        "spec": {"containers": [{"name": "c", "ports": ports}], "hostname": "h", "subdomain": "web", "nodeName": "n"},
+        "status": {
+            "phase": "Running",
+            "podIP": format!("10.0.{}.{}", number / 200, number % 200 + 1),
+            "conditions": [{"type": "Ready", "status": status}],
+        },
+    })
+}
+
+fn settled(objects: impl IntoIterator<Item = Value>) -> Simulation {
+    let mut simulation = Simulation::new(objects);
+    simulation.settle(&Slices, &Key::new("a", "web"));
+    simulation
+}
+
+/// Sizes and ports of all slices.
+fn slices(simulation: &Simulation) -> Vec<(usize, Vec<i32>)> {
+    let slices = simulation.cluster.endpoint_slices.iter();
+    let mut sizes: Vec<_> = slices
+        .map(|slice| {
+            let ports = slice.ports.iter().flatten().filter_map(|port| port.port).collect();
+            (slice.endpoints.iter().flatten().count(), ports)
+        })
+        .collect();
+    sizes.sort();
+    sizes
+}
+
+fn conditions(simulation: &Simulation) -> Value {
+    let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+    json!(slice.endpoints.as_ref().unwrap()[0].conditions)
+}
+
+#[test]
+fn a_slice_holds_a_limited_number_of_endpoints() {
+    let mut simulation = settled((0..250).map(|number| pod(number, true)).chain([service(&json!({}))]));
+    assert_eq!(slices(&simulation), [(50, vec![8080]), (100, vec![8080]), (100, vec![8080])]);
+    let gone = simulation.cluster.pods.get(&Key::new("a", "p7")).unwrap().clone();
+    simulation.apply(&pods::delete_action(&gone, None));
+    assert_eq!(simulation.settle(&Slices, &Key::new("a", "web")).len(), 1);
+}
+
+#[test]
+fn conditions_show_whether_a_pod_serves() {
+    let mut terminating = pod(1, true);
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T12:00:00Z".into();
+    for (pod, all, expected) in [
+        (pod(1, true), false, [true, true, false]),
+        (pod(1, false), false, [false, false, false]),
+        (pod(1, false), true, [true, false, false]),
+        (terminating, false, [false, true, true]),
+    ] {
+        let simulation = settled([pod, service(&json!({"publishNotReadyAddresses": all}))]);
+        let [ready, serving, is_terminating] = expected;
+        let expected = json!({"ready": ready, "serving": serving, "terminating": is_terminating});
+        assert_eq!(conditions(&simulation), expected);
+    }
+}
+
+#[test]
+fn a_headless_service_needs_no_ports_and_publishes_host_names() {
+    let simulation = settled([pod(1, true), service(&json!({"clusterIP": "None", "ports": []}))]);
+    let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+    assert_eq!(slice.endpoints.as_ref().unwrap()[0].hostname.as_deref(), Some("h"));
+    assert_eq!((slice.label(HEADLESS), slice.label("team")), (Some(""), Some("blue")));
+    assert_eq!(slice.controller().unwrap().kind, "Service");
+}
+
+#[test]
+fn the_last_slice_becomes_empty_and_a_service_without_selector_has_none() {
+    let mut simulation = settled([pod(1, true), service(&json!({}))]);
+    let gone = simulation.cluster.pods.get(&Key::new("a", "p1")).unwrap().clone();
+    simulation.apply(&pods::delete_action(&gone, None));
+    simulation.settle(&Slices, &Key::new("a", "web"));
+    assert_eq!(slices(&simulation), [(0, vec![])]);
+    assert!(slices(&settled([pod(1, true), service(&json!({"selector": null}))])).is_empty());
+}

@@ -1,0 +1,122 @@
+//! ControllerRevisions: the pod templates that a StatefulSet or DaemonSet has had, for `kubectl rollout`.
+//!
+//! A revision holds a patch that restores the template. The latest one describes the current template; a template that
+//! was used before gets its old revision back, with the highest number.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use serde_json::{Value, json};
+
+use super::informers::Cluster;
+use super::object::{self, Object};
+use super::plan::{Action, Attempt, Failure, Step};
+use super::pods::names;
+use super::resource::Resource;
+
+/// The label of pods with the name or hash of their revision.
+pub const HASH_LABEL: &str = "controller-revision-hash";
+const NAME_LENGTH_MAX: usize = 253;
+
+/// Revisions of one owner, oldest first.
+#[derive(Debug)]
+pub struct History(pub Vec<Arc<ControllerRevision>>);
+
+impl History {
+    pub fn of(cluster: &Cluster, owner: &impl Object) -> Self {
+        let is_ours = |revision: &&Arc<ControllerRevision>| {
+            revision.controller().is_some_and(|controller| controller.uid == owner.uid())
+        };
+        let mut revisions: Vec<_> =
+            cluster.revisions.in_namespace(owner.namespace()).filter(is_ours).cloned().collect();
+        revisions.sort_by_key(|revision| (revision.revision, revision.created_at(), revision.name().to_owned()));
+        Self(revisions)
+    }
+
+    /// The revision of the template, or the write that makes it the latest one.
+    ///
+    /// # Errors
+    /// The write; the caller continues when the cache shows its result.
+    pub fn latest<O: Object>(
+        &self,
+        (kind, owner): (&Resource, &O),
+        template: &PodTemplateSpec,
+        hash_label: &str,
+        attempt: &Attempt,
+    ) -> Result<Arc<ControllerRevision>, Box<Step>> {
+        let data = restoring(template);
+        let next = self.0.last().and_then(|revision| revision.revision).unwrap_or(0) + 1;
+        match self.0.iter().rposition(|revision| revision.data.0 == data) {
+            Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
+            Some(at) => {
+                let old = self.0[at].as_ref();
+                let target = object::target(&Resource::CONTROLLER_REVISION, old);
+                let patch = object::guarded(old, json!({"revision": next}));
+                return Err(Box::new(Action::Patch { target, subresource: None, patch }.into()));
+            }
+            None => {}
+        }
+        let collisions = match &attempt.last {
+            Some(Failure::AlreadyExists(_)) => i32::try_from(attempt.failures).unwrap_or(i32::MAX),
+            _ => 0,
+        };
+        let hash = names::template_hash(template, collisions);
+        let mut labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
+        labels.insert(hash_label.to_owned(), hash.clone());
+        let name = owner.name();
+        let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
+        let object = json!({
+            "apiVersion": "apps/v1",
+            "kind": "ControllerRevision",
+            "metadata": {
+                "name": format!("{prefix}-{hash}"),
+                "namespace": owner.namespace(),
+                "labels": labels,
+                "annotations": owner.metadata().annotations,
+                "ownerReferences": [object::controller_reference(kind, owner)],
+            },
+            "data": data,
+            "revision": next,
+        });
+        let (resource, namespace) = (Resource::CONTROLLER_REVISION, owner.namespace().to_owned());
+        Err(Box::new(Action::Create { resource, namespace, object }.into()))
+    }
+
+    /// Deletes the oldest revisions beyond the limit. Those in use do not count.
+    #[must_use]
+    pub fn truncate(&self, limit: Option<i32>, is_used: impl Fn(&ControllerRevision) -> bool) -> Vec<Step> {
+        let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
+        let unused: Vec<_> = self.0.iter().filter(|revision| !is_used(revision)).collect();
+        let surplus = unused.len().saturating_sub(limit);
+        unused.into_iter().take(surplus).map(|revision| delete(revision)).collect()
+    }
+}
+
+fn delete(revision: &ControllerRevision) -> Step {
+    let target = object::target(&Resource::CONTROLLER_REVISION, revision);
+    let uid = revision.uid().to_owned();
+    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+}
+
+/// The strategic merge patch that restores the template.
+fn restoring(template: &PodTemplateSpec) -> Value {
+    let mut template = json!(template);
+    template["$patch"] = "replace".into();
+    json!({"spec": {"template": template}})
+}
+
+/// The template that a revision restores.
+#[must_use]
+pub fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    let mut template = revision.data.0["spec"]["template"].clone();
+    template.as_object_mut()?.remove("$patch");
+    serde_json::from_value(template).ok()
+}
+
+/// Values of [`HASH_LABEL`] among the pods.
+#[must_use]
+pub fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
+    pods.iter().filter_map(|pod| pod.label(HASH_LABEL)).collect()
+}

@@ -1,0 +1,59 @@
+//! Follows the kinds that the server offers. Those of custom resources come and go while the controllers run.
+
+use std::collections::BTreeMap;
+
+use futures::stream::select;
+use futures::{FutureExt, StreamExt};
+use kube::core::PartialObjectMeta;
+use kube::runtime::WatchStreamExt;
+use kube::runtime::watcher::{self, watcher};
+use kube::{Api, Client};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::discovery;
+use super::untyped::Untyped;
+use super::watch::{Subscribers, WatchBackoff, watch_metadata};
+use crate::controllers::informers::Watched;
+use crate::controllers::limits;
+use crate::controllers::resource::Resource;
+
+/// Tells the controllers which kinds there are, and watches the metadata of all that are not `cached` in full. Returns when
+/// the controllers have stopped.
+pub async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscribers) {
+    let changes = |resource: &Resource| {
+        let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
+        watcher(api, watcher::Config::default()).backoff(WatchBackoff::default()).boxed()
+    };
+    let mut changes = select(changes(&Resource::CUSTOM_RESOURCE_DEFINITION), changes(&Resource::API_SERVICE));
+    let mut retries = WatchBackoff::default();
+    let mut watches: BTreeMap<Resource, AbortOnDropHandle<()>> = BTreeMap::new();
+    loop {
+        let next = match discovery::discover(&client).await {
+            Ok(served) => {
+                // Before the first event of a new kind.
+                if !subscribers.send(Watched::Kinds(served.clone())).await {
+                    return;
+                }
+                let watched = served.into_iter().filter(|kind| kind.watchable && !cached.contains(&kind.resource));
+                let watched: Vec<Resource> = watched.map(|kind| kind.resource).collect();
+                watches.retain(|resource, _| watched.contains(resource));
+                for resource in watched {
+                    watches.entry(resource).or_insert_with_key(|resource| {
+                        AbortOnDropHandle::new(tokio::spawn(watch_metadata(&client, resource, subscribers.clone())))
+                    });
+                }
+                retries = WatchBackoff::default();
+                limits::DISCOVERY_PERIOD
+            }
+            Err(error) => {
+                tracing::debug!(%error, "discovery failed, retrying");
+                retries.next().unwrap_or(limits::WATCH_RETRY_MAX)
+            }
+        };
+        if tokio::time::timeout(next, changes.next()).await.is_ok() {
+            // The server publishes a kind shortly after the definition is accepted. Others often come with it.
+            tokio::time::sleep(limits::DISCOVERY_DELAY).await;
+            while let Some(Some(_)) = changes.next().now_or_never() {}
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The PersistentVolume controller: binds claims to volumes, and reclaims volumes whose claim is gone.
+//!
+//! A key without a namespace is a volume, all others are claims. Each reconcile writes an object at most once, and the
+//! result of that write leads to the next step. The volume is written first: if two claims want the same one, the
+//! second write fails, because it is conditional on the resourceVersion.
+
+mod claim;
+mod provision;
+mod volume;
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::jiff::Timestamp;
+
+use super::controller::Controller;
+use super::informers::cache::Index;
+use super::informers::{Changed, Cluster};
+use super::object::{self, Object};
+use super::plan::{Attempt, EventRecord, Plan};
+use super::resource::{Key, Resource};
+use super::{pods, volumes};
+
+#[derive(Debug)]
+pub struct PersistentVolumes;
+
+const COMPONENT: &str = "persistentvolume-controller";
+const CLAIM: Resource = Resource::PERSISTENT_VOLUME_CLAIM;
+const VOLUME: Resource = Resource::PERSISTENT_VOLUME;
+
+impl Controller for PersistentVolumes {
+    fn name(&self) -> &'static str {
+        "persistent-volume-binder"
+    }
+
+    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+        let pending = || cluster.claims.iter().filter(|claim| volumes::volume_name(claim).is_none());
+        match changed {
+            Changed::PersistentVolumeClaim(change) => {
+                let claim = change.object();
+                keys.push(claim.key());
+                keys.extend(volumes::volume_name(claim).map(Key::cluster));
+                keys.extend(cluster.volumes.by(&Index::Claim(claim.key())).map(|volume| volume.key()));
+            }
+            Changed::PersistentVolume(change) => {
+                let volume = change.object();
+                keys.push(volume.key());
+                keys.extend(change.old.iter().chain(&change.new).filter_map(|volume| volumes::claimant(volume)));
+                let wants = |claim: &&Arc<PersistentVolumeClaim>| match volumes::volume_name(claim) {
+                    Some(name) => name == volume.name(),
+                    None => volumes::wanted_class(claim).unwrap_or_default() == volumes::class_name(volume),
+                };
+                if volumes::claimant(volume).is_none() {
+                    keys.extend(cluster.claims.iter().filter(wants).map(|claim| claim.key()));
+                }
+            }
+            Changed::StorageClass(change) => {
+                let class = change.object();
+                let wants = |claim: &&Arc<PersistentVolumeClaim>| {
+                    volumes::wanted_class(claim).is_none_or(|wanted| wanted == class.name())
+                };
+                keys.extend(pending().filter(wants).map(|claim| claim.key()));
+            }
+            // The claims of an unschedulable pod report what they wait for.
+            Changed::Pod(change) => {
+                let is_stuck =
+                    |pod: &&Arc<Pod>| pods::condition(pod, "PodScheduled").is_some_and(|c| c.status == "False");
+                let claims = change.new.iter().filter(is_stuck).flat_map(|pod| volumes::claims_of(pod));
+                let is_pending = |key: &Key| cluster.claims.get(key).is_some_and(|claim| !volumes::is_bound(claim));
+                keys.extend(claims.map(|(_, key)| key).filter(is_pending));
+            }
+            // The node is new or gone, for claims that wait for a volume there and for volumes to be deleted.
+            Changed::Node(change) if change.old.is_none() != change.new.is_none() => {
+                let name = change.object().name();
+                let is_on_node =
+                    |claim: &&Arc<PersistentVolumeClaim>| claim.annotation(volumes::SELECTED_NODE) == Some(name);
+                keys.extend(pending().filter(is_on_node).map(|claim| claim.key()));
+                keys.extend(cluster.volumes.iter().map(|volume| volume.key()));
+            }
+            _ => {}
+        }
+    }
+
+    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, _now: Timestamp) -> Plan {
+        if key.namespace.is_empty() {
+            cluster.volumes.get(key).map_or_else(Plan::nothing, |volume| volume::sync(cluster, volume, attempt))
+        } else {
+            cluster.claims.get(key).map_or_else(Plan::nothing, |claim| claim::sync(cluster, claim))
+        }
+    }
+}
+
+fn claim_event(claim: &PersistentVolumeClaim, warning: bool, reason: &'static str, message: String) -> EventRecord {
+    EventRecord { about: object::reference(&CLAIM, claim), component: COMPONENT, warning, reason, message }
+}
+
+fn volume_event(volume: &PersistentVolume, reason: &'static str, message: String) -> EventRecord {
+    EventRecord { about: object::reference(&VOLUME, volume), component: COMPONENT, warning: true, reason, message }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,46 @@
+//! Which pods belong to an owner, and the writes that adopt or release some.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_kinds::verbs::selector::LabelSelector;
+
+use crate::controllers::informers::Cluster;
+use crate::controllers::object::{self, Object};
+use crate::controllers::plan::Step;
+use crate::controllers::pods;
+use crate::controllers::resource::Resource;
+
+#[derive(Debug, Default)]
+pub struct Claims {
+    /// Including pods about to be adopted, and finished and terminating ones.
+    pub owned: Vec<Arc<Pod>>,
+    pub writes: Vec<Step>,
+}
+
+/// Pods that match the selector and that `is_member` accepts belong to the owner, unless they have another one.
+pub fn claim(
+    cluster: &Cluster,
+    kind: &Resource,
+    owner: &impl Object,
+    selector: &LabelSelector,
+    is_member: impl Fn(&Pod) -> bool,
+) -> Claims {
+    let us = object::controller_reference(kind, owner);
+    let mut claims = Claims::default();
+    for pod in cluster.pods.in_namespace(owner.namespace()) {
+        let is_selected = !selector.is_empty() && selector.matches(|key| pod.label(key)) && is_member(pod);
+        match pod.controller() {
+            Some(current) if current.uid == owner.uid() && is_selected => claims.owned.push(Arc::clone(pod)),
+            Some(current) if current.uid == owner.uid() && !owner.is_terminating() => {
+                claims.writes.push(pods::release(pod, owner.uid()).into());
+            }
+            None if is_selected && pods::is_active(pod) && !owner.is_terminating() => {
+                claims.writes.push(pods::adopt(pod, &us).into());
+                claims.owned.push(Arc::clone(pod));
+            }
+            Some(_) | None => {}
+        }
+    }
+    claims
+}

@@ -1,0 +1,116 @@
+//! Runs a controller against a simulated API until it has nothing left to do.
+
+use k8s_openapi::jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::controller::Controller;
+use super::informers::fixture::now;
+use super::informers::{Cluster, with_kinds};
+use super::plan::{Action, Attempt};
+use super::resource::{Key, Resource, Target};
+
+/// A cluster whose pods behave as told.
+pub struct Simulation {
+    pub cluster: Cluster,
+    /// Sets the status of a new pod.
+    pub start: fn(&mut Value),
+    pub now: Timestamp,
+    version: u64,
+}
+
+/// Starts the pod at once.
+pub fn ready(pod: &mut Value) {
+    let condition = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    pod["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "conditions": [condition]});
+}
+
+impl Simulation {
+    pub fn new(objects: impl IntoIterator<Item = Value>) -> Self {
+        Self { cluster: Cluster::default().with(objects), start: ready, now: now(), version: 10 }
+    }
+
+    /// Changes a stored object.
+    pub fn edit(&mut self, resource: &Resource, key: &Key, patch: &Value) {
+        let mut object = self.get(resource, key).expect("the object exists");
+        merge(&mut object, patch);
+        self.put(resource, object);
+    }
+
+    pub fn get(&self, resource: &Resource, key: &Key) -> Option<Value> {
+        macro_rules! find {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                $(if *resource == $resource { self.cluster.$field.get(key).map(|o| json!(o.as_ref())) } else)* {
+                    panic!("{resource:?} is not cached")
+                }
+            };
+        }
+        with_kinds!(find)
+    }
+
+    fn put(&mut self, resource: &Resource, mut object: Value) {
+        self.version += 1;
+        object["kind"] = resource.kind.as_ref().into();
+        object["metadata"]["resourceVersion"] = self.version.to_string().into();
+        self.cluster.put(object, self.now);
+    }
+
+    /// One line for each write, except for those of the status. Deleted pods vanish at once.
+    pub fn settle(&mut self, controller: &dyn Controller, key: &Key) -> Vec<String> {
+        let mut lines = Vec::new();
+        for _ in 0..100 {
+            let plan = controller.reconcile(&self.cluster, key, &Attempt::default(), self.now);
+            if plan.actions().all(|action| matches!(action, Action::Event(_))) {
+                return lines;
+            }
+            for action in plan.actions() {
+                lines.extend(self.apply(action));
+            }
+        }
+        panic!("does not settle: {lines:#?}");
+    }
+
+    pub fn apply(&mut self, action: &Action) -> Option<String> {
+        match action {
+            Action::Create { resource, object, .. } => {
+                let mut object = object.clone();
+                if resource.kind == "Pod" {
+                    (self.start)(&mut object);
+                }
+                let line = format!("create {} {}", resource.kind, object["metadata"]["name"].as_str().unwrap());
+                self.version += 1;
+                object["metadata"]["uid"] = format!("uid-{}", self.version).into();
+                object["metadata"]["creationTimestamp"] = self.now.to_string().into();
+                self.put(resource, object);
+                Some(line)
+            }
+            Action::Patch { target, subresource, patch } => {
+                self.edit(&target.resource, &target.key, patch);
+                subresource.is_none().then(|| format!("patch {}", name(target)))
+            }
+            Action::Delete { target, uid, .. } => {
+                self.cluster.record_removal(&target.resource, &target.key, uid, self.now);
+                Some(format!("delete {}", name(target)))
+            }
+            Action::Event(_) => None,
+            other => panic!("unexpected {other:?}"),
+        }
+    }
+}
+
+fn name(target: &Target) -> String {
+    format!("{} {}", target.resource.kind, target.key.name)
+}
+
+/// Applies a JSON merge patch.
+fn merge(object: &mut Value, patch: &Value) {
+    let (Value::Object(object), Value::Object(patch)) = (&mut *object, patch) else {
+        *object = patch.clone();
+        return;
+    };
+    for (key, value) in patch {
+        match value {
+            Value::Null => drop(object.remove(key)),
+            value => merge(object.entry(key.clone()).or_insert(Value::Null), value),
+        }
+    }
+}

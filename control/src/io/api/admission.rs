@@ -1,0 +1,119 @@
+//! Runs the admission chain, with the watch caches as its view of the cluster.
+
+use std::sync::Arc;
+
+use kontiki_kinds::admission::dynamic::policy;
+use kontiki_kinds::admission::{Attributes, Operation, View};
+use kontiki_kinds::catalog::{self, Kind, User};
+use kontiki_schema::cel::{Decision, Question};
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::Api;
+use crate::admission::PLUGINS;
+use crate::authentication::user;
+use crate::authorization::node::BoundPods;
+use crate::authorization::{self, Attributes as Request, ResourceRequest, authorize};
+
+/// Kinds that configure admission. All writes depend on them.
+const CONFIGURATION: [&str; 6] = [
+    "mutatingadmissionpolicies",
+    "mutatingadmissionpolicybindings",
+    "mutatingwebhookconfigurations",
+    "validatingadmissionpolicies",
+    "validatingadmissionpolicybindings",
+    "validatingwebhookconfigurations",
+];
+
+impl Api {
+    /// Lets admission complete an object: plugins first, then policies, then webhooks.
+    ///
+    /// # Errors
+    /// If one rejects the write.
+    pub(super) async fn mutate(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
+        self.wait_for_view().await?;
+        PLUGINS.iter().try_for_each(|plugin| plugin.mutate(write, object, self))?;
+        policy::mutate(write, object, self, &self.authorizer(write.user))?;
+        self.call_mutating(write, object).await
+    }
+
+    /// Lets admission check the final object, and collects the kind's own warnings about it.
+    ///
+    /// # Errors
+    /// If one rejects the write.
+    pub(super) async fn validate(&self, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        self.wait_for_view().await?;
+        if write.operation != Operation::Delete && write.subresource.is_empty() {
+            let warnings = write.kind.strategy.warnings(object);
+            write.warnings.extend(warnings);
+        }
+        PLUGINS.iter().try_for_each(|plugin| plugin.validate(write, object, self))?;
+        policy::validate(write, object, self, &self.authorizer(write.user))?;
+        self.call_validating(write, object).await
+    }
+
+    /// Plugins never decide on an empty cache.
+    async fn wait_for_view(&self) -> Result<(), ApiError> {
+        let configuration = CONFIGURATION.map(|resource| ("admissionregistration.k8s.io", resource));
+        let read = PLUGINS.iter().flat_map(|plugin| plugin.reads()).copied();
+        for (group, resource) in read.chain(configuration) {
+            self.cache(catalog::kind(group, resource)).wait_ready().await?;
+        }
+        Ok(())
+    }
+
+    /// Answers what expressions ask about the rights of a user.
+    pub(super) fn authorizer<'a>(&'a self, user: &'a User) -> impl Fn(&Question) -> Decision + 'a {
+        let policy = self.policy();
+        move |question| {
+            let account =
+                question.service_account.as_ref().map(|(namespace, name)| user::service_account(namespace, name));
+            let resource = ResourceRequest {
+                verb: &question.verb,
+                group: &question.group,
+                resource: &question.resource,
+                subresource: &question.subresource,
+                namespace: &question.namespace,
+                name: &question.name,
+                fields: None,
+            };
+            let request = match question.path.as_str() {
+                "" => Request::Resource(resource),
+                path => Request::Path { verb: &question.verb, path },
+            };
+            match authorize(account.as_ref().unwrap_or(user), &request, &policy, &BoundPods::default()) {
+                authorization::Decision::Allowed => Decision { is_allowed: true, ..Decision::default() },
+                authorization::Decision::Denied(reason) | authorization::Decision::Unrelated(reason) => {
+                    Decision { reason, ..Decision::default() }
+                }
+            }
+        }
+    }
+
+    /// A served kind, in any version.
+    fn served(&self, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
+        self.catalog().kinds().iter().find(|kind| matches(kind)).cloned()
+    }
+}
+
+impl View for Api {
+    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
+        let kind = self.served(|kind| kind.group == group && kind.resource == resource)?;
+        let key = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+        self.cache(&kind).get(&key).map(|entry| entry.object())
+    }
+
+    fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
+        let Some(kind) = self.served(|kind| kind.group == group && kind.resource == resource) else {
+            return Vec::new();
+        };
+        let entries = self.cache(&kind).all();
+        let in_scope = entries.iter().filter(|entry| namespace.is_none_or(|name| entry.namespace == name));
+        in_scope.map(|entry| entry.object()).collect()
+    }
+
+    fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
+        let found = self.served(|served| served.group == group && served.kind == kind)?;
+        Some((found.resource.clone(), found.namespaced))
+    }
+}

@@ -1,0 +1,116 @@
+//! Server-side apply: PATCH with `application/apply-patch+yaml`.
+
+use axum::body::Body;
+use http::StatusCode;
+use kontiki_kinds::catalog::{Context, Kind};
+use kontiki_kinds::verbs::list::{Query, flag};
+use kontiki_kinds::verbs::{Target, meta, set_meta};
+use kontiki_schema::apply;
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::strict;
+use serde_json::Value;
+
+use super::body::{self, FieldValidation};
+use super::objects::{response_format, write_options};
+use super::{Call, HandlerResult, HttpServer, respond};
+use crate::io::api::{ObjectKey, WriteOptions};
+
+pub(super) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
+
+impl HttpServer {
+    /// Applies a configuration to an object or its status, and creates a missing object.
+    pub(super) async fn apply(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+        let subresource = target.subresource();
+        let options = WriteOptions { is_apply: true, ..write_options(call, subresource)? };
+        require_manager(call)?;
+        let (force, format) = (flag(&call.query, "force"), response_format(call)?);
+        let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
+        let raw = body::read(body).await?;
+        let (applied, warnings) = configuration(key, &raw, validation)?;
+        call.warnings.extend(warnings);
+        let api_version = key.kind.api_version();
+        let merge = |live: Option<&Value>, ctx: &Context| {
+            body::blocking(raw.len(), || {
+                let writer = options.writer(key.kind, &api_version, &ctx.now);
+                apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
+            })
+        };
+        let changed = self.inner.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await;
+        let (code, object) = match changed {
+            Err(error) if error.code == 404 && target == Target::Main => {
+                self.authorize_create(call, key).await?;
+                refuse_uid(key, &applied)?;
+                let new = merge(None, &crate::io::clock::context(&call.user))?;
+                (StatusCode::CREATED, self.inner.api.create(key.kind, key.namespace, new, &options).await?)
+            }
+            other => (StatusCode::OK, other?),
+        };
+        Ok(respond::object(code, key.kind, &object, format))
+    }
+}
+
+/// A configuration with a UID is only about that one object.
+fn refuse_uid(key: ObjectKey<'_>, applied: &Value) -> Result<(), ApiError> {
+    let (uid, kind) = (meta(applied, "uid"), key.kind);
+    if uid.is_empty() {
+        return Ok(());
+    }
+    let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
+    Err(ApiError::conflict(&kind.group, &kind.resource, key.name, &why))
+}
+
+fn require_manager(call: &Call) -> Result<(), ApiError> {
+    if call.query.param("fieldManager").is_some_and(|manager| !manager.is_empty()) {
+        return Ok(());
+    }
+    let error = FieldError::required("fieldManager", "is required for apply patch");
+    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+}
+
+/// Decodes the body, which is YAML or JSON. Its name follows from the path.
+fn configuration(
+    key: ObjectKey<'_>,
+    raw: &[u8],
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), ApiError> {
+    let gvk = key.kind.gvk();
+    let is_json = raw.trim_ascii_start().starts_with(b"{");
+    let decoded = body::blocking(raw.len(), || match is_json {
+        true => strict::check(&gvk, raw),
+        false => strict::check_yaml(&gvk, raw),
+    })?;
+    let (mut applied, errors) = body::fit(key.kind, decoded, raw.len(), FieldValidation::Warn)?;
+    check_type(key.kind, &applied)?;
+    // Dropping a field would take it from its other owners, so the field validation does not matter.
+    let unknown = errors.iter().find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));
+    if let Some(field) = unknown {
+        let (namespace, name) = (meta(&applied, "namespace"), meta(&applied, "name"));
+        let what = format!("{namespace}/{name}; {}, Kind={}", key.kind.api_version(), key.kind.kind);
+        let why = format!("failed to create typed patch object ({what}): .{field}: field not declared in schema");
+        return Err(ApiError::new(500, "", why));
+    }
+    let warnings = validation.enforce(&gvk, errors)?;
+    match meta(&applied, "name") {
+        "" => set_meta(&mut applied, "name", Some(key.name.into())),
+        name if name != key.name => {
+            let why = format!("the name of the object ({name}) does not match the name on the URL ({})", key.name);
+            return Err(ApiError::bad_request(why));
+        }
+        _ => {}
+    }
+    Ok((applied, warnings))
+}
+
+fn check_type(kind: &Kind, applied: &Value) -> Result<(), ApiError> {
+    for (field, expected) in [("apiVersion", kind.api_version()), ("kind", kind.kind.clone())] {
+        match applied[field].as_str().unwrap_or_default() {
+            "" => return Err(ApiError::bad_request(format!("the applied configuration has no {field}"))),
+            found if found != expected => {
+                let why = format!("the applied configuration has {field} {found}, not {expected} as in the URL");
+                return Err(ApiError::bad_request(why));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

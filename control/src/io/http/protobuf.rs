@@ -1,0 +1,107 @@
+//! Responses in protobuf, for clients that accept nothing else.
+//!
+//! Most Go clients ask for protobuf but also accept JSON, which the caches hold ready. Here, the finished JSON response is
+//! converted, so that no other part of the server needs to know.
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
+use http::{Response, StatusCode};
+use http_body_util::BodyExt as _;
+use kontiki_schema::Gvk;
+use kontiki_schema::protobuf;
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::respond;
+
+const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+
+/// Marks the response of a watch, whose body consists of events.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IsWatch;
+
+/// Whether the client accepts protobuf, but no JSON.
+pub(super) fn is_required(headers: &HeaderMap) -> bool {
+    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
+    let mut types = accept.split(',').map(|clause| clause.split(';').next().unwrap_or_default().trim());
+    accept.contains(PROTOBUF) && types.all(|media| media == PROTOBUF)
+}
+
+/// Converts a JSON response. Others, such as logs, stay as they are.
+pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
+    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|found| found == "application/json");
+    if !is_json {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    parts.headers.remove(CONTENT_LENGTH);
+    if parts.extensions.get::<IsWatch>().is_some() {
+        parts
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch"));
+        let events = body.into_data_stream().map_ok(|chunk| events(&chunk));
+        return Response::from_parts(parts, Body::from_stream(events));
+    }
+    let Ok(collected) = body.collect().await else { return respond::failure(&ApiError::internal("no response")) };
+    match serde_json::from_slice(&collected.to_bytes()).ok().and_then(|object| encoded(&object)) {
+        Some(bytes) => {
+            parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
+            Response::from_parts(parts, Body::from(bytes))
+        }
+        None => {
+            let why = "only the following media types are accepted: application/json, application/yaml";
+            respond::failure(&ApiError::new(StatusCode::NOT_ACCEPTABLE.as_u16(), "NotAcceptable", why))
+        }
+    }
+}
+
+fn encoded(object: &Value) -> Option<Vec<u8>> {
+    protobuf::encode(object, &Gvk::from_api_version(object["apiVersion"].as_str()?, object["kind"].as_str()?))
+}
+
+/// Converts a chunk, which always has whole events. Each gets its length in front.
+fn events(chunk: &Bytes) -> Bytes {
+    let mut out = Vec::with_capacity(chunk.len());
+    for line in chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        let event: Value = serde_json::from_slice(line).unwrap_or_default();
+        let Some(object) = encoded(&event["object"]) else { continue };
+        let event = protobuf::encode_event(event["type"].as_str().unwrap_or_default(), &object);
+        out.extend_from_slice(&u32::try_from(event.len()).unwrap_or(u32::MAX).to_be_bytes());
+        out.extend_from_slice(&event);
+    }
+    out.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn protobuf_is_only_sent_if_json_is_not_accepted() {
+        for (accept, expected) in [
+            ("application/vnd.kubernetes.protobuf", true),
+            ("application/vnd.kubernetes.protobuf;stream=watch", true),
+            ("application/vnd.kubernetes.protobuf,application/json", false),
+            ("application/vnd.kubernetes.protobuf, */*", false),
+            ("application/json", false),
+        ] {
+            let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
+            assert_eq!(is_required(&headers), expected, "{accept}");
+        }
+    }
+
+    #[tokio::test]
+    async fn objects_and_events_are_converted() {
+        let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
+        let converted = convert(respond::json(StatusCode::OK, &pod)).await;
+        assert_eq!(converted.headers()[CONTENT_TYPE], PROTOBUF);
+        let bytes = converted.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(protobuf::decode(&bytes).unwrap().1["metadata"]["name"], "a");
+        let event = format!("{{\"type\":\"ADDED\",\"object\":{pod}}}\n");
+        let framed = events(&Bytes::from(event.repeat(2)));
+        let length = u32::from_be_bytes(framed[..4].try_into().unwrap()) as usize;
+        assert_eq!(framed.len(), 2 * (length + 4));
+    }
+}

@@ -1,0 +1,85 @@
+//! Schemas of custom resources, from the `openAPIV3Schema` of their definition.
+
+use kontiki_kinds::catalog::Kind;
+use serde_json::{Map, Value, json};
+
+use super::components::REFERENCE;
+
+const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
+
+/// The schema of a custom kind and its name; `None` for a built-in one.
+pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
+    let mut schema = kind.strategy.custom()?.version()["schema"]["openAPIV3Schema"].take();
+    let group: Vec<&str> = kind.group.split('.').rev().collect();
+    add_embedded(&mut schema);
+    add_type_and_metadata(schema.as_object_mut()?);
+    Some((format!("{}.{}.{}", group.join("."), kind.version, kind.kind), schema))
+}
+
+fn add_type_and_metadata(schema: &mut Map<String, Value>) {
+    let properties = schema.entry("properties").or_insert_with(|| json!({}));
+    let text = |description: &str| json!({"type": "string", "description": description});
+    properties["apiVersion"] = text(
+        "APIVersion defines the versioned schema of this representation of an object. Servers should convert recognized \
+         schemas to the latest internal value, and may reject unrecognized values. More info: \
+         https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources",
+    );
+    properties["kind"] = text(
+        "Kind is a string value representing the REST resource this object represents. Servers may infer this from the \
+         endpoint the client submits requests to. Cannot be updated. In CamelCase. More info: \
+         https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds",
+    );
+    properties["metadata"] = json!({
+        "allOf": [{"$ref": format!("{REFERENCE}{OBJECT_META}")}],
+        "description": "Standard object's metadata. More info: \
+                        https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata",
+    });
+}
+
+/// Resources embedded in others have a type and metadata as well.
+fn add_embedded(schema: &mut Value) {
+    let Some(map) = schema.as_object_mut() else { return };
+    if let Some(Value::Object(properties)) = map.get_mut("properties") {
+        properties.values_mut().for_each(add_embedded);
+    }
+    for inner in ["items", "additionalProperties"] {
+        if let Some(inner) = map.get_mut(inner) {
+            add_embedded(inner);
+        }
+    }
+    if map.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
+        add_type_and_metadata(map);
+    }
+}
+
+/// Removes what the v2 parser of kubectl does not understand. Unknown fields and nulls leave a value without a type, which
+/// that parser accepts.
+pub(super) fn simplify(schema: &mut Value) {
+    let Some(map) = schema.as_object_mut() else { return };
+    // `allOf` with a description is how v3 refers to another schema.
+    let is_reference = map.get("allOf").is_some_and(|all| all[0].get("$ref").is_some());
+    for alternatives in ["allOf", "anyOf", "oneOf", "not"] {
+        if alternatives != "allOf" || !is_reference {
+            map.shift_remove(alternatives);
+        }
+    }
+    let is_set = |map: &Map<String, Value>, field: &str| map.get(field) == Some(&Value::Bool(true));
+    let is_nullable = is_set(map, "nullable");
+    if is_nullable || is_set(map, "x-kubernetes-preserve-unknown-fields") {
+        let is_untyped = is_nullable || matches!(map.get("type"), Some(kind) if kind == "object" || kind == "array");
+        for field in ["items", "properties", "additionalProperties", "required", "nullable"] {
+            map.shift_remove(field);
+        }
+        if is_untyped {
+            map.shift_remove("type");
+        }
+    }
+    if let Some(Value::Object(properties)) = map.get_mut("properties") {
+        properties.values_mut().for_each(simplify);
+    }
+    for inner in ["items", "additionalProperties"] {
+        if let Some(inner) = map.get_mut(inner) {
+            simplify(inner);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! An HTTPS server with its own certificate, for what the control plane calls.
+
+use std::sync::Arc;
+
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::Value;
+
+/// Knows its URL before it answers.
+pub struct Server {
+    pub url: String,
+    /// As PEM.
+    pub certificate: String,
+    listener: std::net::TcpListener,
+    tls: rustls::ServerConfig,
+}
+
+impl Server {
+    pub fn start() -> Self {
+        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("create a certificate");
+        let certificate = certified.cert.pem();
+        let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate")];
+        let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes()).expect("a key");
+        let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("find a free port");
+        let url = format!("https://localhost:{}", listener.local_addr().expect("a bound socket").port());
+        Self { url, certificate, listener, tls: tls.expect("the key fits the certificate") }
+    }
+
+    /// Answers each request by its path and body, until the test ends.
+    pub fn answer(self, answer: impl Fn(&str, &[u8]) -> Value + Send + Sync + 'static) {
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(self.tls));
+        let answer = Arc::new(answer);
+        self.listener.set_nonblocking(true).expect("configure the socket");
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("create a runtime");
+            runtime.block_on(async move {
+                let listener = tokio::net::TcpListener::from_std(self.listener).expect("use the socket");
+                while let Ok((stream, _)) = listener.accept().await {
+                    let (acceptor, answer) = (acceptor.clone(), answer.clone());
+                    tokio::spawn(async move {
+                        let Ok(stream) = acceptor.accept(stream).await else { return };
+                        let respond = |request: Request<Incoming>| async {
+                            let path = request.uri().path().to_owned();
+                            let body = request.into_body().collect().await?.to_bytes();
+                            hyper::Result::Ok(Response::new(Full::<bytes::Bytes>::from(
+                                answer(&path, &body).to_string(),
+                            )))
+                        };
+                        let service = hyper::service::service_fn(respond);
+                        let _ = hyper::server::conn::http1::Builder::new()
+                            .serve_connection(TokioIo::new(stream), service)
+                            .await;
+                    });
+                }
+            });
+        });
+    }
+}

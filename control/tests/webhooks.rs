@@ -1,0 +1,240 @@
+//! Webhooks and admission policies of a real API server, with a webhook server that speaks TLS.
+
+#![allow(clippy::disallowed_methods, reason = "tests set up their own environment")]
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
+
+#[path = "support/https.rs"]
+mod https;
+#[expect(dead_code, reason = "only some of its parts are used here")]
+mod support;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use support::{Cluster, kubectls};
+
+/// Serves `answer` to reviews. Returns the URL and the certificate as base64.
+fn serve(answer: fn(&Value) -> Value) -> (String, String) {
+    let server = https::Server::start();
+    let authority = STANDARD.encode(&server.certificate);
+    let url = server.url.clone();
+    server.answer(move |_, body| {
+        let review: Value = serde_json::from_slice(body).unwrap();
+        let mut response = answer(&review["request"]);
+        response["uid"] = review["request"]["uid"].clone();
+        json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
+    });
+    (url, authority)
+}
+
+fn configuration(kind: &str, url: &str, authority: &str) -> String {
+    json!({
+        "apiVersion": "admissionregistration.k8s.io/v1",
+        "kind": format!("{kind}WebhookConfiguration"),
+        "metadata": {"name": "test"},
+        "webhooks": [{
+            "name": "test.example.com",
+            "clientConfig": {"url": url, "caBundle": authority},
+            "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}],
+            "sideEffects": "None",
+            "admissionReviewVersions": ["v1"],
+        }],
+    })
+    .to_string()
+}
+
+#[test]
+fn webhooks_change_and_deny_objects() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let (url, authority) = serve(|request| {
+        assert_eq!(request["operation"], "CREATE");
+        let patch = json!([{"op": "add", "path": "/data", "value": {"seen": request["name"]}}]);
+        json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string()), "warnings": ["changed"]})
+    });
+    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Mutating", &url, &authority));
+    let created = cluster.run(&kubectl, &["create", "configmap", "a"], "");
+    assert_eq!(String::from_utf8_lossy(&created.stderr), "Warning: changed\n");
+    assert_eq!(cluster.ok(&kubectl, &["get", "configmap", "a", "-o", "jsonpath={.data.seen}"], ""), "a");
+
+    let (url, authority) = serve(|request| {
+        let is_allowed = request["object"]["metadata"]["name"] != "bad";
+        json!({"allowed": is_allowed, "status": {"message": "no bad names", "code": 403}})
+    });
+    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Validating", &url, &authority));
+    let refused = cluster.refused(&kubectl, &["create", "configmap", "bad"], "");
+    assert!(refused.contains("admission webhook \"test.example.com\" denied the request: no bad names"), "{refused}");
+}
+
+#[test]
+fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let webhook = configuration("Validating", &format!("https://localhost:{}", closed.port()), "");
+    cluster.ok(&kubectl, &["create", "-f", "-"], &webhook);
+    let refused = cluster.refused(&kubectl, &["create", "configmap", "a"], "");
+    assert!(refused.contains("failed calling webhook \"test.example.com\": failed to call webhook"), "{refused}");
+    let ignored = webhook.replace("\"sideEffects\"", "\"failurePolicy\":\"Ignore\",\"sideEffects\"");
+    cluster.ok(&kubectl, &["replace", "-f", "-"], &ignored);
+    cluster.ok(&kubectl, &["create", "configmap", "a"], "");
+}
+
+#[test]
+fn policies_deny_what_violates_them() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let policy = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "small"},
+        "spec": {
+            "matchConstraints": {"resourceRules": [
+                {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]},
+            ]},
+            "validations": [{"expression": "size(object.data) < 2", "message": "too many keys"}],
+        },
+    });
+    let binding = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": "all"},
+        "spec": {"policyName": "small", "validationActions": ["Deny"]},
+    });
+    cluster.ok(&kubectl, &["create", "-f", "-"], &policy.to_string());
+    cluster.ok(&kubectl, &["create", "-f", "-"], &binding.to_string());
+    cluster.ok(&kubectl, &["create", "configmap", "a", "--from-literal=a=b"], "");
+    let refused =
+        cluster.refused(&kubectl, &["create", "configmap", "b", "--from-literal=a=b", "--from-literal=c=d"], "");
+    assert!(
+        refused.contains("ValidatingAdmissionPolicy 'small' with binding 'all' denied request: too many keys"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn webhooks_see_the_version_that_they_ask_for() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let (url, authority) = serve(|request| {
+        assert_eq!((&request["kind"]["version"], &request["requestKind"]["version"]), (&json!("v1"), &json!("v2")));
+        let patch = json!([{"op": "replace", "path": "/spec/targetCPUUtilizationPercentage", "value": 55}]);
+        json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
+    });
+    let rules = json!([{
+        "operations": ["CREATE"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"],
+        "resources": ["horizontalpodautoscalers"],
+    }]);
+    let mut webhook: Value = serde_json::from_str(&configuration("Mutating", &url, &authority)).unwrap();
+    webhook["webhooks"][0]["rules"] = rules;
+    cluster.ok(&kubectl, &["create", "-f", "-"], &webhook.to_string());
+    let target = json!({"type": "Utilization", "averageUtilization": 80});
+    let autoscaler = json!({
+        "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
+        "spec": {
+            "maxReplicas": 3, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+            "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}],
+        },
+    });
+    let created = cluster.run(&kubectl, &["create", "-f", "-"], &autoscaler.to_string());
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    let path = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
+    assert_eq!(cluster.ok(&kubectl, &["get", "hpa.v2.autoscaling", "web", "-o", path], ""), "55");
+}
+
+/// In v1 a widget has a `size`, in v2 a `width`.
+fn widgets(url: &str, authority: &str, stored: &str) -> String {
+    let version = |name: &str, field: &str| {
+        let spec = json!({"type": "object", "properties": {field: {"type": "integer"}}});
+        let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+        json!({"name": name, "served": true, "storage": name == stored, "schema": schema})
+    };
+    let webhook = json!({
+        "clientConfig": {"url": url, "caBundle": authority}, "conversionReviewVersions": ["v1", "v1beta1"],
+    });
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "widgets.test.io"},
+        "spec": {
+            "group": "test.io", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+            "conversion": {"strategy": "Webhook", "webhook": webhook},
+            "versions": [version("v1", "size"), version("v2", "width")],
+        },
+    })
+    .to_string()
+}
+
+fn convert(request: &Value) -> Value {
+    let version = &request["desiredAPIVersion"];
+    let (from, to) = if version == "test.io/v2" { ("size", "width") } else { ("width", "size") };
+    let objects = request["objects"].as_array().unwrap();
+    if objects.iter().any(|object| object["spec"][from] == 13) {
+        return json!({"result": {"status": "Failure", "message": "13 is unlucky"}});
+    }
+    let converted = objects.iter().map(|object| {
+        let mut new = object.clone();
+        new["apiVersion"] = version.clone();
+        new["spec"] = json!({to: object["spec"][from]});
+        new
+    });
+    json!({"result": {"status": "Success"}, "convertedObjects": converted.collect::<Vec<_>>()})
+}
+
+#[test]
+fn custom_resources_are_converted_by_their_webhook() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let ok = |arguments: &[&str], stdin: &str| cluster.ok(&kubectl, arguments, stdin);
+    let (url, authority) = serve(convert);
+    ok(&["create", "-f", "-"], &widgets(&url, &authority, "v1"));
+    ok(&["wait", "--for=condition=Established", "crd/widgets.test.io", "--timeout=60s"], "");
+    let widget = |version: &str, name: &str, field: &str, value: u32| {
+        let api_version = format!("test.io/{version}");
+        json!({"apiVersion": api_version, "kind": "Widget", "metadata": {"name": name}, "spec": {field: value}})
+            .to_string()
+    };
+    ok(&["create", "-f", "-"], &widget("v1", "a", "size", 1));
+    ok(&["create", "-f", "-"], &widget("v2", "b", "width", 2));
+    ok(&["apply", "--server-side", "--force-conflicts", "-f", "-"], &widget("v2", "a", "width", 3));
+    assert_eq!(ok(&["get", "widgets.v1.test.io", "a", "-o", "jsonpath={.spec}"], ""), "{\"size\":3}");
+    assert_eq!(ok(&["get", "widgets.v1.test.io", "-o", "jsonpath={.items[*].spec}"], ""), "{\"size\":3} {\"size\":2}");
+    assert_eq!(
+        ok(&["get", "widgets.v2.test.io", "-o", "jsonpath={.items[*].spec}"], ""),
+        "{\"width\":3} {\"width\":2}"
+    );
+    let mut watching = cluster.background(&kubectl, &["get", "widgets.v2.test.io", "-w", "-o", "jsonpath={.spec}"]);
+    ok(&["patch", "widgets.v1.test.io", "b", "--type=merge", "-p", "{\"spec\": {\"size\": 4}}"], "");
+    watching.until("{\"width\":4}");
+
+    let refused = cluster.refused(&kubectl, &["create", "-f", "-"], &widget("v2", "c", "width", 13));
+    assert!(refused.contains("conversion webhook for test.io/v2, Kind=Widget failed: 13 is unlucky"), "{refused}");
+
+    // After a change of the stored version, writing an object as it is migrates it.
+    ok(&["apply", "--server-side", "--force-conflicts", "-f", "-"], &widgets(&url, &authority, "v2"));
+    assert_eq!(
+        ok(&["get", "crd", "widgets.test.io", "-o", "jsonpath={.status.storedVersions}"], ""),
+        "[\"v1\",\"v2\"]"
+    );
+    let version = || ok(&["get", "widgets.v2.test.io", "a", "-o", "jsonpath={.metadata.resourceVersion}"], "");
+    let replace = || ok(&["replace", "-f", "-"], &ok(&["get", "widgets.v2.test.io", "a", "-o", "json"], ""));
+    let before = version();
+    replace();
+    let migrated = version();
+    assert_ne!(before, migrated);
+    replace();
+    assert_eq!(version(), migrated);
+}
+
+#[test]
+fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let definition = widgets(&format!("https://localhost:{}", closed.port()), "", "v1");
+    cluster.ok(&kubectl, &["create", "-f", "-"], &definition);
+    cluster.ok(&kubectl, &["wait", "--for=condition=Established", "crd/widgets.test.io", "--timeout=60s"], "");
+    let widget = json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 1}});
+    cluster.ok(&kubectl, &["create", "-f", "-"], &widget.to_string());
+    cluster.ok(&kubectl, &["get", "widgets.v1.test.io"], "");
+    for arguments in [&["get", "widgets.v2.test.io"][..], &["get", "widgets.v2.test.io", "a"]] {
+        let refused = cluster.refused(&kubectl, arguments, "");
+        assert!(refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: dial tcp"), "{refused}");
+    }
+    assert_eq!(cluster.ok(&kubectl, &["get", "--raw", "/readyz"], ""), "ok");
+}

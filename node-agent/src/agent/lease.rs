@@ -1,0 +1,94 @@
+//! Renews the node's Lease.
+//!
+//! The cluster considers a node without a current lease dead, and starts its pods elsewhere. It does so with the pods of
+//! StatefulSets only when the lease has expired, because the node ends them then, see [`crate::runtime::lease`].
+
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::{Value, json};
+
+use super::api_backoff::retry;
+use super::config::AgentConfig;
+use crate::limits::API_RETRY_FIRST;
+use crate::runtime::{Runtime, lease};
+
+const NAMESPACE: &str = "kube-node-lease";
+/// Tells the control plane that the node ends exclusive pods when the lease expires.
+const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
+
+pub struct NodeLease {
+    leases: Api<Lease>,
+    node: Node,
+    runtime: Runtime,
+    renew_interval: Duration,
+    duration: Duration,
+}
+
+impl NodeLease {
+    /// Renews the lease for the first time. Without it, no exclusive pod can start.
+    pub async fn acquire(client: Client, node: Node, runtime: Runtime, config: &AgentConfig) -> Self {
+        let lease = Self {
+            leases: Api::namespaced(client, NAMESPACE),
+            node,
+            runtime,
+            renew_interval: config.lease_renew_interval,
+            duration: config.lease_duration,
+        };
+        retry("renew the node lease", || lease.renew()).await;
+        lease
+    }
+
+    /// Renews the lease periodically. Never returns.
+    pub async fn keep(&self) {
+        let mut wait = self.renew_interval;
+        loop {
+            tokio::time::sleep(wait).await;
+            wait = match self.renew().await {
+                Ok(()) => self.renew_interval,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot renew the node lease");
+                    (wait / 8).clamp(API_RETRY_FIRST * 4, self.renew_interval)
+                }
+            };
+        }
+    }
+
+    async fn renew(&self) -> Result<(), kube::Error> {
+        // The cluster's clock starts later, when it sees the renewal.
+        let until = lease::now() + self.duration;
+        let name = self.node.name_any();
+        let lease = self.object(&name);
+        match self.leases.patch(&name, &PatchParams::default(), &Patch::Merge(&lease)).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
+                self.leases.create(&PostParams::default(), &lease).await.map(drop)
+            }
+            other => other.map(drop),
+        }?;
+        if let Err(error) = self.runtime.extend_lease(until) {
+            tracing::error!(%error, "cannot extend the lease of the node's pods");
+        }
+        Ok(())
+    }
+
+    fn object(&self, name: &str) -> Value {
+        json!({
+            "metadata": {
+                "name": name,
+                "annotations": {ENDS_PODS: "true"},
+                "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": self.node.uid()}],
+            },
+            "spec": {
+                "holderIdentity": name,
+                "leaseDurationSeconds": self.duration.as_secs(),
+                "renewTime": MicroTime(Timestamp::now()),
+            },
+        })
+    }
+}

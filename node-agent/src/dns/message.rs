@@ -1,0 +1,382 @@
+//! DNS messages (RFC 1035), as far as an authoritative server and a forwarder need them.
+//!
+//! Answers of other servers are passed on as they are. So only queries are parsed completely.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
+
+pub const A: u16 = 1;
+pub const CNAME: u16 = 5;
+pub const SOA: u16 = 6;
+pub const PTR: u16 = 12;
+pub const TXT: u16 = 16;
+pub const AAAA: u16 = 28;
+pub const SRV: u16 = 33;
+const OPT: u16 = 41;
+pub const ANY: u16 = 255;
+const INTERNET: u16 = 1;
+
+const HEADER_SIZE: usize = 12;
+/// Largest answer over UDP, if the client does not name another size.
+pub const DATAGRAM_SIZE_DEFAULT: usize = 512;
+/// Larger datagrams are likely to be fragmented.
+const DATAGRAM_SIZE_MAX: u16 = 1232;
+
+/// A domain name in lower case, without the final dot.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Name(String);
+
+impl Name {
+    #[must_use]
+    pub fn new(text: &str) -> Self {
+        Self(text.trim_end_matches('.').to_ascii_lowercase())
+    }
+
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        for label in self.0.split('.').filter(|label| !label.is_empty()) {
+            let label = &label.as_bytes()[..label.len().min(63)];
+            out.push(u8::try_from(label.len()).expect("invariant: labels have at most 63 bytes"));
+            out.extend(label);
+        }
+        out.push(0);
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Code {
+    Success = 0,
+    Malformed = 1,
+    Failure = 2,
+    NoSuchName = 3,
+    NotImplemented = 4,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Query {
+    pub id: u16,
+    pub name: Name,
+    pub kind: u16,
+    /// As the client wrote it, since some check the case of letters.
+    question: Vec<u8>,
+    /// Largest datagram that the client accepts, if it says so.
+    datagram_size: Option<u16>,
+    is_recursive: bool,
+}
+
+impl Query {
+    /// # Errors
+    /// The code to answer with. Without a header, there is none.
+    pub fn parse(bytes: &[u8]) -> Result<Self, Option<Code>> {
+        let flags = number(bytes, 2).filter(|_| bytes.len() >= HEADER_SIZE).ok_or(None)?;
+        if flags & 0x8000 != 0 {
+            // Answering an answer could go on forever.
+            return Err(None);
+        }
+        if flags & 0x7800 != 0 {
+            return Err(Some(Code::NotImplemented));
+        }
+        Self::parse_question(bytes, flags).ok_or(Some(Code::Malformed))
+    }
+
+    fn parse_question(bytes: &[u8], flags: u16) -> Option<Self> {
+        if number(bytes, 4)? != 1 {
+            return None;
+        }
+        let (mut at, mut name) = (HEADER_SIZE, String::new());
+        loop {
+            let length = usize::from(*bytes.get(at)?);
+            at += 1;
+            match length {
+                0 => break,
+                // There is nothing yet that a compressed name could refer to.
+                64.. => return None,
+                _ => {}
+            }
+            let label = bytes.get(at..at + length)?;
+            at += length;
+            if !name.is_empty() {
+                name.push('.');
+            }
+            // No name in the cluster has such characters, and others are forwarded as they are.
+            let plain = |byte: &u8| if byte.is_ascii_graphic() && *byte != b'.' { char::from(*byte) } else { '?' };
+            name.extend(label.iter().map(plain));
+        }
+        let (kind, end) = (number(bytes, at)?, at + 4);
+        let question = bytes.get(HEADER_SIZE..end)?.to_vec();
+        let extra = records(bytes)?.into_iter().find(|record| record.kind == OPT);
+        Some(Self {
+            id: number(bytes, 0)?,
+            name: Name::new(&name),
+            kind,
+            question,
+            datagram_size: extra.map(|record| record.class),
+            is_recursive: flags & 0x0100 != 0,
+        })
+    }
+
+    /// A query for something else, for the same client.
+    #[must_use]
+    pub fn about(&self, name: &Name) -> Vec<u8> {
+        let mut bytes = [self.id.to_be_bytes(), [1, 0], [0, 1], [0, 0], [0, 0], [0, 0]].concat();
+        name.encode(&mut bytes);
+        bytes.extend([self.kind.to_be_bytes(), INTERNET.to_be_bytes()].concat());
+        bytes
+    }
+
+    /// Largest answer that fits into a datagram.
+    #[must_use]
+    pub fn datagram_size(&self) -> usize {
+        let size = self.datagram_size.map(|size| usize::from(size.min(DATAGRAM_SIZE_MAX)));
+        size.unwrap_or(0).max(DATAGRAM_SIZE_DEFAULT)
+    }
+
+    /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP.
+    #[must_use]
+    pub fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
+        let all = self.encode_answer(code, sections, false);
+        if all.len() <= size_max { all } else { self.encode_answer(code, &Sections::default(), true) }
+    }
+
+    fn encode_answer(&self, code: Code, sections: &Sections, is_truncated: bool) -> Vec<u8> {
+        const ANSWER: u16 = 0x8000;
+        const AUTHORITATIVE: u16 = 0x0400;
+        const TRUNCATED: u16 = 0x0200;
+        const RECURSION: u16 = 0x0100;
+        const OFFERS_RECURSION: u16 = 0x0080;
+        let mut flags = ANSWER | AUTHORITATIVE | OFFERS_RECURSION | code as u16;
+        flags |= if is_truncated { TRUNCATED } else { 0 } | if self.is_recursive { RECURSION } else { 0 };
+        let Sections { answers, authority, additional } = sections;
+        let count = |records: &[Record]| u16::try_from(records.len()).unwrap_or(u16::MAX);
+        let extras = count(additional) + u16::from(self.datagram_size.is_some());
+        let header = [self.id, flags, 1, count(answers), count(authority), extras];
+        let mut out: Vec<u8> = header.into_iter().flat_map(u16::to_be_bytes).collect();
+        out.extend(&self.question);
+        let all = answers.iter().chain(authority).chain(additional);
+        all.for_each(|record| record.encode(&self.name, &mut out));
+        if self.datagram_size.is_some() {
+            let extra = [[0, 0], OPT.to_be_bytes(), DATAGRAM_SIZE_MAX.to_be_bytes(), [0; 2], [0; 2], [0; 2]].concat();
+            out.extend(&extra[1..]);
+        }
+        out
+    }
+}
+
+/// The answer to a query that cannot be parsed.
+#[must_use]
+pub fn refusal(query: &[u8], code: Code) -> Vec<u8> {
+    let mut out = vec![0; HEADER_SIZE];
+    out[..2].copy_from_slice(&query[..2]);
+    (out[2], out[3]) = (0x80, code as u8);
+    out
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sections {
+    pub answers: Vec<Record>,
+    pub authority: Vec<Record>,
+    pub additional: Vec<Record>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    pub name: Name,
+    pub ttl_s: u32,
+    pub data: Data,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Data {
+    Address(IpAddr),
+    Alias(Name),
+    Pointer(Name),
+    Text(String),
+    Service {
+        weight: u16,
+        port: u16,
+        target: Name,
+    },
+    /// Who to ask about the zone, and how long missing names may be remembered.
+    Authority {
+        server: Name,
+        contact: Name,
+        negative_ttl_s: u32,
+    },
+}
+
+impl Data {
+    #[must_use]
+    pub fn kind(&self) -> u16 {
+        match self {
+            Self::Address(IpAddr::V4(_)) => A,
+            Self::Address(IpAddr::V6(_)) => AAAA,
+            Self::Alias(_) => CNAME,
+            Self::Pointer(_) => PTR,
+            Self::Text(_) => TXT,
+            Self::Service { .. } => SRV,
+            Self::Authority { .. } => SOA,
+        }
+    }
+}
+
+impl Record {
+    fn encode(&self, question: &Name, out: &mut Vec<u8>) {
+        match self.name == *question {
+            true => out.extend([0xc0, u8::try_from(HEADER_SIZE).expect("invariant: the header has 12 bytes")]),
+            false => self.name.encode(out),
+        }
+        out.extend([self.data.kind().to_be_bytes(), INTERNET.to_be_bytes()].concat());
+        out.extend(self.ttl_s.to_be_bytes());
+        let start = out.len();
+        out.extend([0; 2]);
+        match &self.data {
+            Data::Address(IpAddr::V4(address)) => out.extend(address.octets()),
+            Data::Address(IpAddr::V6(address)) => out.extend(address.octets()),
+            Data::Alias(name) | Data::Pointer(name) => name.encode(out),
+            Data::Text(text) => {
+                let text = &text.as_bytes()[..text.len().min(255)];
+                out.push(u8::try_from(text.len()).expect("invariant: texts have at most 255 bytes"));
+                out.extend(text);
+            }
+            Data::Service { weight, port, target } => {
+                out.extend([[0, 0], weight.to_be_bytes(), port.to_be_bytes()].concat());
+                target.encode(out);
+            }
+            Data::Authority { server, contact, negative_ttl_s } => {
+                server.encode(out);
+                contact.encode(out);
+                // Serial number and intervals for secondary servers, which there are none of.
+                let numbers = [1, 7200, 1800, 86_400, *negative_ttl_s];
+                out.extend(numbers.into_iter().flat_map(u32::to_be_bytes));
+            }
+        }
+        let length = u16::try_from(out.len() - start - 2).expect("invariant: names and texts are short");
+        out[start..start + 2].copy_from_slice(&length.to_be_bytes());
+    }
+}
+
+/// Where a record is in a message.
+#[derive(Debug, Clone)]
+pub struct Located {
+    pub kind: u16,
+    pub class: u16,
+    /// Offset of the remaining lifetime. An `OPT` record has flags there.
+    ttl_at: usize,
+    data: Range<usize>,
+}
+
+/// All records of a message, or `None` if it is malformed.
+fn records(bytes: &[u8]) -> Option<Vec<Located>> {
+    let mut at = HEADER_SIZE;
+    for _ in 0..number(bytes, 4)? {
+        at = skip_name(bytes, at)? + 4;
+    }
+    let count = [6, 8, 10].into_iter().map(|field| number(bytes, field).map(usize::from)).sum::<Option<usize>>()?;
+    let mut out = Vec::new();
+    for _ in 0..count {
+        let name_end = skip_name(bytes, at)?;
+        let start = name_end + 10;
+        let end = start + usize::from(number(bytes, name_end + 8)?);
+        bytes.get(start..end)?;
+        let (kind, class) = (number(bytes, name_end)?, number(bytes, name_end + 2)?);
+        out.push(Located { kind, class, ttl_at: name_end + 4, data: start..end });
+        at = end;
+    }
+    Some(out)
+}
+
+fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        match usize::from(*bytes.get(at)?) {
+            0 => return Some(at + 1),
+            // The rest of the name is elsewhere.
+            0xc0.. => return Some(at + 2),
+            length => at += 1 + length,
+        }
+    }
+}
+
+fn number(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
+}
+
+/// An answer of another server.
+#[derive(Debug, Clone)]
+pub struct Foreign {
+    pub bytes: Vec<u8>,
+    records: Vec<Located>,
+}
+
+impl Foreign {
+    /// Checks that the answer belongs to the query, whose `id` and question it repeats.
+    #[must_use]
+    pub fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
+        let end = skip_name(query, HEADER_SIZE)? + 4;
+        let is_answer = number(&bytes, 2)? & 0x8000 != 0 && bytes[..2] == query[..2];
+        let same = is_answer && bytes.get(HEADER_SIZE..end)?.eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
+        let records = records(&bytes).filter(|_| same)?;
+        Some(Self { bytes, records })
+    }
+
+    #[must_use]
+    pub fn code(&self) -> u8 {
+        self.bytes[3] & 0x0f
+    }
+
+    #[must_use]
+    pub fn is_truncated(&self) -> bool {
+        self.bytes[2] & 0x02 != 0
+    }
+
+    /// The shortest lifetime of a record.
+    #[must_use]
+    pub fn ttl_s(&self) -> Option<u32> {
+        self.lifetimes().map(|at| self.ttl_at(at)).min()
+    }
+
+    /// The same answer to the query `id`, after some time.
+    #[must_use]
+    pub fn aged(&self, id: u16, age_s: u32) -> Vec<u8> {
+        let mut bytes = self.bytes.clone();
+        bytes[..2].copy_from_slice(&id.to_be_bytes());
+        for at in self.lifetimes() {
+            bytes[at..at + 4].copy_from_slice(&self.ttl_at(at).saturating_sub(age_s).to_be_bytes());
+        }
+        bytes
+    }
+
+    /// All addresses with their lifetimes.
+    pub fn addresses(&self) -> impl Iterator<Item = (IpAddr, u32)> {
+        self.records.iter().filter_map(|record| {
+            let data = &self.bytes[record.data.clone()];
+            let address = match record.kind {
+                A => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(data).ok()?)),
+                AAAA => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(data).ok()?)),
+                _ => return None,
+            };
+            Some((address, self.ttl_at(record.ttl_at)))
+        })
+    }
+
+    fn lifetimes(&self) -> impl Iterator<Item = usize> {
+        self.records.iter().filter(|record| record.kind != OPT).map(|record| record.ttl_at)
+    }
+
+    fn ttl_at(&self, at: usize) -> u32 {
+        u32::from_be_bytes(self.bytes[at..at + 4].try_into().expect("invariant: four bytes"))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,107 @@
+use std::collections::BTreeSet;
+
+use expect_test::expect;
+use kube::runtime::watcher::Event;
+use serde_json::{Value, json};
+
+use super::super::message::{A, AAAA, PTR, TXT};
+use super::*;
+
+fn objects() -> Objects {
+    let mut objects = Objects::default();
+    let mut changed = BTreeSet::new();
+    let mut service = |name: &str, spec: Value| {
+        let service = json!({"metadata": {"namespace": "shop", "name": name}, "spec": spec});
+        objects.apply_service(Event::Apply(serde_json::from_value(service).unwrap()), &mut changed);
+    };
+    let port = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
+    service("web", json!({"clusterIP": "10.96.0.7", "ports": port}));
+    service("db", json!({"clusterIP": "None", "ports": port}));
+    service("outside", json!({"type": "ExternalName", "externalName": "Example.org."}));
+    let slice = json!({
+        "metadata": {"namespace": "shop", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
+        "addressType": "IPv4",
+        "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+        "endpoints": [
+            {"addresses": ["10.1.0.2"], "hostname": "db-0"},
+            {"addresses": ["10.1.0.3"]},
+            {"addresses": ["10.1.0.4"], "conditions": {"ready": false}},
+        ],
+    });
+    objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    objects
+}
+
+/// The answer in the manner of a zone file.
+fn shown(name: &str, kind: u16) -> String {
+    let (zone, objects) = (Zone::new("cluster.local"), objects());
+    let data = |record: &Record| match &record.data {
+        Data::Address(address) => address.to_string(),
+        Data::Alias(name) | Data::Pointer(name) => name.to_string(),
+        Data::Text(text) => text.clone(),
+        Data::Service { weight, port, target } => format!("{weight} {port} {target}"),
+        Data::Authority { server, .. } => server.to_string(),
+    };
+    match zone.find(&objects, &Name::new(name), kind) {
+        Outcome::Found { answers, additional } => {
+            let mut lines: Vec<String> = answers.iter().map(data).collect();
+            lines.extend(additional.iter().map(|record| format!("+ {} {}", record.name, data(record))));
+            lines.join("\n")
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn services_and_endpoints_have_addresses() {
+    let found = |name: &str| shown(name, A);
+    assert_eq!(found("web.shop.svc.cluster.local"), "10.96.0.7");
+    assert_eq!(found("WEB.shop.svc.cluster.local."), "10.96.0.7");
+    assert_eq!(found("db.shop.svc.cluster.local"), "10.1.0.2\n10.1.0.3");
+    assert_eq!(found("db-0.db.shop.svc.cluster.local"), "10.1.0.2");
+    assert_eq!(found("10-1-0-3.db.shop.svc.cluster.local"), "10.1.0.3");
+    assert_eq!(found("10-9-8-7.shop.pod.cluster.local"), "10.9.8.7");
+    assert_eq!(found("outside.shop.svc.cluster.local"), "Alias(Name(\"example.org\"))");
+}
+
+#[test]
+fn a_name_without_such_records_differs_from_no_name() {
+    assert_eq!(shown("web.shop.svc.cluster.local", AAAA), "");
+    for name in ["shop.svc.cluster.local", "svc.cluster.local", "cluster.local"] {
+        assert_eq!(shown(name, A), "", "{name}");
+    }
+    for name in ["web.default.svc.cluster.local", "none.shop.svc.cluster.local", "x.web.shop.svc.cluster.local"] {
+        assert_eq!(shown(name, A), "NoSuchName", "{name}");
+    }
+    // What a search list makes of other names.
+    assert_eq!(shown("example.org.shop.svc.cluster.local", A), "NoSuchName");
+    assert_eq!(shown("example.org.cluster.local", A), "NoSuchName");
+    for name in ["example.org", "mycluster.local", "local"] {
+        assert_eq!(shown(name, A), "Elsewhere", "{name}");
+    }
+}
+
+#[test]
+fn ports_are_found_by_name() {
+    expect![[r#"
+        100 80 web.shop.svc.cluster.local
+        + web.shop.svc.cluster.local 10.96.0.7"#]]
+    .assert_eq(&shown("_http._tcp.web.shop.svc.cluster.local", SRV));
+    expect![[r#"
+        50 8080 10-1-0-3.db.shop.svc.cluster.local
+        50 8080 db-0.db.shop.svc.cluster.local
+        + 10-1-0-3.db.shop.svc.cluster.local 10.1.0.3
+        + db-0.db.shop.svc.cluster.local 10.1.0.2"#]]
+    .assert_eq(&shown("_http._tcp.db.shop.svc.cluster.local", SRV));
+    assert_eq!(shown("_http._udp.web.shop.svc.cluster.local", SRV), "NoSuchName");
+}
+
+#[test]
+fn addresses_have_names() {
+    assert_eq!(shown("7.0.96.10.in-addr.arpa", PTR), "web.shop.svc.cluster.local");
+    assert_eq!(shown("2.0.1.10.in-addr.arpa", PTR), "db-0.db.shop.svc.cluster.local");
+    assert_eq!(shown("1.2.0.192.in-addr.arpa", PTR), "Elsewhere");
+    assert_eq!(shown("dns-version.cluster.local", TXT), SCHEMA_VERSION);
+    let address = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
+    assert_eq!(reversed(&address), Some("2001:db8::1".parse().unwrap()));
+}

@@ -1,0 +1,158 @@
+//! The certificates of Ingresses, chosen by the host name that a client sends when it connects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::ResourceExt as _;
+use rustls::crypto::CryptoProvider;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::extensions::GeneralName;
+
+use super::by_age;
+use super::host::{ByHost, HostPattern};
+
+/// Namespace and name.
+pub type SecretName = (String, String);
+
+#[derive(Debug)]
+pub struct Certificates {
+    by_host: ByHost<Arc<CertifiedKey>>,
+    /// For all other hosts. No client trusts it, but those that do not ask for trust can connect.
+    fallback: Arc<CertifiedKey>,
+}
+
+impl Certificates {
+    #[must_use]
+    pub fn new<'a>(
+        ingresses: impl IntoIterator<Item = &'a Ingress>,
+        secrets: &BTreeMap<SecretName, Arc<CertifiedKey>>,
+        fallback: Arc<CertifiedKey>,
+    ) -> Self {
+        let mut by_host = ByHost::default();
+        for ingress in by_age(ingresses) {
+            let namespace = ingress.namespace().unwrap_or_default();
+            for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
+                let secret = tls.secret_name.clone().unwrap_or_default();
+                let Some(certificate) = secrets.get(&(namespace.clone(), secret)) else { continue };
+                let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty()).unwrap_or_else(|| names(certificate));
+                for host in hosts {
+                    by_host.entry(HostPattern::new(Some(&host))).or_insert_with(|| certificate.clone());
+                }
+            }
+        }
+        Self { by_host, fallback }
+    }
+
+    #[must_use]
+    pub fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
+        host.and_then(|host| self.by_host.matching(host).next()).unwrap_or(&self.fallback).clone()
+    }
+}
+
+/// The Secrets that Ingresses name.
+pub fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTreeSet<SecretName> {
+    let of = |ingress: &'a Ingress| {
+        let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let names = tls.filter_map(|tls| tls.secret_name.clone()).filter(|name| !name.is_empty());
+        names.map(|name| (ingress.namespace().unwrap_or_default(), name))
+    };
+    ingresses.into_iter().flat_map(of).collect()
+}
+
+/// Reads a Secret of type `kubernetes.io/tls`.
+pub fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let field = |name: &str| {
+        let data = secret.data.as_ref().and_then(|data| data.get(name));
+        data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {name}"))
+    };
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(field("tls.crt")?).collect();
+    let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
+    if chain.is_empty() {
+        return Err("tls.crt has no certificate".to_owned());
+    }
+    let key = PrivateKeyDer::from_pem_slice(field("tls.key")?).map_err(|error| format!("tls.key: {error}"))?;
+    CertifiedKey::from_der(chain, key, provider).map_err(|error| error.to_string())
+}
+
+/// The host names in a certificate.
+fn names(certificate: &CertifiedKey) -> Vec<String> {
+    let parsed = certificate.cert.first().and_then(|first| x509_parser::parse_x509_certificate(first).ok());
+    let Some((_, parsed)) = parsed else { return Vec::new() };
+    let Ok(Some(alternatives)) = parsed.subject_alternative_name() else { return Vec::new() };
+    let names = alternatives.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        _ => None,
+    });
+    names.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+    use serde_json::json;
+
+    use super::*;
+
+    fn secret(hosts: &[&str]) -> Secret {
+        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        let made = rcgen::generate_simple_self_signed(hosts).unwrap();
+        let data = [("tls.crt", made.cert.pem()), ("tls.key", made.signing_key.serialize_pem())];
+        let data = data.map(|(name, pem)| (name.to_owned(), ByteString(pem.into_bytes())));
+        Secret { data: Some(data.into()), ..Secret::default() }
+    }
+
+    fn read(secret: &Secret) -> Result<Arc<CertifiedKey>, String> {
+        parse(secret, &rustls::crypto::ring::default_provider()).map(Arc::new)
+    }
+
+    #[test]
+    fn the_host_name_selects_the_certificate() {
+        let ingress = json!({
+            "metadata": {"name": "a", "namespace": "shop"},
+            "spec": {"tls": [
+                {"hosts": ["shop.org"], "secretName": "shop"},
+                {"hosts": ["*.shop.org"], "secretName": "wildcard"},
+                {"secretName": "named"},
+                {"hosts": ["lost.org"], "secretName": "missing"},
+            ]},
+        });
+        let ingress: Ingress = serde_json::from_value(ingress).unwrap();
+        let name = |name: &str| ("shop".to_owned(), name.to_owned());
+        assert_eq!(secret_names([&ingress]), ["shop", "wildcard", "named", "missing"].map(name).into());
+        let secrets = [("shop", "shop.org"), ("wildcard", "*.shop.org"), ("named", "named.org")]
+            .map(|(secret_name, host)| (name(secret_name), read(&secret(&[host])).unwrap()));
+        let certificates = Certificates::new([&ingress], &secrets.into(), read(&secret(&["fallback"])).unwrap());
+        for (host, expected) in [
+            (Some("shop.org"), "shop.org"),
+            (Some("www.shop.org"), "*.shop.org"),
+            (Some("named.org"), "named.org"),
+            (Some("lost.org"), "fallback"),
+            (None, "fallback"),
+        ] {
+            assert_eq!(names(&certificates.find(host)), [expected], "{host:?}");
+        }
+    }
+
+    #[test]
+    fn unusable_secrets_are_explained() {
+        let (good, other) = (secret(&["a.org"]), secret(&["a.org"]));
+        let with = |name: &str, value: Option<&[u8]>| {
+            let mut secret = good.clone();
+            let data = secret.data.as_mut().unwrap();
+            match value {
+                Some(value) => drop(data.insert(name.to_owned(), ByteString(value.to_vec()))),
+                None => drop(data.remove(name)),
+            }
+            read(&secret).unwrap_err()
+        };
+        assert_eq!(with("tls.crt", None), "it has no tls.crt");
+        assert_eq!(with("tls.crt", Some(b"")), "tls.crt has no certificate");
+        assert!(with("tls.key", Some(b"nonsense")).starts_with("tls.key: "));
+        let foreign = &other.data.as_ref().unwrap()["tls.key"].0;
+        assert!(with("tls.key", Some(foreign)).contains("KeyMismatch"));
+    }
+}

@@ -1,0 +1,244 @@
+//! What changes in a request on its way to a pod, and in the response on its way back.
+
+use std::net::IpAddr;
+
+use http::header::{
+    CONNECTION, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+};
+use http::request::Parts;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{Uri, Version};
+
+use super::endpoints::Protocol;
+
+/// Headers about a single connection, besides those that `Connection` names (RFC 9110, section 7.6.1).
+const HOP_BY_HOP: [HeaderName; 8] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION,
+    TE,
+    TRANSFER_ENCODING,
+    UPGRADE,
+];
+
+/// Who has sent a request, and how.
+#[derive(Debug, Clone, Copy)]
+pub struct Client {
+    pub address: IpAddr,
+    pub is_encrypted: bool,
+}
+
+/// The host and port that a request is for. HTTP/1.0 has none.
+pub fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
+    if let Some(authority) = request.uri.authority() {
+        return Ok(Some(authority.clone()));
+    }
+    let mut hosts = request.headers.get_all(HOST).iter();
+    match (hosts.next(), hosts.next()) {
+        (None, _) if request.version == Version::HTTP_10 => Ok(None),
+        (None, _) => Err("the request names no host"),
+        (Some(_), Some(_)) => Err("the request names several hosts"),
+        (Some(host), None) => {
+            host.to_str().ok().and_then(|host| host.parse().ok()).map(Some).ok_or("the host name is invalid")
+        }
+    }
+}
+
+/// The protocol to which a client wants to switch, such as `websocket`.
+#[must_use]
+pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+    let is_wanted = tokens(headers, &CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
+    headers.get(UPGRADE).filter(|_| is_wanted).cloned()
+}
+
+/// Prepares a request for a pod. Everything that clients say about themselves is replaced.
+pub fn prepare(request: &mut Parts, authority: Option<&Authority>, client: Client, protocol: Protocol) {
+    let headers = &mut request.headers;
+    let upgrade = upgrade(headers).filter(|_| request.version == Version::HTTP_11 && protocol == Protocol::Http1);
+    let takes_trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
+    remove_hop_by_hop(headers);
+    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
+    claims.iter().for_each(|name| drop(headers.remove(name)));
+    // The proxy itself has asked for the body.
+    headers.remove(EXPECT);
+    let mut set = |name, value: &str| {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            headers.insert(HeaderName::from_static(name), value);
+        }
+    };
+    let address = client.address.to_string();
+    set("x-forwarded-for", &address);
+    set("x-real-ip", &address);
+    set("x-forwarded-proto", if client.is_encrypted { "https" } else { "http" });
+    if let Some(authority) = authority {
+        set("x-forwarded-host", authority.as_str());
+    }
+    let path = request.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    match protocol {
+        Protocol::Http1 => {
+            if let Some(host) = authority.and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
+                headers.insert(HOST, host);
+            }
+            if let Some(protocol) = upgrade {
+                headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+                headers.insert(UPGRADE, protocol);
+            }
+            join_cookies(headers);
+            request.uri = Uri::from(path);
+            request.version = Version::HTTP_11;
+        }
+        Protocol::Http2 => {
+            headers.remove(HOST);
+            if takes_trailers {
+                headers.insert(TE, HeaderValue::from_static("trailers"));
+            }
+            let mut uri = http::uri::Parts::default();
+            uri.scheme = Some(Scheme::HTTP);
+            uri.authority = Some(authority.cloned().unwrap_or_else(|| Authority::from_static("localhost")));
+            uri.path_and_query = Some(path);
+            request.uri = Uri::from_parts(uri).expect("invariant: all parts are there");
+            request.version = Version::HTTP_2;
+        }
+    }
+}
+
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    let named: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|token| token.parse().ok()).collect();
+    named.iter().chain(&HOP_BY_HOP).for_each(|name| drop(headers.remove(name)));
+}
+
+/// Whether a header says where a request comes from. Many programs cannot tell `_` from `-` in names.
+fn is_claim(name: &HeaderName) -> bool {
+    let name = name.as_str().replace('_', "-");
+    name.starts_with("x-forwarded-") || name == "x-real-ip" || name == FORWARDED.as_str()
+}
+
+/// HTTP/2 may split this header, HTTP/1 may not (RFC 9113, section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
+}
+
+fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim).filter(|token| !token.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::{Expect, expect};
+    use http::Request;
+
+    use super::*;
+
+    fn check(version: Version, uri: &str, headers: &[(&str, &str)], protocol: Protocol, expected: &Expect) {
+        let mut request = Request::builder().version(version).uri(uri);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let (mut parts, ()) = request.body(()).unwrap().into_parts();
+        let authority = authority(&parts).unwrap();
+        let client = Client { address: [192, 0, 2, 7].into(), is_encrypted: true };
+        prepare(&mut parts, authority.as_ref(), client, protocol);
+        let mut text = format!("{:?} {}\n", parts.version, parts.uri);
+        let mut lines: Vec<String> =
+            parts.headers.iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap())).collect();
+        lines.sort();
+        text.extend(lines);
+        expected.assert_eq(&text);
+    }
+
+    #[test]
+    fn pods_learn_who_the_client_is_and_clients_cannot_forge_it() {
+        let headers = [
+            ("host", "shop.org:8080"),
+            ("x-forwarded-for", "10.0.0.1"),
+            ("x_forwarded_for", "10.0.0.1"),
+            ("x-forwarded-port", "1"),
+            ("forwarded", "for=10.0.0.1"),
+            ("connection", "close, x-secret, x-forwarded-host"),
+            ("x-secret", "1"),
+            ("te", "gzip"),
+            ("accept", "*/*"),
+        ];
+        let expected = expect![[r#"
+            HTTP/1.1 /a?b=c
+            accept: */*
+            host: shop.org:8080
+            x-forwarded-for: 192.0.2.7
+            x-forwarded-host: shop.org:8080
+            x-forwarded-proto: https
+            x-real-ip: 192.0.2.7
+        "#]];
+        check(Version::HTTP_11, "/a?b=c", &headers, Protocol::Http1, &expected);
+    }
+
+    #[test]
+    fn websockets_keep_their_upgrade() {
+        let headers = [("host", "shop.org"), ("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")];
+        let expected = expect![[r#"
+            HTTP/1.1 /
+            connection: upgrade
+            host: shop.org
+            upgrade: websocket
+            x-forwarded-for: 192.0.2.7
+            x-forwarded-host: shop.org
+            x-forwarded-proto: https
+            x-real-ip: 192.0.2.7
+        "#]];
+        check(Version::HTTP_11, "/", &headers, Protocol::Http1, &expected);
+    }
+
+    #[test]
+    fn requests_change_between_versions_of_http() {
+        let headers = [("cookie", "a=1"), ("cookie", "b=2"), ("te", "trailers")];
+        let to_http1 = expect![[r#"
+            HTTP/1.1 /x
+            cookie: a=1; b=2
+            host: shop.org
+            x-forwarded-for: 192.0.2.7
+            x-forwarded-host: shop.org
+            x-forwarded-proto: https
+            x-real-ip: 192.0.2.7
+        "#]];
+        check(Version::HTTP_2, "https://shop.org/x", &headers, Protocol::Http1, &to_http1);
+        let to_http2 = expect![[r#"
+            HTTP/2.0 http://shop.org/x
+            te: trailers
+            x-forwarded-for: 192.0.2.7
+            x-forwarded-host: shop.org
+            x-forwarded-proto: https
+            x-real-ip: 192.0.2.7
+        "#]];
+        check(Version::HTTP_11, "/x", &[("host", "shop.org"), ("te", "trailers")], Protocol::Http2, &to_http2);
+    }
+
+    #[test]
+    fn a_request_is_for_one_host() {
+        for (version, hosts, expected) in [
+            (Version::HTTP_11, vec!["a.org:81"], Ok(Some("a.org"))),
+            (Version::HTTP_11, vec!["[::1]:80"], Ok(Some("[::1]"))),
+            (Version::HTTP_10, vec![], Ok(None)),
+            (Version::HTTP_11, vec![], Err("the request names no host")),
+            (Version::HTTP_11, vec!["a.org", "b.org"], Err("the request names several hosts")),
+            (Version::HTTP_11, vec!["a b"], Err("the host name is invalid")),
+        ] {
+            let mut request = Request::builder().version(version).uri("/");
+            for host in &hosts {
+                request = request.header(HOST, *host);
+            }
+            let found = authority(&request.body(()).unwrap().into_parts().0);
+            assert_eq!(
+                found.as_ref().map(|found| found.as_ref().map(Authority::host)),
+                expected.as_ref().map(|host| *host)
+            );
+        }
+    }
+}

@@ -1,0 +1,136 @@
+use k8s_openapi::api::networking::v1::Ingress;
+use serde_json::{Value, json};
+
+use super::*;
+
+/// An Ingress with rules as `host path type service`, where `-` means none.
+fn ingress(name: &str, created: &str, default: Option<&str>, rules: &str) -> Ingress {
+    let backend = |service: &str| json!({"service": {"name": service, "port": {"number": 80}}});
+    let given = |word: &str| if word == "-" { Value::Null } else { word.into() };
+    let rules = rules.lines().map(str::trim).filter(|line| !line.is_empty()).map(|line| {
+        let [host, path, path_type, service] = *line.split_whitespace().collect::<Vec<_>>() else { panic!("{line}") };
+        let path = json!({"path": given(path), "pathType": path_type, "backend": backend(service)});
+        json!({"host": given(host), "http": {"paths": [path]}})
+    });
+    let rules: Vec<Value> = rules.collect();
+    serde_json::from_value(json!({
+        "metadata": {"name": name, "namespace": "shop", "creationTimestamp": created},
+        "spec": {"rules": rules, "defaultBackend": default.map(backend)},
+    }))
+    .unwrap()
+}
+
+const OLD: &str = "2026-01-01T00:00:00Z";
+const NEW: &str = "2026-02-02T00:00:00Z";
+
+/// The Service for a URL without its scheme.
+fn answer(table: &Table, url: &str) -> String {
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    match table.find(host, path) {
+        Ok(Some(Backend::Service { name, .. })) => name.name.clone(),
+        Ok(Some(Backend::Resource)) => "resource".to_owned(),
+        Ok(None) => "404".to_owned(),
+        Err(AmbiguousPath) => "400".to_owned(),
+    }
+}
+
+fn check(table: &Table, expected: &str) {
+    let lines: Vec<Vec<&str>> = expected
+        .lines()
+        .map(|line| line.split_whitespace().collect())
+        .filter(|words: &Vec<_>| !words.is_empty())
+        .collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        assert_eq!(answer(table, line[0]), line[1], "{}", line[0]);
+    }
+}
+
+#[test]
+fn the_most_specific_host_and_the_longest_path_win() {
+    let rules = "
+        shop.example.com   /           Prefix                  web
+        shop.example.com   /api        Prefix                  api
+        shop.example.com   /api/v2/    Prefix                  api-v2
+        shop.example.com   /api/health Exact                   health
+        shop.example.com   /login/     Exact                   login
+        *.example.com      /           Prefix                  wildcard
+        *.example.com      /metrics    Prefix                  metrics
+        other.example.com  /only       ImplementationSpecific  only
+        -                  /anywhere   Prefix                  anywhere
+        free.example.org   -           ImplementationSpecific  free
+    ";
+    check(
+        &Table::new(&[ingress("a", OLD, None, rules)]),
+        "
+        shop.example.com/                web
+        shop.example.com/apis            web
+        shop.example.com/api             api
+        shop.example.com/api/            api
+        shop.example.com/api/v1          api
+        shop.example.com/api/v2          api-v2
+        shop.example.com/api/v2/x        api-v2
+        shop.example.com/api/v22         api
+        shop.example.com/api/health      health
+        shop.example.com/api/health/     api
+        shop.example.com/login/          login
+        shop.example.com/login           web
+        shop.example.com/API             web
+        SHOP.Example.com/api             api
+        shop.example.com./api            api
+        shop.example.com/metrics         web
+        a.example.com/                   wildcard
+        a.example.com/metrics            metrics
+        a.b.example.com/                 404
+        example.com/                     404
+        other.example.com/only/this      only
+        other.example.com/else           wildcard
+        unknown.org/anywhere             anywhere
+        unknown.org/                     404
+        free.example.org/x               free
+        10.0.0.1/anywhere                anywhere
+        ",
+    );
+}
+
+#[test]
+fn encoded_paths_do_not_get_around_a_rule() {
+    let rules = "
+        - /        Prefix web
+        - /admin   Prefix admin
+        - /a%20b   Exact  space
+    ";
+    check(
+        &Table::new(&[ingress("a", OLD, None, rules)]),
+        "
+        h/%61dmin            admin
+        h/admin%2Fusers      admin
+        h/web/../admin       400
+        h/web/%2e%2E/admin   400
+        h/web/...            web
+        h/a%20b              space
+        h/100%               web
+        h/%+f                web
+        ",
+    );
+}
+
+#[test]
+fn default_backends_get_what_no_rule_matches() {
+    let shop = ingress("shop", NEW, Some("shop-default"), "shop.org /api Prefix api");
+    let fallback = ingress("fallback", OLD, Some("fallback"), "");
+    let expected = "
+        shop.org/api   api
+        shop.org/x     shop-default
+        else.org/x     fallback
+    ";
+    check(&Table::new(&[shop.clone(), fallback]), expected);
+    check(&Table::new(&[shop]), "else.org/x shop-default");
+}
+
+#[test]
+fn the_oldest_of_equal_rules_wins() {
+    let [new, old] = [("a", NEW, "thief"), ("b", OLD, "owner")]
+        .map(|(name, created, service)| ingress(name, created, None, &format!("a.org / Prefix {service}")));
+    check(&Table::new(&[new, old]), "a.org/x owner");
+}

@@ -1,0 +1,288 @@
+//! The client of `grpc.health.v1.Health/Check`, for probes. Two messages with one field each do not need a gRPC
+//! library.
+
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use k8s_openapi::api::core::v1::GRPCAction;
+use tokio::net::TcpStream;
+
+use super::http_probe::{authority, dial_error, user_agent};
+use crate::limits::HEALTH_RESPONSE_BYTES_MAX;
+
+const SERVING: u64 = 1;
+/// Values of `HealthCheckResponse.ServingStatus`.
+const STATUSES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
+
+const CODE_DEADLINE_EXCEEDED: u32 = 4;
+const CODE_UNIMPLEMENTED: u32 = 12;
+/// Names of gRPC status codes, as Go prints them.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Succeeds if the service is serving. The error is the message of the Event.
+pub async fn check(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Result<(), String> {
+    let port = u16::try_from(action.port).map_err(|_| format!("invalid port: {}", action.port))?;
+    let authority = authority(pod_ip, port);
+    let seconds = timeout.as_secs();
+    let connecting = tokio::time::timeout(timeout, TcpStream::connect((pod_ip, port))).await;
+    let stream = connecting
+        .map_err(|_| {
+            format!("timeout: failed to connect service \"{authority}\" within {seconds}s: context deadline exceeded")
+        })?
+        .map_err(|error| {
+            format!("error: failed to connect service at \"{authority}\": {}", dial_error(&authority, &error))
+        })?;
+    let service = action.service.as_deref().unwrap_or_default();
+    let call = tokio::time::timeout(timeout, call(stream, &authority, service)).await;
+    let status = call.map_err(|_| format!("timeout: health rpc did not complete within {seconds}s"))?;
+    verdict(status, seconds)
+}
+
+/// A gRPC error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Status {
+    code: u32,
+    message: String,
+}
+
+impl Status {
+    fn unavailable(error: &dyn std::fmt::Display) -> Self {
+        Self { code: 14, message: error.to_string() }
+    }
+}
+
+fn verdict(response: Result<u64, Status>, timeout_s: u64) -> Result<(), String> {
+    match response {
+        Ok(SERVING) => Ok(()),
+        Ok(status) => {
+            let name = usize::try_from(status).ok().and_then(|status| STATUSES.get(status)).copied();
+            let name = name.map_or_else(|| status.to_string(), str::to_owned);
+            Err(format!("service unhealthy (responded with \"{name}\")"))
+        }
+        Err(Status { code: CODE_UNIMPLEMENTED, message }) => Err(format!(
+            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
+        )),
+        Err(Status { code: CODE_DEADLINE_EXCEEDED, .. }) => {
+            Err(format!("timeout: health rpc did not complete within {timeout_s}s"))
+        }
+        Err(Status { code, message }) => {
+            let name = usize::try_from(code).ok().and_then(|code| CODES.get(code)).copied();
+            let name = name.map_or_else(|| format!("Code({code})"), str::to_owned);
+            Err(format!("error: health rpc probe failed: rpc error: code = {name} desc = {message}"))
+        }
+    }
+}
+
+async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<u64, Status> {
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+        .await
+        .map_err(|error| Status::unavailable(&error))?;
+    let request = Request::post(format!("http://{authority}/grpc.health.v1.Health/Check"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .header("user-agent", user_agent("probe"))
+        .body(Full::new(encode(service)))
+        .map_err(|error| Status::unavailable(&error))?;
+    let exchange = async {
+        let (head, body) =
+            sender.send_request(request).await.map_err(|error| Status::unavailable(&error))?.into_parts();
+        if !head.status.is_success() {
+            return Err(Status::unavailable(&format!(
+                "unexpected HTTP status code received from server: {}",
+                head.status
+            )));
+        }
+        // A response without a message has its status in the headers.
+        status_of(&head.headers)?;
+        let body = Limited::new(body, HEALTH_RESPONSE_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| Status::unavailable(&error))?;
+        if let Some(trailers) = body.trailers() {
+            status_of(trailers)?;
+        }
+        decode(body.to_bytes()).ok_or_else(|| Status { code: 13, message: "malformed health response".to_owned() })
+    };
+    tokio::pin!(exchange);
+    tokio::select! {
+        status = &mut exchange => status,
+        // The server may close the connection right after its response.
+        _ = connection => exchange.await,
+    }
+}
+
+fn status_of(headers: &HeaderMap) -> Result<(), Status> {
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    match text("grpc-status") {
+        None | Some("0") => Ok(()),
+        Some(code) => Err(Status {
+            code: code.parse().unwrap_or(2),
+            message: text("grpc-message").unwrap_or_default().to_owned(),
+        }),
+    }
+}
+
+/// A `HealthCheckRequest`, whose field 1 is the service, with the prefix of gRPC: no compression, and the length.
+fn encode(service: &str) -> Bytes {
+    let mut message = BytesMut::new();
+    if !service.is_empty() {
+        message.put_u8(0x0a);
+        put_varint(&mut message, service.len() as u64);
+        message.put_slice(service.as_bytes());
+    }
+    let mut frame = BytesMut::with_capacity(message.len() + 5);
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(message.len()).expect("invariant: the API limits the size of a pod"));
+    frame.put(message);
+    frame.freeze()
+}
+
+/// The status in a `HealthCheckResponse`: field 1, a varint, absent if it is 0.
+fn decode(mut frame: Bytes) -> Option<u64> {
+    if frame.remaining() < 5 || frame.get_u8() != 0 {
+        return None;
+    }
+    let length = usize::try_from(frame.get_u32()).ok()?;
+    let mut message = frame.get(..length)?;
+    match message {
+        [] => Some(0),
+        [0x08, rest @ ..] => {
+            message = rest;
+            take_varint(&mut message)
+        }
+        _ => None,
+    }
+}
+
+fn put_varint(out: &mut BytesMut, mut value: u64) {
+    while value >= 0x80 {
+        out.put_u8((value & 0x7f) as u8 | 0x80);
+        value >>= 7;
+    }
+    out.put_u8(value as u8);
+}
+
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for shift in (0..64).step_by(7) {
+        let (byte, rest) = bytes.split_first()?;
+        *bytes = rest;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return Some(value);
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_encoded_as_protobuf_with_a_length_prefix() {
+        assert_eq!(&encode("")[..], [0, 0, 0, 0, 0]);
+        assert_eq!(&encode("ab")[..], [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
+        let long = encode(&"x".repeat(300));
+        assert_eq!(long[4..8], [47, 0x0a, 0xac, 0x02]);
+        let rows: [(&[u8], Option<u64>); 5] = [
+            (&[0, 0, 0, 0, 0], Some(0)),
+            (&[0, 0, 0, 0, 2, 8, 1], Some(1)),
+            (&[0, 0, 0, 0, 9, 8, 1], None),
+            (&[1, 0, 0, 0, 2, 8, 1], None),
+            (&[], None),
+        ];
+        for (frame, status) in rows {
+            assert_eq!(decode(Bytes::copy_from_slice(frame)), status, "{frame:?}");
+        }
+    }
+
+    #[test]
+    fn results_are_worded_as_in_the_kubelet() {
+        let error = |code, message: &str| Err(Status { code, message: message.to_owned() });
+        let rows = [
+            (Ok(1), None),
+            (Ok(2), Some("service unhealthy (responded with \"NOT_SERVING\")")),
+            (
+                error(5, "unknown service"),
+                Some("error: health rpc probe failed: rpc error: code = NotFound desc = unknown service"),
+            ),
+            (
+                error(12, "no"),
+                Some("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): no"),
+            ),
+            (error(4, ""), Some("timeout: health rpc did not complete within 3s")),
+        ];
+        for (response, expected) in rows {
+            assert_eq!(verdict(response, 3).err().as_deref(), expected);
+        }
+    }
+
+    /// A server that answers each call with `status`, or with an error as gRPC servers do.
+    async fn serve(status: Option<u8>) -> u16 {
+        use http_body_util::StreamBody;
+        use hyper::body::Frame;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let answer = move |_request| async move {
+            let mut response = http::Response::builder().header("content-type", "application/grpc");
+            let mut frames: Vec<Result<Frame<Bytes>, std::convert::Infallible>> = Vec::new();
+            match status {
+                Some(status) => {
+                    frames.push(Ok(Frame::data(Bytes::copy_from_slice(&[0, 0, 0, 0, 2, 8, status]))));
+                    let trailers = [("grpc-status", "0")]
+                        .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+                    frames.push(Ok(Frame::trailers(trailers.into_iter().collect())));
+                }
+                None => response = response.header("grpc-status", "12").header("grpc-message", "unknown service"),
+            }
+            response.body(StreamBody::new(futures::stream::iter(frames)))
+        };
+        tokio::spawn(async move {
+            let (socket, _) = listener.accept().await.unwrap();
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            let _ = server.serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer)).await;
+        });
+        port
+    }
+
+    use http::{HeaderName, HeaderValue};
+
+    #[tokio::test]
+    async fn servers_are_asked_over_http2() {
+        for (status, expected) in [
+            (Some(1), Ok(())),
+            (Some(2), Err("service unhealthy (responded with \"NOT_SERVING\")")),
+            (
+                None,
+                Err(
+                    "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): unknown service",
+                ),
+            ),
+        ] {
+            let action =
+                GRPCAction { port: serve(status).await.into(), service: Some("s".to_owned()), ..GRPCAction::default() };
+            let result = check(&action, "127.0.0.1", Duration::from_secs(20)).await;
+            assert_eq!(result, expected.map_err(str::to_owned));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The agent's HTTPS server: what API servers request from a kubelet.
+//!
+//! All paths, even `/healthz`, require a client certificate of an API server or of `system:masters`. Responses match
+//! the kubelet's, including the errors in plain text, which the API server returns to the user.
+
+mod containers;
+mod exec;
+mod idle;
+mod logs;
+mod port_forward;
+pub mod session;
+mod spdy;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, delete, get};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use super::files::Files;
+use super::usage::UsageMonitor;
+use crate::agent::pod_table::PodTable;
+use crate::agent::{AgentError, ClusterAccess};
+use crate::limits::TLS_HANDSHAKE_TIMEOUT;
+use session::Sessions;
+
+pub struct KubeletApi {
+    listener: TcpListener,
+    access: watch::Receiver<ClusterAccess>,
+    acceptor: TlsAcceptor,
+    router: Router,
+    address: SocketAddr,
+}
+
+#[derive(Clone)]
+struct Served {
+    pod_table: Arc<PodTable>,
+    files: Files,
+    sessions: Arc<dyn Sessions>,
+    usage: Arc<UsageMonitor>,
+}
+
+impl KubeletApi {
+    pub async fn bind(
+        listen: SocketAddr,
+        mut access: watch::Receiver<ClusterAccess>,
+        pod_table: Arc<PodTable>,
+        files: Files,
+        sessions: Arc<dyn Sessions>,
+        usage: Arc<UsageMonitor>,
+    ) -> Result<Self, AgentError> {
+        let io = |source| AgentError::Io { what: format!("cannot listen on {listen}"), source };
+        let listener = TcpListener::bind(listen).await.map_err(io)?;
+        let address = listener.local_addr().map_err(io)?;
+        let tls = tls(&access.borrow_and_update()).map_err(|what| AgentError::Config {
+            what: format!("cannot use the certificates of the agent's server: {what}"),
+        })?;
+        let router = Router::new()
+            .route("/healthz", get(|| async { "ok" }))
+            .route("/pods", get(pods))
+            .route("/metrics/resource", get(usage::metrics))
+            .route("/stats/summary", get(usage::summary))
+            .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
+            .route("/exec/{namespace}/{pod}/{container}", any(streams::exec))
+            .route("/attach/{namespace}/{pod}/{container}", any(streams::attach))
+            .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
+            .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
+            .route("/volumes/{name}", delete(remove_volume))
+            .with_state(Served { pod_table, files, sessions, usage });
+        Ok(Self { listener, access, acceptor: TlsAcceptor::from(Arc::new(tls)), router, address })
+    }
+
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Serves until dropped, with one task per connection.
+    pub async fn serve(mut self) {
+        let mut connections = tokio::task::JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = self.listener.accept() => match accepted {
+                    Ok((stream, _)) => {
+                        self.renew();
+                        connections.spawn(serve_one(stream, self.acceptor.clone(), self.router.clone()));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "the agent's server cannot accept a connection");
+                        tokio::time::sleep(crate::limits::API_RETRY_FIRST).await;
+                    }
+                },
+                Some(_) = connections.join_next(), if !connections.is_empty() => {}
+            }
+        }
+    }
+
+    /// Switches to the agent's new certificate after a renewal.
+    fn renew(&mut self) {
+        if !self.access.has_changed().unwrap_or(false) {
+            return;
+        }
+        match tls(&self.access.borrow_and_update()) {
+            Ok(tls) => self.acceptor = TlsAcceptor::from(Arc::new(tls)),
+            Err(error) => tracing::error!(error, "cannot use the new certificate in the agent's server"),
+        }
+    }
+}
+
+async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router) {
+    let Ok(Ok(stream)) = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    let is_allowed = certificate.is_some_and(is_allowed);
+    let router =
+        if is_allowed { router } else { Router::new().fallback(|| async { (StatusCode::FORBIDDEN, "Forbidden") }) };
+    let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
+    if let Err(error) = serving.await {
+        tracing::debug!(%error, "a connection to the agent's server failed");
+    }
+}
+
+/// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second of k3s.
+const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
+
+/// Whether the client is an API server or an administrator.
+fn is_allowed(certificate: &CertificateDer<'_>) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    let subject = parsed.subject();
+    let is_master = subject.iter_organization().any(|name| name.as_str().is_ok_and(|name| name == "system:masters"));
+    is_master || subject.iter_common_name().any(|name| name.as_str().is_ok_and(|name| API_SERVERS.contains(&name)))
+}
+
+fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(&access.client_authority) {
+        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+    }
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).build().map_err(|error| error.to_string())?;
+    let chain = CertificateDer::pem_slice_iter(&access.certificate)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string())?;
+    let key = PrivateKeyDer::from_pem_slice(&access.key).map_err(|error| error.to_string())?;
+    let mut config = ServerConfig::builder()
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, key)
+        .map_err(|error| error.to_string())?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// Deletes a persistent volume of the built-in provisioner.
+async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
+    let removed = tokio::task::spawn_blocking(move || served.files.remove_persistent(&name)).await;
+    match removed.map_err(std::io::Error::other).flatten() {
+        Ok(()) => {
+            axum::Json(serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"})).into_response()
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn pods(State(served): State<Served>) -> Response {
+    let list =
+        serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": served.pod_table.all()});
+    axum::Json(list).into_response()
+}

@@ -1,0 +1,96 @@
+//! Ports on the node's own addresses that belong to Services.
+//!
+//! The kernel leads connections to a Service before it looks for a program that listens. So a Service could take the port
+//! of SSH or of the API server. The agent therefore listens on the port itself: if another program has it, the Service
+//! does not get it, and programs that start later are told that the port is taken.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+
+use crate::services::routes::{Owner, Route};
+use crate::services::{Frontend, Protocol, ServiceName};
+
+type Port = (Ipv4Addr, Protocol, u16);
+
+/// Nothing arrives at these sockets.
+#[derive(Debug)]
+enum Held {
+    Stream {
+        _socket: TcpListener,
+    },
+    Datagrams {
+        _socket: UdpSocket,
+    },
+    /// The standard library has no such sockets.
+    Nothing,
+}
+
+#[derive(Debug, Default)]
+pub struct NodePorts(BTreeMap<ServiceName, BTreeMap<Port, Held>>);
+
+impl NodePorts {
+    /// Holds the ports that a Service needs now, and removes the routes of those that it cannot have.
+    pub fn claim(&mut self, name: &ServiceName, routes: &mut BTreeMap<Frontend, Route>) {
+        let mut old = self.0.remove(name).unwrap_or_default();
+        let of_node = routes.iter().filter(|(_, route)| route.owner == Owner::Node);
+        let wanted: BTreeSet<Port> = of_node.map(|(frontend, _)| port(frontend)).collect();
+        let mut held = BTreeMap::new();
+        for wanted in wanted {
+            match old.remove(&wanted).map_or_else(|| hold(wanted), Ok) {
+                Ok(socket) => drop(held.insert(wanted, socket)),
+                Err(error) => {
+                    let (address, _, number) = wanted;
+                    // Usual for the addresses of other nodes, which lead to the Service there.
+                    tracing::debug!(service = %name, %address, port = number, %error, "not the Service's on this node");
+                    routes.retain(|frontend, _| port(frontend) != wanted);
+                }
+            }
+        }
+        if !held.is_empty() {
+            self.0.insert(name.clone(), held);
+        }
+    }
+}
+
+fn port(frontend: &Frontend) -> Port {
+    (frontend.address, frontend.protocol, frontend.port)
+}
+
+fn hold((address, protocol, port): Port) -> io::Result<Held> {
+    Ok(match protocol {
+        Protocol::Tcp => Held::Stream { _socket: TcpListener::bind((address, port))? },
+        Protocol::Udp => Held::Datagrams { _socket: UdpSocket::bind((address, port))? },
+        Protocol::Sctp => Held::Nothing,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_gets_only_free_ports_of_this_node() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let taken_port = taken.local_addr().unwrap().port();
+        let origin = crate::services::Origin::Outside;
+        let frontend = |address, port| Frontend { origin, address, protocol: Protocol::Tcp, port };
+        let elsewhere = Ipv4Addr::new(192, 0, 2, 77);
+        let frontends = [(Ipv4Addr::LOCALHOST, taken_port), (Ipv4Addr::LOCALHOST, free), (elsewhere, 80)];
+        let route = Route { owner: Owner::Node, ..Route::default() };
+        let all: BTreeMap<Frontend, Route> =
+            frontends.into_iter().map(|(address, port)| (frontend(address, port), route.clone())).collect();
+        let name = ServiceName { namespace: "n".to_owned(), name: "s".to_owned() };
+        let mut ports = NodePorts::default();
+        // The second time, the agent itself has the port.
+        for _ in 0..2 {
+            let mut routes = all.clone();
+            ports.claim(&name, &mut routes);
+            assert_eq!(routes.keys().collect::<Vec<_>>(), [&frontend(Ipv4Addr::LOCALHOST, free)]);
+            assert!(TcpListener::bind(("127.0.0.1", free)).is_err());
+        }
+        ports.claim(&name, &mut BTreeMap::new());
+        assert!(TcpListener::bind(("127.0.0.1", free)).is_ok());
+    }
+}

@@ -1,0 +1,158 @@
+//! In-place resizes: gives running containers the resources in their spec, or restarts them if their policy says so.
+//!
+//! The agent passes on a changed spec only once the node has room for it.
+
+use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
+use k8s_openapi::jiff::Timestamp;
+
+use super::{ContainerRecord, Machine, Next, Sandbox, Step, containers_of};
+use crate::limits::GRACE_DEFAULT_S;
+use crate::pod::backoff::Retry;
+use crate::pod::resources::{Amounts, pod_amounts};
+use crate::pod::restart::{ContainerKind, RestartPolicy, has_restart_rule};
+use crate::pod::termination::Termination;
+
+/// Progress of the pod's resizes.
+#[derive(Debug, Default)]
+pub struct Resizing {
+    /// Why the node has no room for it yet.
+    pub deferred: Option<String>,
+    /// Why the latest attempt failed.
+    pub error: Option<String>,
+    /// What the pod as a whole has.
+    pod: Amounts,
+    in_flight: Option<Target>,
+    retry: Retry,
+}
+
+/// What a [`Step::Resize`] asks for.
+#[derive(Debug)]
+struct Target {
+    pod: Amounts,
+    /// With the instance that is resized.
+    containers: Vec<(usize, Option<u32>, ResourceRequirements)>,
+}
+
+impl Resizing {
+    pub fn of(spec: &PodSpec) -> Self {
+        Self { pod: pod_amounts(spec), ..Self::default() }
+    }
+
+    /// Starts over with a new sandbox, which has what the spec says.
+    pub(super) fn reset(&mut self, spec: &PodSpec) {
+        *self = Self { deferred: self.deferred.take(), ..Self::of(spec) };
+    }
+
+    pub fn is_in_flight(&self) -> bool {
+        self.in_flight.is_some()
+    }
+}
+
+impl Machine {
+    pub(super) fn resize(&mut self, now: Timestamp, next: &mut Next) {
+        if !matches!(self.sandbox, Sandbox::Ready) || self.resizing.is_in_flight() {
+            return;
+        }
+        let different: Vec<usize> =
+            (0..self.containers.len()).filter(|container| self.is_resized(*container)).collect();
+        for container in &different {
+            if self.must_restart(*container) {
+                self.restart_for_resize(*container);
+            }
+        }
+        // The pod must not shrink before them.
+        if self.containers.iter().any(|record| record.is_running() && record.restarts_for_resize) {
+            return;
+        }
+        let pod = pod_amounts(self.spec());
+        if different.is_empty() && pod == self.resizing.pod {
+            self.resizing.error = None;
+            return;
+        }
+        if let Some(until) = self.resizing.retry.until(now) {
+            return next.wake_at(until);
+        }
+        let target = |container: &usize| {
+            let resources = self.container_spec(*container).resources.clone().unwrap_or_default();
+            (*container, self.containers[*container].attempt, resources)
+        };
+        self.resizing.in_flight = Some(Target { pod, containers: different.iter().map(target).collect() });
+        next.steps.push(Step::Resize { containers: different });
+    }
+
+    /// Whether a resize has begun and is not complete.
+    pub fn is_resizing(&self) -> bool {
+        self.resizing.is_in_flight() || (0..self.containers.len()).any(|container| self.is_resized(container))
+    }
+
+    /// Whether the container runs with other resources than its spec says.
+    pub fn is_resized(&self, container: usize) -> bool {
+        let record = &self.containers[container];
+        record.is_running() && record.kind != ContainerKind::Ephemeral && self.present_and_wanted(container).is_some()
+    }
+
+    fn present_and_wanted(&self, container: usize) -> Option<(Amounts, Amounts)> {
+        let present = Amounts::of(Some(self.containers[container].resources.as_ref()?));
+        let wanted = Amounts::of(self.container_spec(container).resources.as_ref());
+        (present != wanted).then_some((present, wanted))
+    }
+
+    fn must_restart(&self, container: usize) -> bool {
+        let Some((present, wanted)) = self.present_and_wanted(container) else { return false };
+        let cpu = |amounts: &Amounts| (amounts.cpu_request_milli, amounts.cpu_limit_milli);
+        let memory = |amounts: &Amounts| (amounts.memory_request_bytes, amounts.memory_limit_bytes);
+        self.container_spec(container).resize_policy.iter().flatten().any(|policy| {
+            let is_changed = match policy.resource_name.as_str() {
+                "cpu" => cpu(&present) != cpu(&wanted),
+                _ => memory(&present) != memory(&wanted),
+            };
+            is_changed && policy.restart_policy == "RestartContainer"
+        })
+    }
+
+    fn restart_for_resize(&mut self, container: usize) {
+        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        let record = &mut self.containers[container];
+        if !record.restarts_for_resize {
+            (record.restarts_for_resize, record.restart_grace_s) = (true, Some(grace_s));
+            let message = format!("Container {} resize requires restart", record.name);
+            self.note(Some(container), false, "Killing", message);
+        }
+    }
+
+    /// Whether the container starts again after this end.
+    pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
+        let spec = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name).map(|(_, spec)| spec);
+        record.restarts_for_resize
+            || spec.is_some_and(|spec| has_restart_rule(spec, ended.exit_code))
+            || spec.and_then(RestartPolicy::of_container).unwrap_or(self.policy).restarts(record.kind, ended.exit_code)
+    }
+
+    pub(super) fn on_resize_deferred(&mut self, reason: Option<String>) {
+        if let Some(reason) = reason.as_ref().filter(|reason| self.resizing.deferred.as_ref() != Some(*reason)) {
+            self.note(None, true, "ResizeDeferred", format!("Pod resize Deferred: {reason}"));
+        }
+        self.resizing.deferred = reason;
+    }
+
+    pub(super) fn on_resized(&mut self, error: Option<String>, now: Timestamp) {
+        let Some(target) = self.resizing.in_flight.take() else { return };
+        if let Some(error) = error {
+            self.resizing.retry.failed(now);
+            if self.resizing.error.as_ref() != Some(&error) {
+                self.note(None, true, "ResizeError", format!("Pod resize error: {error}"));
+            }
+            self.resizing.error = Some(error);
+            return;
+        }
+        self.resizing.retry.succeeded();
+        (self.resizing.pod, self.resizing.error) = (target.pod, None);
+        for (container, attempt, resources) in target.containers {
+            let record = &mut self.containers[container];
+            if record.attempt == attempt {
+                record.resources = Some(resources);
+            }
+        }
+        self.note(None, false, "ResizeCompleted", "Pod resize completed".to_owned());
+    }
+}

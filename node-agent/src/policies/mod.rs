@@ -1,0 +1,15 @@
+//! NetworkPolicies: what the pods of this node may send and receive.
+//!
+//! [`objects`] keeps what matters of policies and pods. [`rules`] decides which of them apply to a pod, and [`table`]
+//! which elements of the kernel's tables change for that. All of it is pure; [`agent`](crate::agent) watches the API and
+//! [`runtime`](crate::runtime) writes the elements.
+//!
+//! The rules name groups of pods, whose addresses are in sets. So a new pod elsewhere adds elements, and no rule.
+
+pub mod objects;
+pub mod rules;
+pub mod selector;
+pub mod table;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! Resource usage, as the kernel accounts it.
+
+use std::path::Path;
+
+use super::keyed_value;
+
+/// What the processes of a cgroup use. 0 for what the kernel does not account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// CPU time since the cgroup was created.
+    pub cpu_ns: u64,
+    pub memory_bytes: u64,
+    /// Without files that were read a while ago, which the kernel frees first.
+    pub working_set_bytes: u64,
+    /// Memory that does not belong to files.
+    pub rss_bytes: u64,
+    pub processes: u64,
+}
+
+/// Names of the keys in `memory.stat`, for a cgroup with its descendants.
+pub(super) struct MemoryKeys {
+    pub(super) inactive_file: &'static str,
+    pub(super) rss: &'static str,
+}
+
+impl Usage {
+    pub(super) fn new(cpu_ns: u64, memory_bytes: u64, memory_stat: &str, keys: &MemoryKeys) -> Self {
+        let stat = |key| keyed_value(memory_stat, key).unwrap_or(0);
+        let working_set_bytes = memory_bytes.saturating_sub(stat(keys.inactive_file));
+        Self { cpu_ns, memory_bytes, working_set_bytes, rss_bytes: stat(keys.rss), processes: 0 }
+    }
+
+    /// The memory of the whole machine, from `/proc/meminfo`: a root cgroup does not account it on v2.
+    pub(in crate::runtime) fn with_memory_of_machine(self, meminfo: &str) -> Self {
+        let bytes = |name: &str| {
+            let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+            rest.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+        };
+        let memory_bytes = bytes("MemTotal").saturating_sub(bytes("MemFree"));
+        let working_set_bytes = memory_bytes.saturating_sub(bytes("Inactive(file)"));
+        Self { memory_bytes, working_set_bytes, rss_bytes: bytes("AnonPages"), ..self }
+    }
+}
+
+/// Reads a control file with a single number.
+pub(super) fn number(path: &Path) -> Option<u64> {
+    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_file_pages_are_not_in_the_working_set() {
+        let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
+        let usage = Usage::new(5, 100, "anon 40\nfile 60\ninactive_file 30\n", &keys);
+        assert_eq!(usage, Usage { cpu_ns: 5, memory_bytes: 100, working_set_bytes: 70, rss_bytes: 40, processes: 0 });
+        assert_eq!(Usage::new(0, 10, "inactive_file 30\n", &keys).working_set_bytes, 0);
+    }
+
+    #[test]
+    fn the_memory_of_the_machine_comes_from_meminfo() {
+        let meminfo = "MemTotal: 100 kB\nMemFree: 40 kB\nInactive: 30 kB\nInactive(file): 20 kB\nAnonPages: 10 kB\n";
+        let usage = Usage { cpu_ns: 5, ..Usage::default() }.with_memory_of_machine(meminfo);
+        let expected =
+            Usage { cpu_ns: 5, memory_bytes: 60 << 10, working_set_bytes: 40 << 10, rss_bytes: 10 << 10, processes: 0 };
+        assert_eq!(usage, expected);
+    }
+}

@@ -1,0 +1,46 @@
+//! Changes the limits of running pods. The agent does so itself: shims only know the limits with which they started.
+
+use std::path::Path;
+
+use super::Runtime;
+use crate::runtime::cgroup::{self, CgroupDriver};
+use crate::runtime::error::RuntimeError;
+use crate::runtime::plan::CgroupLimits;
+
+impl Runtime {
+    /// Changes the limits of a pod, and of some of its running containers, by id. Limits that are `None` stay.
+    pub async fn resize(
+        &self,
+        pod_uid: &str,
+        limits: CgroupLimits,
+        containers: Vec<(String, CgroupLimits)>,
+    ) -> Result<(), RuntimeError> {
+        let pod = self.inner.pod(pod_uid)?;
+        let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
+        let driver = self.inner.driver.clone();
+        // The kernel may have to free memory first.
+        let work = tokio::task::spawn_blocking(move || resize(driver.as_ref(), &path, &limits, &containers));
+        work.await.expect("invariant: resizing does not panic").map_err(RuntimeError::Refused)
+    }
+}
+
+fn resize(
+    driver: &dyn CgroupDriver,
+    pod: &Path,
+    limits: &CgroupLimits,
+    containers: &[(String, CgroupLimits)],
+) -> Result<(), String> {
+    for (id, limits) in containers {
+        let used = driver.usage(&pod.join(id)).unwrap_or_default().working_set_bytes;
+        // With less than it uses, the container would be killed.
+        if let Some(limit) = limits.memory_bytes.filter(|limit| *limit < used) {
+            return Err(format!("the memory limit of {limit} bytes is below the {used} bytes in use"));
+        }
+    }
+    // A container cannot have more than its pod: the pod grows before its containers, and shrinks after them.
+    driver.resize(pod, limits);
+    let mut failures: Vec<String> =
+        containers.iter().flat_map(|(id, limits)| driver.resize(&pod.join(id), limits)).collect();
+    failures.extend(driver.resize(pod, limits));
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("; ")) }
+}

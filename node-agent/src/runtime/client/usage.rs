@@ -1,0 +1,31 @@
+//! Resource usage of pods and node.
+
+use std::path::Path;
+
+use super::{Inner, Runtime};
+use crate::runtime::cgroup::{self, Usage};
+
+impl Runtime {
+    /// What the whole machine uses.
+    #[must_use]
+    pub fn node_usage(&self) -> Usage {
+        let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        self.inner.driver.usage(Path::new("")).unwrap_or_default().with_memory_of_machine(&meminfo)
+    }
+
+    /// Limit and working set of each cgroup that contains all pods, such as that of a container in which the agent runs.
+    #[must_use]
+    pub fn memory_limits(&self) -> Vec<(u64, u64)> {
+        let Inner { config, driver, .. } = &*self.inner;
+        let bound = |path| Some((driver.memory_limit(path)?, driver.usage(path)?.working_set_bytes));
+        config.cgroup_parent.ancestors().filter_map(bound).collect()
+    }
+
+    /// What a pod uses, or one of its containers. `None` if it is not running.
+    #[must_use]
+    pub fn pod_usage(&self, pod_uid: &str, container_id: Option<&str>) -> Option<Usage> {
+        let pod = self.inner.pod(pod_uid).ok()?;
+        let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
+        self.inner.driver.usage(&container_id.map_or_else(|| path.clone(), |id| path.join(id)))
+    }
+}

@@ -1,0 +1,265 @@
+//! Addresses, routes and tunnels of the machine.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv4Addr;
+
+use super::{CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, list};
+use crate::pod_network::Network;
+
+/// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
+const PROTOCOL: u8 = 107;
+
+// From linux/if_link.h.
+const VXLAN_ID: u16 = 1;
+const VXLAN_LOCAL: u16 = 4;
+const VXLAN_LEARNING: u16 = 7;
+const VXLAN_PORT: u16 = 15;
+
+/// `RTNH_F_ONLINK` of linux/rtnetlink.h.
+const ON_LINK: u32 = 4;
+
+// From linux/neighbour.h.
+const NEIGHBOUR_ADDRESS: u16 = 1;
+const NEIGHBOUR_MAC: u16 = 2;
+const NEIGHBOUR_VNI: u16 = 7;
+
+/// An address of the machine.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::runtime::network) struct OwnAddress {
+    pub(in crate::runtime::network) address: Ipv4Addr,
+    pub(in crate::runtime::network) network: Network,
+    pub(in crate::runtime::network) interface: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::runtime::network) enum Via {
+    /// A neighbour on the link of this interface.
+    Neighbour(Ipv4Addr, u32),
+    /// The other end of a tunnel, on this interface. Packets of the machine itself get the source address.
+    Tunnel { end: Ipv4Addr, interface: u32, source: Ipv4Addr },
+}
+
+/// A route of one agent, which it recognizes by the metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::runtime::network) struct Route {
+    pub(in crate::runtime::network) destination: Network,
+    pub(in crate::runtime::network) metric: u32,
+}
+
+/// One end of a tunnel, as the other one sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::runtime::network) struct Tunnel {
+    pub(in crate::runtime::network) mac: [u8; 6],
+    /// VXLAN's network identifier, of 24 bits.
+    pub(in crate::runtime::network) vni: u32,
+}
+
+impl Netlink {
+    /// All IPv4 addresses of the machine.
+    pub(in crate::runtime::network) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
+        let mut request = dump(libc::RTM_GETADDR);
+        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0]);
+        let mut found = Vec::new();
+        self.list(request, |message| {
+            let Some((header, rest)) = message.split_first_chunk::<8>() else { return };
+            let [_, prefix_length, _, _, interface @ ..] = *header;
+            let address =
+                attributes(rest).find(|(kind, _)| *kind == libc::IFA_LOCAL).and_then(|(_, value)| ipv4(value));
+            found.extend(address.and_then(|address| {
+                let network = Network::new(address, prefix_length)?;
+                Some(OwnAddress { address, network, interface: u32::from_ne_bytes(interface) })
+            }));
+        })?;
+        Ok(found)
+    }
+
+    /// The longest packet that an interface sends.
+    pub(in crate::runtime::network) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
+        let mut request = dump(libc::RTM_GETLINK);
+        request.raw(&[0; 16]);
+        let mut mtu = None;
+        self.list(request, |message| {
+            let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
+            if header[4..8] == interface.to_ne_bytes() {
+                mtu = attributes(rest).find(|(kind, _)| *kind == libc::IFLA_MTU).and_then(|(_, value)| number(value));
+            }
+        })?;
+        Ok(mtu)
+    }
+
+    /// The routes with this metric that agents have made.
+    pub(in crate::runtime::network) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
+        let mut request = dump(libc::RTM_GETROUTE);
+        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        let mut found = Vec::new();
+        self.list(request, |message| {
+            let Some((header, rest)) = message.split_first_chunk::<12>() else { return };
+            let (prefix_length, protocol) = (header[1], header[5]);
+            let values: BTreeMap<u16, &[u8]> = attributes(rest).collect();
+            let value = |kind: u16| values.get(&kind).copied();
+            if protocol == PROTOCOL && value(libc::RTA_PRIORITY).and_then(number) == Some(metric) {
+                let destination =
+                    value(libc::RTA_DST).and_then(ipv4).and_then(|first| Network::new(first, prefix_length));
+                found.extend(destination.map(|destination| Route { destination, metric }));
+            }
+        })?;
+        Ok(found)
+    }
+
+    /// Replaces the route with the same destination and metric.
+    pub(in crate::runtime::network) fn set_route(&mut self, route: Route, via: Via) -> io::Result<()> {
+        let mut request = encode(libc::RTM_NEWROUTE, CREATE_OR_REPLACE, route, matches!(via, Via::Tunnel { .. }));
+        let (gateway, interface) = match via {
+            Via::Neighbour(address, interface) => (address, interface),
+            Via::Tunnel { end, interface, source } => {
+                request.attribute(libc::RTA_PREFSRC, &source.octets());
+                (end, interface)
+            }
+        };
+        request.attribute(libc::RTA_GATEWAY, &gateway.octets());
+        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
+        self.exchange(request)
+    }
+
+    pub(in crate::runtime::network) fn delete_route(&mut self, route: Route) -> io::Result<()> {
+        self.exchange(encode(libc::RTM_DELROUTE, 0, route, false))
+    }
+
+    /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with this name or identifier.
+    pub(in crate::runtime::network) fn create_vxlan(
+        &mut self,
+        name: &str,
+        own: Tunnel,
+        source: Option<Ipv4Addr>,
+        port: u16,
+    ) -> io::Result<()> {
+        let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
+        request.string(libc::IFLA_IFNAME, name);
+        request.attribute(libc::IFLA_ADDRESS, &own.mac);
+        request.nested(libc::IFLA_LINKINFO, |info| {
+            info.string(IFLA_INFO_KIND, "vxlan");
+            info.nested(IFLA_INFO_DATA, |data| {
+                data.attribute(VXLAN_ID, &own.vni.to_ne_bytes());
+                if let Some(source) = source {
+                    data.attribute(VXLAN_LOCAL, &source.octets());
+                }
+                data.attribute(VXLAN_LEARNING, &[0]);
+                data.attribute(VXLAN_PORT, &port.to_be_bytes());
+            });
+        });
+        self.exchange(request)
+    }
+
+    /// Whether the interface exists, and is as [`create_vxlan`](Self::create_vxlan) would make it.
+    pub(in crate::runtime::network) fn has_vxlan(
+        &mut self,
+        name: &str,
+        own: Tunnel,
+        source: Option<Ipv4Addr>,
+        port: u16,
+    ) -> io::Result<bool> {
+        let Some(interface) = self.index(name)? else { return Ok(false) };
+        let mut request = dump(libc::RTM_GETLINK);
+        request.raw(&[0; 16]);
+        let mut is_same = false;
+        self.list(request, |message| {
+            let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
+            let inner =
+                |bytes, wanted: u16| attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value);
+            let data = inner(rest, libc::IFLA_LINKINFO).and_then(|info| inner(info, IFLA_INFO_DATA));
+            if let Some(data) = data.filter(|_| header[4..8] == interface.to_ne_bytes()) {
+                let is_mac = inner(rest, libc::IFLA_ADDRESS) == Some(&own.mac);
+                let is_ours = inner(data, VXLAN_ID).and_then(number) == Some(own.vni);
+                let is_port = inner(data, VXLAN_PORT) == Some(&port.to_be_bytes());
+                is_same = is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ipv4) == source;
+            }
+        })?;
+        Ok(is_same)
+    }
+
+    pub(in crate::runtime::network) fn set_mtu(&mut self, interface: u32, mtu: u32) -> io::Result<()> {
+        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, interface, 0, 0);
+        request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
+        self.exchange(request)
+    }
+
+    /// Sends what goes to `end` on a VXLAN interface to the machine with this address.
+    pub(in crate::runtime::network) fn set_tunnel(
+        &mut self,
+        interface: u32,
+        end: Ipv4Addr,
+        other: Tunnel,
+        machine: Ipv4Addr,
+    ) -> io::Result<()> {
+        let mut neighbour = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_INET, interface);
+        neighbour.attribute(NEIGHBOUR_ADDRESS, &end.octets());
+        neighbour.attribute(NEIGHBOUR_MAC, &other.mac);
+        self.exchange(neighbour)?;
+        let mut forwarding = self::neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_BRIDGE, interface);
+        forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
+        forwarding.attribute(NEIGHBOUR_ADDRESS, &machine.octets());
+        forwarding.attribute(NEIGHBOUR_VNI, &other.vni.to_ne_bytes());
+        self.exchange(forwarding)
+    }
+
+    pub(in crate::runtime::network) fn delete_tunnel(
+        &mut self,
+        interface: u32,
+        end: Ipv4Addr,
+        other: Tunnel,
+    ) -> io::Result<()> {
+        let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
+        forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
+        self.exchange(forwarding)?;
+        let mut neighbour = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_INET, interface);
+        neighbour.attribute(NEIGHBOUR_ADDRESS, &end.octets());
+        self.exchange(neighbour)
+    }
+
+    fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
+        self.sequence += 1;
+        list(&self.socket, &request.finish(self.sequence), each)
+    }
+}
+
+fn dump(kind: u16) -> Encoder {
+    Encoder::unacknowledged(kind, libc::NLM_F_DUMP)
+}
+
+/// A `struct rtmsg` with the attributes that identify the route.
+fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
+    let Route { destination, metric } = route;
+    let mut request = Encoder::new(kind, flags);
+    let (table, scope) = (libc::RT_TABLE_MAIN, libc::RT_SCOPE_UNIVERSE);
+    request.raw(&[family(libc::AF_INET), destination.prefix_length(), 0, 0, table, PROTOCOL, scope, libc::RTN_UNICAST]);
+    // No address of the interface shares a network with the other end.
+    let flags = if is_tunnel { ON_LINK } else { 0 };
+    request.raw(&flags.to_ne_bytes());
+    request.attribute(libc::RTA_DST, &destination.first().octets());
+    request.attribute(libc::RTA_PRIORITY, &metric.to_ne_bytes());
+    request
+}
+
+/// A `struct ndmsg` for a permanent entry.
+fn neighbour(kind: u16, flags: i32, of: i32, interface: u32) -> Encoder {
+    let own = if of == libc::AF_BRIDGE { libc::NTF_SELF } else { 0 };
+    let mut request = Encoder::new(kind, flags);
+    request.raw(&[family(of), 0, 0, 0]);
+    request.raw(&interface.to_ne_bytes());
+    request.raw(&libc::NUD_PERMANENT.to_ne_bytes());
+    request.raw(&[own, 0]);
+    request
+}
+
+fn family(family: i32) -> u8 {
+    family.to_le_bytes()[0]
+}
+
+fn ipv4(bytes: &[u8]) -> Option<Ipv4Addr> {
+    Some(<[u8; 4]>::try_from(bytes).ok()?.into())
+}
+
+fn number(bytes: &[u8]) -> Option<u32> {
+    Some(u32::from_ne_bytes(bytes.try_into().ok()?))
+}

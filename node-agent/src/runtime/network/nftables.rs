@@ -1,0 +1,267 @@
+//! Changes nf_tables by netlink, in transactions: the kernel applies all of one or nothing.
+//!
+//! Rules are written as lists of [`Expression`]. Needs neither `nft` nor a library.
+
+mod expression;
+
+use std::io;
+use std::os::fd::OwnedFd;
+
+use rustix::net::netlink::NETFILTER;
+use rustix::net::sockopt::set_socket_send_buffer_size_force;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
+
+use super::netlink::{self, Encoder, acknowledgement};
+pub(super) use expression::{Block, DESTINATION, Expression, SOURCE, Verdict, address, interface, is_in, is_outside};
+use expression::{encode_verdict, number};
+
+// Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
+const TABLE_NAME: u16 = 1;
+const LIST_ELEMENT: u16 = 1;
+const DATA_VALUE: u16 = 1;
+const DATA_VERDICT: u16 = 2;
+const DELETE_TABLE: i32 = 2;
+const NEW_CHAIN: i32 = 3;
+const DELETE_CHAIN: i32 = 5;
+const NEW_RULE: i32 = 6;
+const NEW_SET: i32 = 9;
+const NEW_ELEMENT: i32 = 12;
+const DELETE_ELEMENT: i32 = 14;
+
+/// Elements in one message. Its list is an attribute, whose length has 16 bits.
+const ELEMENTS_PER_MESSAGE: usize = 400;
+
+/// Where a chain is called: `NF_INET_*` and `NF_IP_PRI_*`.
+pub(super) struct Hook {
+    pub(super) kind: &'static str,
+    pub(super) point: i32,
+    pub(super) priority: i32,
+}
+
+/// A type of `nft`, by which it prints the elements of a set: its number and its length in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Field(u32, u32);
+
+pub(super) const ADDRESS: Field = Field(7, 4);
+/// Names of other things, shown like IPv6 addresses.
+pub(super) const ID: Field = Field(8, 16);
+pub(super) const PROTOCOL: Field = Field(12, 4);
+pub(super) const PORT: Field = Field(13, 4);
+/// An integer in the machine's byte order.
+pub(super) const NUMBER: Field = Field(19, 4);
+
+/// What a map has for each key.
+pub(super) enum Value {
+    /// It is a set.
+    Nothing,
+    Verdict,
+    Fields(&'static [Field]),
+    /// Rules add the entries, and these expire.
+    Remembered(&'static [Field]),
+}
+
+/// An element of a set or map.
+pub(super) struct Element {
+    pub(super) set: &'static str,
+    pub(super) key: Vec<u8>,
+    pub(super) value: ElementValue,
+}
+
+pub(super) enum ElementValue {
+    Nothing,
+    Verdict(Verdict),
+    Bytes(Vec<u8>),
+}
+
+/// Closing it waits for the kernel to clean up after the last transaction, for about 10 ms.
+#[derive(Debug)]
+pub(super) struct Socket(OwnedFd);
+
+impl Socket {
+    pub(super) fn open() -> io::Result<Self> {
+        let (family, protocol) = (AddressFamily::NETLINK, Some(NETFILTER));
+        Ok(Self(socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?))
+    }
+}
+
+/// Messages about one table, of the family `ip`.
+pub(super) struct Transaction<'a> {
+    table: &'a str,
+    messages: Vec<Encoder>,
+    sets: u32,
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn new(table: &'a str) -> Self {
+        Self { table, messages: Vec::new(), sets: 0 }
+    }
+
+    fn message(&mut self, kind: i32, flags: i32, fill: impl FnOnce(&mut Encoder)) {
+        let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
+        let mut message = netfilter_message(kind, flags, libc::AF_INET, 0);
+        message.string(TABLE_NAME, self.table);
+        fill(&mut message);
+        self.messages.push(message);
+    }
+
+    /// Deletes the table if it exists.
+    pub(super) fn delete_table(&mut self) {
+        // Deleting fails without a table.
+        self.create_table();
+        self.message(DELETE_TABLE, 0, |_| {});
+    }
+
+    pub(super) fn create_table(&mut self) {
+        self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, |_| {});
+    }
+
+    /// Lets the transaction fail if the table exists.
+    pub(super) fn create_new_table(&mut self) {
+        self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE | libc::NLM_F_EXCL, |_| {});
+    }
+
+    /// Without a hook, the chain is called only by others.
+    pub(super) fn create_chain(&mut self, name: &str, hook: Option<&Hook>) {
+        self.message(NEW_CHAIN, libc::NLM_F_CREATE, |chain| {
+            chain.string(3, name);
+            if let Some(hook) = hook {
+                chain.nested(4, |place| {
+                    number(place, 1, hook.point.cast_unsigned());
+                    number(place, 2, hook.priority.cast_unsigned());
+                });
+                chain.string(7, hook.kind);
+            }
+        });
+    }
+
+    /// Deletes a chain with its rules. Nothing may refer to it.
+    pub(super) fn delete_chain(&mut self, name: &str) {
+        self.message(DELETE_CHAIN, 0, |chain| chain.string(3, name));
+    }
+
+    pub(super) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
+        self.message(NEW_RULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |rule| {
+            rule.string(2, chain);
+            rule.nested(4, |list| expressions.iter().for_each(|expression| expression.encode(list)));
+        });
+    }
+
+    pub(super) fn create_set(&mut self, name: &str, key: &[Field], value: &Value) {
+        self.sets += 1;
+        let id = self.sets;
+        // nft joins the numbers of types with six bits each.
+        let types = |fields: &[Field]| fields.iter().fold(0, |joined, field| joined << 6 | field.0);
+        let length = |fields: &[Field]| fields.iter().map(|field| field.1).sum();
+        self.message(NEW_SET, libc::NLM_F_CREATE, |set| {
+            set.string(2, name);
+            number(set, 4, types(key));
+            number(set, 5, length(key));
+            number(set, 10, id);
+            let flags = match value {
+                Value::Nothing => 0,
+                Value::Verdict => {
+                    number(set, 6, libc::NFT_DATA_VERDICT);
+                    libc::NFT_SET_MAP
+                }
+                Value::Fields(fields) | Value::Remembered(fields) => {
+                    number(set, 6, types(fields));
+                    number(set, 7, length(fields));
+                    let is_dynamic = matches!(value, Value::Remembered(_));
+                    libc::NFT_SET_MAP | if is_dynamic { libc::NFT_SET_TIMEOUT | libc::NFT_SET_EVAL } else { 0 }
+                }
+            };
+            number(set, 3, flags.cast_unsigned());
+            if matches!(value, Value::Remembered(_)) {
+                set.nested(9, |limits| number(limits, 1, super::super::limits::REMEMBERED_CLIENTS_MAX));
+            }
+        });
+    }
+
+    pub(super) fn add_elements(&mut self, elements: &[Element]) {
+        self.elements(NEW_ELEMENT, libc::NLM_F_CREATE, elements);
+    }
+
+    pub(super) fn delete_elements(&mut self, elements: &[Element]) {
+        self.elements(DELETE_ELEMENT, 0, elements);
+    }
+
+    /// Neighbours of the same set share a message.
+    fn elements(&mut self, kind: i32, flags: i32, elements: &[Element]) {
+        let groups = elements.chunk_by(|a, b| a.set == b.set);
+        for group in groups.flat_map(|group| group.chunks(ELEMENTS_PER_MESSAGE)) {
+            self.message(kind, flags, |message| {
+                message.string(2, group[0].set);
+                message.nested(3, |list| group.iter().for_each(|element| encode_element(list, element)));
+            });
+        }
+    }
+
+    /// Applies everything. Blocks for about a millisecond, unless there are thousands of elements.
+    pub(super) fn commit(self, socket: &Socket) -> io::Result<()> {
+        let (bytes, last) = self.encode();
+        transact(socket, &bytes, last)
+    }
+
+    /// Returns the messages with the number of the one that the kernel always answers.
+    fn encode(self) -> (Vec<u8>, u32) {
+        let boundary = |kind| netfilter_message(kind, 0, libc::AF_UNSPEC, libc::NFNL_SUBSYS_NFTABLES);
+        let last = u32::try_from(self.messages.len()).expect("invariant: transactions are small");
+        let mut bytes = boundary(libc::NFNL_MSG_BATCH_BEGIN).finish(0);
+        for (sequence, message) in (1..).zip(self.messages) {
+            let mut message = message.finish(sequence);
+            if sequence == last {
+                let flags = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
+                message[6] |= u8::try_from(flags).expect("invariant: both flags are in the first byte");
+            }
+            bytes.extend(message);
+        }
+        bytes.extend(boundary(libc::NFNL_MSG_BATCH_END).finish(last + 1));
+        (bytes, last)
+    }
+}
+
+/// Sends messages and waits until the kernel has answered the `last` one.
+pub(super) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::Result<()> {
+    // The kernel takes a transaction in one piece.
+    set_socket_send_buffer_size_force(socket, bytes.len() * 2 + 4096)?;
+    send(socket, bytes, SendFlags::empty())?;
+    let mut buffer = [0u8; 8192];
+    let mut result = Ok(());
+    loop {
+        let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
+        let sequence = buffer.get(8..12).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_ne_bytes);
+        let Some(answer) = acknowledgement(&buffer[..length], sequence) else { continue };
+        // The first failure is the cause of others.
+        result = result.and(answer);
+        // Errors about a whole transaction refer to its first message.
+        if sequence == last || sequence == 0 {
+            return result;
+        }
+    }
+}
+
+/// Asks for all objects of a kind, and passes on the attributes of each.
+pub(super) fn list(Socket(socket): &Socket, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    // They follow a `struct nfgenmsg`.
+    netlink::list(socket, request, |object| each(object.get(4..).unwrap_or_default()))
+}
+
+/// A message with a `struct nfgenmsg`.
+pub(super) fn netfilter_message(kind: i32, flags: i32, family: i32, resource: i32) -> Encoder {
+    let small = |value: i32| u16::try_from(value).expect("invariant: netfilter's constants have 16 bits");
+    let mut message = Encoder::unacknowledged(small(kind), flags);
+    message.raw(&[small(family).to_ne_bytes()[0], 0]);
+    message.raw(&small(resource).to_be_bytes());
+    message
+}
+
+fn encode_element(list: &mut Encoder, element: &Element) {
+    list.nested(LIST_ELEMENT, |out| {
+        out.nested(1, |key| key.attribute(DATA_VALUE, &element.key));
+        match &element.value {
+            ElementValue::Nothing => {}
+            ElementValue::Verdict(verdict) => out.nested(2, |data| encode_verdict(data, verdict)),
+            ElementValue::Bytes(bytes) => out.nested(2, |data| data.attribute(DATA_VALUE, bytes)),
+        }
+    });
+}

@@ -1,0 +1,281 @@
+//! The instructions of the kernel's rule machine.
+//!
+//! They exchange data in registers of four bytes, numbered from 0 to 15.
+
+use super::{DATA_VALUE, DATA_VERDICT, LIST_ELEMENT};
+use crate::runtime::network::netlink::Encoder;
+
+const DYNSET_DELETE: u32 = 2;
+/// The code of an ICMP message.
+const PORT_UNREACHABLE: u8 = 3;
+
+/// What becomes of a packet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::runtime::network) enum Verdict {
+    /// Continues with the next hook.
+    Accept,
+    Drop,
+    Goto(String),
+    /// Comes back if no rule of the chain has a verdict.
+    Jump(String),
+}
+
+/// An instruction. `to` is the first register that it writes, `from` the first one that it reads.
+#[derive(Debug, Clone)]
+pub(in crate::runtime::network) enum Expression<'a> {
+    Verdict(Verdict),
+    Constant {
+        to: u32,
+        value: &'a [u8],
+    },
+    /// A property of the packet: `NFT_META_*`.
+    Meta {
+        key: i32,
+        to: u32,
+    },
+    SetMark {
+        from: u32,
+    },
+    /// Bytes of the IP header, or of the one that follows it.
+    Header {
+        is_transport: bool,
+        offset: u32,
+        length: u32,
+        to: u32,
+    },
+    /// A property of the packet's connection: `NFT_CT_*`.
+    Connection {
+        key: i32,
+        to: u32,
+    },
+    /// Whether the packet's destination is an address of this machine, among others: `RTN_*`.
+    DestinationType {
+        to: u32,
+    },
+    /// `register & mask ^ flip`.
+    Mask {
+        register: u32,
+        mask: u32,
+        flip: u32,
+    },
+    /// Continues with the next rule if the register has another value.
+    Equal {
+        from: u32,
+        value: &'a [u8],
+    },
+    /// Continues with the next rule if the register has this value.
+    Different {
+        from: u32,
+        value: &'a [u8],
+    },
+    /// Continues with the next rule if the register is outside of a range, in the network's byte order.
+    InRange {
+        from: u32,
+        first: &'a [u8],
+        last: &'a [u8],
+    },
+    /// Continues with the next rule if the set has no such key. Maps write their value to a register.
+    Lookup {
+        set: &'a str,
+        from: u32,
+        to: Option<u32>,
+    },
+    /// Executes the verdict that the map has for the key.
+    Dispatch {
+        map: &'a str,
+        from: u32,
+    },
+    /// Adds to a map with a timeout, or renews an entry.
+    Remember {
+        map: &'a str,
+        from: u32,
+        value: u32,
+        timeout_s: u32,
+    },
+    Forget {
+        map: &'a str,
+        from: u32,
+    },
+    /// From `first` to before `first + count`.
+    Random {
+        first: u32,
+        count: u32,
+        to: u32,
+    },
+    /// Changes the destination to the address and port in two registers.
+    Redirect {
+        from: u32,
+    },
+    Masquerade,
+    /// Answers that nobody listens on the port.
+    Refuse,
+    /// The same for TCP, which ignores other answers while it sends the first packet.
+    Reset,
+}
+
+impl Expression<'_> {
+    /// The numbers are those of the attributes of each expression.
+    pub(super) fn encode(&self, out: &mut Encoder) {
+        const ADDRESS_TYPE: u32 = 3;
+        const OF_DESTINATION: u32 = 2;
+        const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT.cast_unsigned();
+        match *self {
+            Self::Verdict(ref verdict) => expression(out, "immediate", &[(1, VERDICT_REGISTER)], |data| {
+                data.nested(2, |value| encode_verdict(value, verdict));
+            }),
+            Self::Constant { to, value } => {
+                expression(out, "immediate", &[(1, register(to))], |data| encode_data(data, 2, value));
+            }
+            Self::Meta { key, to } => numbers(out, "meta", &[(1, register(to)), (2, key.cast_unsigned())]),
+            Self::SetMark { from } => {
+                numbers(out, "meta", &[(2, libc::NFT_META_MARK.cast_unsigned()), (3, register(from))]);
+            }
+            Self::Header { is_transport, offset, length, to } => {
+                let [network, transport] = [libc::NFT_PAYLOAD_NETWORK_HEADER, libc::NFT_PAYLOAD_TRANSPORT_HEADER];
+                let base = if is_transport { transport } else { network };
+                numbers(out, "payload", &[(1, register(to)), (2, base.cast_unsigned()), (3, offset), (4, length)]);
+            }
+            Self::Connection { key, to } => numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())]),
+            Self::DestinationType { to } => {
+                numbers(out, "fib", &[(1, register(to)), (2, ADDRESS_TYPE), (3, OF_DESTINATION)]);
+            }
+            Self::Mask { register: of, mask, flip } => {
+                expression(out, "bitwise", &[(1, register(of)), (2, register(of)), (3, 4)], |data| {
+                    encode_data(data, 4, &mask.to_ne_bytes());
+                    encode_data(data, 5, &flip.to_ne_bytes());
+                });
+            }
+            Self::Equal { from, value } => compare(out, from, libc::NFT_CMP_EQ, value),
+            Self::Different { from, value } => compare(out, from, libc::NFT_CMP_NEQ, value),
+            Self::InRange { from, first, last } => {
+                let attributes = [(1, register(from)), (2, libc::NFT_RANGE_EQ.cast_unsigned())];
+                expression(out, "range", &attributes, |data| {
+                    encode_data(data, 3, first);
+                    encode_data(data, 4, last);
+                });
+            }
+            Self::Lookup { set, from, to } => look_up(out, set, from, to.map(register)),
+            Self::Dispatch { map, from } => look_up(out, map, from, Some(VERDICT_REGISTER)),
+            Self::Remember { map, from, value, timeout_s } => {
+                let timeout_ms = u64::from(timeout_s) * 1000;
+                change_map(out, map, libc::NFT_DYNSET_OP_UPDATE.cast_unsigned(), [from, value], |data| {
+                    data.attribute(6, &timeout_ms.to_be_bytes());
+                });
+            }
+            // The kernel wants a value, and ignores it.
+            Self::Forget { map, from } => change_map(out, map, DYNSET_DELETE, [from, from], |_| {}),
+            Self::Random { first, count, to } => {
+                let kind = libc::NFT_NG_RANDOM.cast_unsigned();
+                numbers(out, "numgen", &[(1, register(to)), (2, count), (3, kind), (4, first)]);
+            }
+            Self::Redirect { from } => {
+                let (kind, family) = (libc::NFT_NAT_DNAT.cast_unsigned(), libc::AF_INET.cast_unsigned());
+                numbers(out, "nat", &[(1, kind), (2, family), (3, register(from)), (5, register(from + 1))]);
+            }
+            Self::Masquerade => numbers(out, "masq", &[]),
+            Self::Refuse => {
+                let kind = libc::NFT_REJECT_ICMP_UNREACH.cast_unsigned();
+                expression(out, "reject", &[(1, kind)], |data| data.attribute(2, &[PORT_UNREACHABLE]));
+            }
+            Self::Reset => numbers(out, "reject", &[(1, libc::NFT_REJECT_TCP_RST.cast_unsigned())]),
+        }
+    }
+}
+
+/// An expression with its numeric attributes, and then others.
+fn expression(out: &mut Encoder, name: &str, first: &[(u16, u32)], rest: impl FnOnce(&mut Encoder)) {
+    out.nested(LIST_ELEMENT, |expression| {
+        expression.string(1, name);
+        expression.nested(2, |data| {
+            first.iter().for_each(|(attribute, value)| number(data, *attribute, *value));
+            rest(data);
+        });
+    });
+}
+
+fn numbers(out: &mut Encoder, name: &str, attributes: &[(u16, u32)]) {
+    expression(out, name, attributes, |_| {});
+}
+
+fn compare(out: &mut Encoder, from: u32, operator: i32, value: &[u8]) {
+    let attributes = [(1, register(from)), (2, operator.cast_unsigned())];
+    expression(out, "cmp", &attributes, |data| encode_data(data, 3, value));
+}
+
+fn look_up(out: &mut Encoder, set: &str, from: u32, to: Option<u32>) {
+    let to = to.map(|to| (3, to));
+    let attributes: Vec<(u16, u32)> = [(2, register(from))].into_iter().chain(to).collect();
+    expression(out, "lookup", &attributes, |data| data.string(1, set));
+}
+
+fn change_map(out: &mut Encoder, map: &str, operation: u32, [key, value]: [u32; 2], rest: impl FnOnce(&mut Encoder)) {
+    expression(out, "dynset", &[(3, operation), (4, register(key)), (5, register(value))], |data| {
+        data.string(1, map);
+        rest(data);
+    });
+}
+
+fn encode_data(out: &mut Encoder, attribute: u16, value: &[u8]) {
+    out.nested(attribute, |data| data.attribute(DATA_VALUE, value));
+}
+
+/// Numbers have the network's byte order, unlike those in registers.
+pub(super) fn number(out: &mut Encoder, attribute: u16, value: u32) {
+    out.attribute(attribute, &value.to_be_bytes());
+}
+
+fn register(index: u32) -> u32 {
+    libc::NFT_REG32_00.cast_unsigned() + index
+}
+
+pub(super) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
+    let (code, chain) = match verdict {
+        Verdict::Accept => (libc::NF_ACCEPT, None),
+        Verdict::Drop => (libc::NF_DROP, None),
+        Verdict::Goto(chain) => (libc::NFT_GOTO, Some(chain)),
+        Verdict::Jump(chain) => (libc::NFT_JUMP, Some(chain)),
+    };
+    out.nested(DATA_VERDICT, |out| {
+        number(out, 1, code.cast_unsigned());
+        if let Some(chain) = chain {
+            out.string(2, chain);
+        }
+    });
+}
+
+/// Offsets of addresses in the IP header.
+pub(in crate::runtime::network) const SOURCE: u32 = 12;
+pub(in crate::runtime::network) const DESTINATION: u32 = 16;
+
+pub(in crate::runtime::network) fn address(offset: u32, to: u32) -> Expression<'static> {
+    Expression::Header { is_transport: false, offset, length: 4, to }
+}
+
+/// An IPv4 network, as it is compared with a register.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::runtime::network) struct Block {
+    pub(in crate::runtime::network) first: [u8; 4],
+    pub(in crate::runtime::network) mask: [u8; 4],
+}
+
+/// Whether one of the packet's addresses is in the network. Uses register 0.
+pub(in crate::runtime::network) fn is_in(offset: u32, block: &Block) -> [Expression<'_>; 3] {
+    let [load, mask] = network_of(offset, block);
+    [load, mask, Expression::Equal { from: 0, value: &block.first }]
+}
+
+pub(in crate::runtime::network) fn is_outside(offset: u32, block: &Block) -> [Expression<'_>; 3] {
+    let [load, mask] = network_of(offset, block);
+    [load, mask, Expression::Different { from: 0, value: &block.first }]
+}
+
+fn network_of(offset: u32, block: &Block) -> [Expression<'static>; 2] {
+    [address(offset, 0), Expression::Mask { register: 0, mask: u32::from_ne_bytes(block.mask), flip: 0 }]
+}
+
+/// The name of an interface, as it is in registers.
+pub(in crate::runtime::network) fn interface(name: &str) -> [u8; 16] {
+    let mut bytes = [0; 16];
+    bytes.iter_mut().zip(name.bytes().take(15)).for_each(|(to, from)| *to = from);
+    bytes
+}

@@ -1,0 +1,199 @@
+//! The rules that enforce NetworkPolicies on packets that the node forwards.
+//!
+//! Maps lead from the address of each isolated pod to a chain with what it may send, and to another with what it may
+//! receive. The chains look up their peers in sets of addresses. Pods that no policy selects have no entry and are free,
+//! and so is the traffic of the node itself, which it does not forward.
+//!
+//! Services are translated before. So the rules see the pod and port that a connection really goes to, and the address
+//! of the pod that it comes from.
+
+use std::io;
+
+use super::nftables::Block as MaskedBlock;
+use super::nftables::{
+    ADDRESS, DESTINATION, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, SOURCE, Socket,
+    Transaction, Value, Verdict, address, is_in, is_outside,
+};
+use super::service_rules::{commit, port_key, protocol_and_port, protocol_number};
+use crate::policies::rules::{Block, Direction, Peers, Ports, Rule};
+use crate::policies::table::{Chain, Changes, Element, Set};
+
+const INGRESS: &str = "ingress";
+const EGRESS: &str = "egress";
+const ITSELF: &str = "itself";
+const MEMBERS: &str = "members";
+const NAMED_PORTS: &str = "named-ports";
+
+/// One agent's table. It exists only while a policy selects one of its pods.
+#[derive(Debug)]
+pub struct PolicyRules {
+    table: String,
+    socket: Option<Socket>,
+}
+
+impl PolicyRules {
+    /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
+    #[must_use]
+    pub fn new(bridge: &str) -> Self {
+        Self { table: format!("{}_policies", super::table_name(bridge)), socket: None }
+    }
+
+    /// Replaces the whole table at once, including that of an earlier agent. Allowed connections continue.
+    ///
+    /// # Errors
+    /// If the kernel lacks a feature, or this process the permission. Then nothing changes.
+    pub fn replace(&mut self, contents: &Changes) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.table);
+        transaction.delete_table();
+        transaction.create_table();
+        transaction.create_set(INGRESS, &[ADDRESS], &Value::Verdict);
+        transaction.create_set(EGRESS, &[ADDRESS], &Value::Verdict);
+        transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
+        transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
+        transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
+        // What one of them accepts continues with the other.
+        create_hook(&mut transaction, "sent", EGRESS, SOURCE);
+        create_hook(&mut transaction, "received", INGRESS, DESTINATION);
+        add(&mut transaction, contents);
+        commit(transaction, &mut self.socket)
+    }
+
+    /// # Errors
+    /// If another program has changed the table. Then nothing changes, and the table has to be replaced.
+    pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.table);
+        add(&mut transaction, changes);
+        commit(transaction, &mut self.socket)
+    }
+
+    /// Deletes the table if there is one.
+    ///
+    /// # Errors
+    /// If the kernel has no nf_tables, and so no rules either.
+    pub fn remove(&mut self) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.table);
+        transaction.delete_table();
+        commit(transaction, &mut self.socket)
+    }
+}
+
+fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
+    changes.new_chains.iter().for_each(|chain| create_chain(transaction, chain));
+    transaction.delete_elements(&changes.removed.iter().map(entry).collect::<Vec<Entry>>());
+    transaction.add_elements(&changes.added.iter().map(entry).collect::<Vec<Entry>>());
+    changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain)));
+}
+
+fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: u32) {
+    let accept = [E::Verdict(Verdict::Accept)];
+    let forwarded = Hook { kind: "filter", point: libc::NF_INET_FORWARD, priority: libc::NF_IP_PRI_FILTER };
+    transaction.create_chain(name, Some(&forwarded));
+    // Packets of the client are always checked, so a connection ends when it is no longer allowed. Answers are not.
+    let is_answer = [E::Connection { key: libc::NFT_CT_DIRECTION, to: 0 }, E::Equal { from: 0, value: &[1] }];
+    transaction.add_rule(name, &[&is_answer[..], &accept].concat());
+    // Errors about a connection.
+    const RELATED: u32 = 1 << 2;
+    let is_related = [
+        E::Connection { key: libc::NFT_CT_STATE, to: 0 },
+        E::Mask { register: 0, mask: RELATED, flip: 0 },
+        E::Different { from: 0, value: &[0; 4] },
+    ];
+    transaction.add_rule(name, &[&is_related[..], &accept].concat());
+    let is_itself = [address(SOURCE, 0), address(DESTINATION, 1), E::Lookup { set: ITSELF, from: 0, to: None }];
+    transaction.add_rule(name, &[&is_itself[..], &accept].concat());
+    transaction.add_rule(name, &[address(pod, 0), E::Dispatch { map, from: 0 }]);
+}
+
+fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
+    let name = chain_name(chain);
+    transaction.create_chain(&name, None);
+    match chain {
+        Chain::Pods(direction, rules) => {
+            rules.iter().for_each(|rule| add_rule(transaction, &name, *direction, rule));
+            transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
+        }
+        Chain::Ports(ports) => ports.iter().for_each(|ports| add_ports(transaction, &name, ports)),
+    }
+}
+
+fn add_rule(transaction: &mut Transaction<'_>, chain: &str, direction: Direction, rule: &Rule) {
+    let peer = match direction {
+        Direction::Ingress => SOURCE,
+        Direction::Egress => DESTINATION,
+    };
+    let verdict = E::Verdict(match &rule.ports {
+        None => Verdict::Accept,
+        Some(ports) => Verdict::Jump(chain_name(&Chain::Ports(ports.clone()))),
+    });
+    match &rule.peers {
+        Peers::Anyone => transaction.add_rule(chain, &[verdict]),
+        Peers::Pods(group) => {
+            let id = Set::Pods(group.clone()).id().0;
+            let lookup = E::Lookup { set: MEMBERS, from: 0, to: None };
+            transaction.add_rule(chain, &[E::Constant { to: 0, value: &id }, address(peer, 4), lookup, verdict]);
+        }
+        Peers::Block(block, except) => {
+            let (block, except) = (masked(block), except.iter().map(masked).collect::<Vec<MaskedBlock>>());
+            let outside = except.iter().flat_map(|block| is_outside(peer, block));
+            let expressions: Vec<E<'_>> = is_in(peer, &block).into_iter().chain(outside).chain([verdict]).collect();
+            transaction.add_rule(chain, &expressions);
+        }
+    }
+}
+
+/// Accepts packets to these ports.
+fn add_ports(transaction: &mut Transaction<'_>, chain: &str, ports: &Ports) {
+    let accept = E::Verdict(Verdict::Accept);
+    match ports {
+        Ports::Range(protocol, first, last) => {
+            let (protocol, first, last) = (protocol_number(*protocol), first.to_be_bytes(), last.to_be_bytes());
+            let [load_protocol, load_port] = protocol_and_port(0);
+            let is_protocol = E::Equal { from: 0, value: &protocol[..1] };
+            let is_in_range = E::InRange { from: 1, first: &first, last: &last };
+            transaction.add_rule(chain, &[load_protocol, is_protocol, load_port, is_in_range, accept]);
+        }
+        Ports::Named(protocol, name) => {
+            let id = Set::Port(*protocol, name.clone()).id().0;
+            let [load_protocol, load_port] = protocol_and_port(5);
+            let key = [E::Constant { to: 0, value: &id }, address(DESTINATION, 4), load_protocol, load_port];
+            let lookup = E::Lookup { set: NAMED_PORTS, from: 0, to: None };
+            transaction.add_rule(chain, &[&key[..], &[lookup, accept]].concat());
+        }
+    }
+}
+
+fn masked(block: &Block) -> MaskedBlock {
+    MaskedBlock { first: block.first.octets(), mask: block.mask.octets() }
+}
+
+fn chain_name(chain: &Chain) -> String {
+    let kind = match chain {
+        Chain::Pods(direction, _) => map_of(*direction),
+        Chain::Ports(_) => "ports",
+    };
+    format!("{kind}-{:?}", chain.id())
+}
+
+fn map_of(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Ingress => INGRESS,
+        Direction::Egress => EGRESS,
+    }
+}
+
+fn entry(element: &Element) -> Entry {
+    let new = |set, key: Vec<u8>| Entry { set, key, value: ElementValue::Nothing };
+    match element {
+        Element::Isolated(direction, address, chain) => {
+            let map = map_of(*direction);
+            let value = ElementValue::Verdict(Verdict::Goto(format!("{map}-{chain:?}")));
+            Entry { set: map, key: address.octets().to_vec(), value }
+        }
+        Element::Itself(address) => new(ITSELF, [address.octets(), address.octets()].concat()),
+        Element::Member(group, address) => new(MEMBERS, [&group.0[..], &address.octets()].concat()),
+        Element::Port(port, address, protocol, number) => {
+            let rest = [address.octets(), protocol_number(*protocol), port_key(*number)].concat();
+            new(NAMED_PORTS, [&port.0[..], &rest].concat())
+        }
+    }
+}

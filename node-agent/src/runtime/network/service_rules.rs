@@ -1,0 +1,319 @@
+//! The rules that pass connections to Services on to their endpoints.
+//!
+//! Services are data: a map leads from an address, protocol and port to a chain that knows only how many backends there
+//! are. That chain draws a number and finds the backend in a second map. So a change of a Service adds and removes
+//! elements of maps, and no rule. Only the first packet of a connection comes here; the kernel remembers the result.
+//!
+//! Each agent of a machine has a table of its own, which handles the pods of its bridge. Connections from the machine
+//! itself and from others pass all tables, and the first one that knows the address wins.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::nftables::{
+    ADDRESS, DESTINATION, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, SOURCE,
+    Socket, Transaction, Value, Verdict, address, interface, is_in,
+};
+use super::{LOOPBACK, conntrack};
+use crate::services::table::{Changes, Element};
+use crate::services::{Backend, Balance, Frontend, Origin, Protocol, Target};
+
+const INSIDE: &str = "inside";
+const OUTSIDE: &str = "outside";
+const CHOICES: &str = "choices";
+const MEMBERS: &str = "members";
+const ADDRESSES: &str = "addresses";
+const OWN_PODS: &str = "own-pods";
+const CLIENTS: &str = "clients";
+const REFUSE: &str = "refuse";
+
+const FRONTEND: [Field; 3] = [ADDRESS, PROTOCOL, PORT];
+const BACKEND: [Field; 2] = [ADDRESS, PORT];
+
+/// Choices for connections from outside have numbers from here on, since their backends may differ.
+const FIRST_OUTSIDE: u32 = 1 << 16;
+
+/// Marks packets whose source has to be hidden. The same bit as kube-proxy's.
+const HIDE_CLIENT: u32 = 0x4000;
+
+/// One agent's table.
+#[derive(Debug)]
+pub struct ServiceRules {
+    table: String,
+    bridge: String,
+    /// Existing chains. They stay, because other Services are likely to need them.
+    chains: BTreeSet<Balance>,
+    socket: Option<Socket>,
+}
+
+impl ServiceRules {
+    /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
+    #[must_use]
+    pub fn new(bridge: &str) -> Self {
+        Self { table: table_name(bridge), bridge: bridge.to_owned(), chains: BTreeSet::new(), socket: None }
+    }
+
+    /// Replaces the whole table at once, including that of an earlier agent. Connections continue.
+    ///
+    /// # Errors
+    /// If the kernel lacks a feature, or this process the permission. Then nothing changes.
+    pub fn replace(&mut self, elements: &[Element]) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.table);
+        transaction.delete_table();
+        transaction.create_table();
+        create_sets(&mut transaction);
+        create_hooks(&mut transaction, &self.bridge);
+        let chains: BTreeSet<Balance> = elements.iter().filter_map(balance).collect();
+        chains.iter().for_each(|balance| create_chain(&mut transaction, balance));
+        transaction.add_elements(&entries(elements));
+        commit(transaction, &mut self.socket)?;
+        self.chains = chains;
+        Ok(())
+    }
+
+    /// # Errors
+    /// If another program has changed the table. Then nothing changes, and the table has to be replaced.
+    pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
+        let mut transaction = Transaction::new(&self.table);
+        let wanted: BTreeSet<Balance> = changes.added.iter().filter_map(balance).collect();
+        let new: Vec<Balance> = wanted.difference(&self.chains).copied().collect();
+        new.iter().for_each(|balance| create_chain(&mut transaction, balance));
+        transaction.delete_elements(&entries(&changes.removed));
+        transaction.add_elements(&entries(&changes.added));
+        commit(transaction, &mut self.socket)?;
+        self.chains.extend(new);
+        self.forget_datagrams(changes);
+        Ok(())
+    }
+
+    /// Sends the datagrams of clients whose backend is gone to another one.
+    fn forget_datagrams(&self, changes: &Changes) {
+        let choice = |element: &Element| match element {
+            Element::Choice(frontend, _, backend) if frontend.protocol == Protocol::Udp => Some((*frontend, *backend)),
+            _ => None,
+        };
+        // The number of a backend may have changed.
+        let kept: BTreeSet<(Frontend, Backend)> = changes.added.iter().filter_map(choice).collect();
+        let gone = changes.removed.iter().filter_map(choice).filter(|choice| !kept.contains(choice));
+        let Some(socket) = &self.socket else { return };
+        for (frontend, backend) in gone {
+            if let Err(error) = conntrack::forget_datagrams(socket, &frontend, &backend) {
+                tracing::warn!(%error, "cannot forget the datagrams to an endpoint that is gone");
+            }
+        }
+    }
+}
+
+/// Reuses the socket, unless a transaction has failed: further errors about it may still arrive there.
+pub(super) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) -> io::Result<()> {
+    let open = socket.take().map_or_else(Socket::open, Ok)?;
+    transaction.commit(&open)?;
+    *socket = Some(open);
+    Ok(())
+}
+
+/// Removes the table of an agent.
+pub(super) fn remove(bridge: &str) -> io::Result<()> {
+    let table = table_name(bridge);
+    let mut transaction = Transaction::new(&table);
+    transaction.delete_table();
+    transaction.commit(&Socket::open()?)
+}
+
+fn table_name(bridge: &str) -> String {
+    format!("{}_services", super::table_name(bridge))
+}
+
+fn balance(element: &Element) -> Option<Balance> {
+    match element {
+        Element::Frontend(_, Target::Balance(balance)) => Some(*balance),
+        _ => None,
+    }
+}
+
+fn create_sets(transaction: &mut Transaction<'_>) {
+    let choice = [&FRONTEND[..], &[NUMBER]].concat();
+    let member = [&FRONTEND[..], &BACKEND].concat();
+    let client = [&[ADDRESS], &FRONTEND[..]].concat();
+    transaction.create_set(INSIDE, &FRONTEND, &Value::Verdict);
+    transaction.create_set(OUTSIDE, &FRONTEND, &Value::Verdict);
+    transaction.create_set(CHOICES, &choice, &Value::Fields(&BACKEND));
+    transaction.create_set(MEMBERS, &member, &Value::Nothing);
+    transaction.create_set(ADDRESSES, &[ADDRESS], &Value::Nothing);
+    transaction.create_set(OWN_PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
+    transaction.create_set(CLIENTS, &client, &Value::Remembered(&BACKEND));
+}
+
+pub(super) fn protocol_and_port(to: u32) -> [E<'static>; 2] {
+    let port = E::Header { is_transport: true, offset: 2, length: 2, to: to + 1 };
+    [E::Meta { key: libc::NFT_META_L4PROTO, to }, port]
+}
+
+/// The key of a frontend, in three registers. That of a node port is the same for all addresses.
+fn frontend(is_node_port: bool, to: u32) -> Vec<E<'static>> {
+    let address = if is_node_port { E::Constant { to, value: &[0; 4] } } else { address(DESTINATION, to) };
+    [&[address][..], &protocol_and_port(to + 1)].concat()
+}
+
+fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str) {
+    let hook = |point, priority| Hook { kind: "nat", point, priority };
+    let arriving = hook(libc::NF_INET_PRE_ROUTING, libc::NF_IP_PRI_NAT_DST);
+    let own = hook(libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_NAT_DST);
+    let leaving = hook(libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC);
+    let goto = |chain: &str| E::Verdict(Verdict::Goto(chain.to_owned()));
+    let tcp = protocol_number(Protocol::Tcp);
+    let is_tcp = [E::Meta { key: libc::NFT_META_L4PROTO, to: 0 }, E::Equal { from: 0, value: &tcp[..1] }];
+    transaction.create_chain(REFUSE, None);
+    transaction.add_rule(REFUSE, &[&is_tcp[..], &[E::Reset]].concat());
+    transaction.add_rule(REFUSE, &[E::Refuse]);
+    // From pods and from the node itself.
+    transaction.create_chain(INSIDE, None);
+    dispatch(transaction, INSIDE);
+    transaction
+        .add_rule(INSIDE, &[address(DESTINATION, 0), E::Lookup { set: ADDRESSES, from: 0, to: None }, goto(REFUSE)]);
+    transaction.create_chain(OUTSIDE, None);
+    dispatch(transaction, OUTSIDE);
+    let bridge = interface(bridge);
+    let from_pods = [E::Meta { key: libc::NFT_META_IIFNAME, to: 0 }, E::Equal { from: 0, value: &bridge }];
+    transaction.create_chain("arriving", Some(&arriving));
+    transaction.add_rule("arriving", &[&from_pods[..], &[goto(INSIDE)]].concat());
+    transaction.add_rule("arriving", &[goto(OUTSIDE)]);
+    transaction.create_chain("own", Some(&own));
+    transaction.add_rule("own", &[goto(INSIDE)]);
+    transaction.create_chain("leaving", Some(&leaving));
+    masquerade(transaction, "leaving", &bridge);
+}
+
+/// Looks up the destination, and if it is this node, the port alone.
+fn dispatch(transaction: &mut Transaction<'_>, origin: &'static str) {
+    let find = E::Dispatch { map: origin, from: 0 };
+    transaction.add_rule(origin, &[frontend(false, 0), vec![find.clone()]].concat());
+    let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
+    let is_local = [E::DestinationType { to: 3 }, E::Equal { from: 3, value: &local }];
+    transaction.add_rule(origin, &[&is_local[..], &frontend(true, 0), &[find]].concat());
+}
+
+/// Hides sources that would keep answers from coming back through this node.
+fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16]) {
+    // A pod that reached itself would answer itself directly.
+    let itself = [address(SOURCE, 0), address(DESTINATION, 1), E::Lookup { set: OWN_PODS, from: 0, to: None }];
+    transaction.add_rule(chain, &[&itself[..], &[E::Masquerade]].concat());
+    // The node connected to its own loopback address.
+    let to_pods = [E::Meta { key: libc::NFT_META_OIFNAME, to: 4 }, E::Equal { from: 4, value: bridge }];
+    let from_loopback = is_in(SOURCE, LOOPBACK);
+    transaction.add_rule(chain, &[&to_pods[..], &from_loopback, &[E::Masquerade]].concat());
+    let mark = HIDE_CLIENT.to_ne_bytes();
+    let is_marked = [
+        E::Meta { key: libc::NFT_META_MARK, to: 0 },
+        E::Mask { register: 0, mask: HIDE_CLIENT, flip: 0 },
+        E::Equal { from: 0, value: &mark },
+    ];
+    transaction.add_rule(chain, &[&is_marked[..], &[E::Masquerade]].concat());
+}
+
+/// Passes connections to one of a number of backends.
+///
+/// Registers: the client in 0, the frontend in 1 to 3, the drawn number in 4, and the backend after it.
+fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
+    let name = chain_name(balance);
+    transaction.create_chain(&name, None);
+    if balance.hides_client {
+        let mark = [
+            E::Meta { key: libc::NFT_META_MARK, to: 0 },
+            E::Mask { register: 0, mask: !HIDE_CLIENT, flip: HIDE_CLIENT },
+            E::SetMark { from: 0 },
+        ];
+        transaction.add_rule(&name, &mark);
+    }
+    let key = [vec![address(SOURCE, 0)], frontend(balance.is_node_port, 1)].concat();
+    if let Some(timeout_s) = balance.affinity_s {
+        let last = [
+            E::Lookup { set: CLIENTS, from: 0, to: Some(4) },
+            E::Lookup { set: MEMBERS, from: 1, to: None },
+            E::Remember { map: CLIENTS, from: 0, value: 4, timeout_s },
+            E::Redirect { from: 4 },
+        ];
+        transaction.add_rule(&name, &[&key[..], &last].concat());
+        // Its backend is gone, and renewing an entry does not change it.
+        transaction.add_rule(&name, &[&key[..], &[E::Forget { map: CLIENTS, from: 0 }]].concat());
+    }
+    let first = first_choice(balance.origin);
+    let draw = [E::Random { first, count: balance.backends, to: 4 }, E::Lookup { set: CHOICES, from: 1, to: Some(5) }];
+    let remember = balance.affinity_s.map(|timeout_s| E::Remember { map: CLIENTS, from: 0, value: 5, timeout_s });
+    let rule: Vec<E<'_>> = key.into_iter().chain(draw).chain(remember).chain([E::Redirect { from: 5 }]).collect();
+    transaction.add_rule(&name, &rule);
+}
+
+fn chain_name(balance: &Balance) -> String {
+    let Balance { origin, is_node_port, backends, affinity_s, hides_client } = balance;
+    let mut name = format!("{}-{backends}", if *origin == Origin::Inside { INSIDE } else { OUTSIDE });
+    if *is_node_port {
+        name.push_str("-port");
+    }
+    if *hides_client {
+        name.push_str("-hidden");
+    }
+    if let Some(affinity_s) = affinity_s {
+        name.push_str(&format!("-sticky-{affinity_s}"));
+    }
+    name
+}
+
+fn first_choice(origin: Origin) -> u32 {
+    if origin == Origin::Inside { 0 } else { FIRST_OUTSIDE }
+}
+
+fn entries(elements: &[Element]) -> Vec<Entry> {
+    elements.iter().map(entry).collect()
+}
+
+fn entry(element: &Element) -> Entry {
+    let new = |set, key: Vec<u8>, value| Entry { set, key, value };
+    match element {
+        Element::Frontend(frontend, target) => {
+            let verdict = match target {
+                Target::Refuse => Verdict::Goto(REFUSE.to_owned()),
+                Target::Drop => Verdict::Drop,
+                Target::Balance(balance) => Verdict::Goto(chain_name(balance)),
+            };
+            let map = if frontend.origin == Origin::Inside { INSIDE } else { OUTSIDE };
+            new(map, frontend_key(frontend), ElementValue::Verdict(verdict))
+        }
+        Element::Choice(frontend, index, backend) => {
+            let number = first_choice(frontend.origin) + index;
+            let key = [frontend_key(frontend), number.to_ne_bytes().to_vec()].concat();
+            new(CHOICES, key, ElementValue::Bytes(backend_key(backend)))
+        }
+        Element::Member(frontend, backend) => {
+            new(MEMBERS, [frontend_key(frontend), backend_key(backend)].concat(), ElementValue::Nothing)
+        }
+        Element::ServiceAddress(address) => new(ADDRESSES, address.octets().to_vec(), ElementValue::Nothing),
+        Element::OwnPod(address) => new(OWN_PODS, [address.octets(), address.octets()].concat(), ElementValue::Nothing),
+    }
+}
+
+/// Each field takes a register.
+fn frontend_key(frontend: &Frontend) -> Vec<u8> {
+    [frontend.address.octets(), protocol_number(frontend.protocol), port_key(frontend.port)].concat()
+}
+
+pub(super) fn protocol_number(protocol: Protocol) -> [u8; 4] {
+    let number = match protocol {
+        Protocol::Tcp => libc::IPPROTO_TCP,
+        Protocol::Udp => libc::IPPROTO_UDP,
+        Protocol::Sctp => libc::IPPROTO_SCTP,
+    };
+    [u8::try_from(number).expect("invariant: protocol numbers have 8 bits"), 0, 0, 0]
+}
+
+fn backend_key(backend: &Backend) -> Vec<u8> {
+    [backend.address.octets(), port_key(backend.port)].concat()
+}
+
+pub(super) fn port_key(port: u16) -> [u8; 4] {
+    let [high, low] = port.to_be_bytes();
+    [high, low, 0, 0]
+}
+
+#[cfg(test)]
+mod tests;

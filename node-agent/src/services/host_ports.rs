@@ -1,0 +1,70 @@
+//! `hostPort`: ports of the node that belong to one of its pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::routes::{Owner, Route};
+use super::{Backend, Frontend, Origin, Protocol};
+
+/// The routes to a pod with this address. It sees its clients' addresses.
+#[must_use]
+pub fn host_ports(pod: &Pod, address: Ipv4Addr) -> BTreeMap<Frontend, Route> {
+    let spec = pod.spec.iter();
+    let containers = spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+    let mut out = BTreeMap::new();
+    for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+        let Some(on_host) = port.host_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) else {
+            continue;
+        };
+        let Ok(port_of_pod) = u16::try_from(port.container_port) else { continue };
+        let host = match port.host_ip.as_deref() {
+            None | Some("") => Ipv4Addr::UNSPECIFIED,
+            Some(text) => match text.parse() {
+                Ok(host) => host,
+                // IPv6, which pods do not have.
+                Err(_) => continue,
+            },
+        };
+        let backends = BTreeSet::from([Backend { address, port: port_of_pod }]);
+        let route = Route { owner: Owner::Node, local: backends.clone(), backends, ..Route::default() };
+        let protocol = Protocol::parse(port.protocol.as_deref());
+        for origin in [Origin::Inside, Origin::Outside] {
+            out.insert(Frontend { origin, address: host, protocol, port: on_host }, route.clone());
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_ports_with_a_host_port_are_opened() {
+        let ports = json!([
+            {"containerPort": 80, "hostPort": 8080},
+            {"containerPort": 53, "hostPort": 53, "protocol": "UDP", "hostIP": "127.0.0.1"},
+            {"containerPort": 54, "hostPort": 54, "hostIP": "::1"},
+            {"containerPort": 443},
+        ]);
+        let pod = json!({"spec": {"containers": [{"name": "c", "ports": ports}]}});
+        let routes = host_ports(&serde_json::from_value(pod).unwrap(), Ipv4Addr::new(10, 1, 0, 2));
+        let shown = |(frontend, route): (&Frontend, &Route)| {
+            let Frontend { origin, address, protocol, port } = frontend;
+            format!("{origin:?} {address}:{port} {protocol:?} -> {}", route.backends.first().unwrap().port)
+        };
+        assert_eq!(
+            routes.iter().map(shown).collect::<Vec<_>>(),
+            [
+                "Inside 0.0.0.0:8080 Tcp -> 80",
+                "Inside 127.0.0.1:53 Udp -> 53",
+                "Outside 0.0.0.0:8080 Tcp -> 80",
+                "Outside 127.0.0.1:53 Udp -> 53",
+            ]
+        );
+    }
+}

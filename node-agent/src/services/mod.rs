@@ -1,0 +1,91 @@
+//! Services on this node: which packets go where, and what cluster DNS answers.
+//!
+//! [`objects`] holds the Services and EndpointSlices of the cluster. [`routes`] decides where the traffic of one Service
+//! goes, [`host_ports`] does the same for a pod, and [`table`] says which elements of the kernel's tables change for that. All of it is pure;
+//! [`agent`](crate::agent) watches the API and [`runtime`](crate::runtime) writes the elements.
+
+pub mod host_ports;
+pub mod objects;
+pub mod routes;
+pub mod table;
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+/// Namespace and name of a Service.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ServiceName {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl fmt::Display for ServiceName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}/{}", self.namespace, self.name)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Protocol {
+    Tcp,
+    Udp,
+    Sctp,
+}
+
+impl Protocol {
+    /// Kubernetes' name; TCP if there is none.
+    #[must_use]
+    pub fn parse(text: Option<&str>) -> Self {
+        match text {
+            Some("UDP") => Self::Udp,
+            Some("SCTP") => Self::Sctp,
+            _ => Self::Tcp,
+        }
+    }
+}
+
+/// Where connections come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Origin {
+    /// The pods of this node, and the node itself.
+    Inside,
+    /// Other machines.
+    Outside,
+}
+
+/// What a client connects to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Frontend {
+    pub origin: Origin,
+    /// Unspecified for node ports, which all addresses of the node have.
+    pub address: Ipv4Addr,
+    pub protocol: Protocol,
+    pub port: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Backend {
+    pub address: Ipv4Addr,
+    pub port: u16,
+}
+
+/// How a connection is passed to one of several backends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Balance {
+    pub origin: Origin,
+    pub is_node_port: bool,
+    pub backends: u32,
+    /// How long a client keeps its backend after its last connection.
+    pub affinity_s: Option<u32>,
+    /// The backend sees the node as the client, so that its answers come back through the node.
+    pub hides_client: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Target {
+    /// There is no endpoint.
+    Refuse,
+    /// There are endpoints, but the Service's traffic policy excludes them.
+    Drop,
+    Balance(Balance),
+}

@@ -1,0 +1,134 @@
+use expect_test::{Expect, expect};
+use serde_json::{Value, json};
+
+use super::*;
+
+const NAME: (&str, &str) = ("shop", "web");
+
+/// The routes of a Service on node `a`, as text.
+fn shown((namespace, name): (&str, &str), service: Value, slices: &[Value]) -> String {
+    let name = ServiceName { namespace: namespace.to_owned(), name: name.to_owned() };
+    let slices: Vec<EndpointSlice> =
+        slices.iter().map(|slice| serde_json::from_value(slice.clone()).unwrap()).collect();
+    let dns = |port| Backend { address: Ipv4Addr::new(10, 1, 0, 1), port };
+    let node = NodeView { name: "a".to_owned(), dns: Some((dns(53), dns(5353))) };
+    let routes = routes(&name, &serde_json::from_value(service).unwrap(), slices.iter(), &node);
+    let line = |(frontend, route): (&Frontend, &Route)| {
+        let Frontend { origin, address, protocol, port } = frontend;
+        let backends: Vec<String> = route.backends.iter().map(|to| format!("{}:{}", to.address, to.port)).collect();
+        let mut line = format!("{origin:?} {address}:{port} {protocol:?} -> [{}]", backends.join(" "));
+        let notes = [
+            (route.is_excluded, "excluded".to_owned()),
+            (route.hides_client, "hidden".to_owned()),
+            (route.affinity_s.is_some(), format!("sticky {}", route.affinity_s.unwrap_or(0))),
+        ];
+        notes.into_iter().filter(|(applies, _)| *applies).for_each(|(_, note)| line.push_str(&format!(" {note}")));
+        line
+    };
+    routes.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn check(spec: Value, slices: &[Value], expected: &Expect) {
+    expected.assert_eq(&shown(NAME, json!({"spec": spec}), slices));
+}
+
+/// Endpoints by address, node, and conditions.
+fn slice(endpoints: &[(&str, &str, Value)]) -> Value {
+    let endpoint = |(address, node, conditions): &(&str, &str, Value)| json!({"addresses": [address], "nodeName": node, "conditions": conditions});
+    json!({
+        "addressType": "IPv4",
+        "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+        "endpoints": endpoints.iter().map(endpoint).collect::<Vec<_>>(),
+    })
+}
+
+fn two_nodes() -> [Value; 1] {
+    [slice(&[("10.1.0.2", "a", json!({})), ("10.2.0.2", "b", json!({"ready": true}))])]
+}
+
+fn spec(more: Value) -> Value {
+    let mut spec = json!({"clusterIP": "10.96.0.7", "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
+    more.as_object().unwrap().iter().for_each(|(name, value)| spec[name] = value.clone());
+    spec
+}
+
+#[test]
+fn connections_go_to_ready_endpoints() {
+    check(spec(json!({})), &two_nodes(), &expect!["Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080]"]);
+    check(spec(json!({})), &[], &expect!["Inside 10.96.0.7:80 Tcp -> []"]);
+    let ending = ("10.1.0.3", "a", json!({"ready": false, "serving": true, "terminating": true}));
+    let starting = ("10.1.0.4", "a", json!({"ready": false}));
+    let ready = ("10.1.0.2", "a", json!({"ready": true}));
+    check(
+        spec(json!({})),
+        &[slice(&[ending.clone(), starting.clone(), ready])],
+        &expect!["Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080]"],
+    );
+    check(spec(json!({})), &[slice(&[ending, starting])], &expect!["Inside 10.96.0.7:80 Tcp -> [10.1.0.3:8080]"]);
+}
+
+#[test]
+fn headless_and_external_services_have_no_routes() {
+    check(spec(json!({"clusterIP": "None"})), &two_nodes(), &expect![""]);
+    check(json!({"type": "ExternalName", "externalName": "example.org"}), &[], &expect![""]);
+}
+
+#[test]
+fn traffic_policies_choose_endpoints_by_node() {
+    let local = spec(json!({"internalTrafficPolicy": "Local"}));
+    check(local.clone(), &two_nodes(), &expect!["Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080]"]);
+    let elsewhere = [slice(&[("10.2.0.2", "b", json!({}))])];
+    check(local, &elsewhere, &expect!["Inside 10.96.0.7:80 Tcp -> [] excluded"]);
+    let port = json!([{"name": "http", "port": 80, "nodePort": 30080}]);
+    check(
+        spec(json!({"ports": port, "externalTrafficPolicy": "Local", "externalIPs": ["192.0.2.9"]})),
+        &two_nodes(),
+        &expect![[r#"
+            Inside 0.0.0.0:30080 Tcp -> [10.1.0.2:8080 10.2.0.2:8080]
+            Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080]
+            Inside 192.0.2.9:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080]
+            Outside 0.0.0.0:30080 Tcp -> [10.1.0.2:8080]
+            Outside 192.0.2.9:80 Tcp -> [10.1.0.2:8080]"#]],
+    );
+}
+
+#[test]
+fn a_load_balancer_is_reached_at_its_address() {
+    let service = json!({
+        "spec": spec(json!({"type": "LoadBalancer", "sessionAffinity": "ClientIP"})),
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"ip": "192.0.2.2", "ipMode": "Proxy"}]}},
+    });
+    expect![[r#"
+        Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080] sticky 10800
+        Inside 192.0.2.1:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080] sticky 10800
+        Outside 192.0.2.1:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080] hidden sticky 10800"#]]
+    .assert_eq(&shown(NAME, service, &two_nodes()));
+}
+
+#[test]
+fn only_the_api_server_may_be_at_a_loopback_address() {
+    let service = json!({"spec": spec(json!({}))});
+    let slices = [slice(&[("127.0.0.1", "a", json!({}))])];
+    expect!["Inside 10.96.0.7:80 Tcp -> []"].assert_eq(&shown(NAME, service.clone(), &slices));
+    expect!["Inside 10.96.0.7:80 Tcp -> [127.0.0.1:8080]"].assert_eq(&shown(
+        ("default", "kubernetes"),
+        service,
+        &slices,
+    ));
+}
+
+#[test]
+fn the_node_answers_for_cluster_dns_unless_pods_do() {
+    let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53}]);
+    let own = json!({"spec": {"clusterIP": "10.96.0.10", "ports": ports}});
+    let name = super::super::objects::CLUSTER_DNS;
+    expect![[r#"
+        Inside 10.96.0.10:53 Tcp -> [10.1.0.1:5353]
+        Inside 10.96.0.10:53 Udp -> [10.1.0.1:53]"#]]
+    .assert_eq(&shown(name, own, &[]));
+    let other = json!({"spec": {"clusterIP": "10.96.0.10", "selector": {"k8s-app": "kube-dns"}, "ports": ports}});
+    expect![[r#"
+        Inside 10.96.0.10:53 Tcp -> []
+        Inside 10.96.0.10:53 Udp -> []"#]]
+    .assert_eq(&shown(name, other, &[]));
+}

@@ -1,0 +1,140 @@
+//! The elements of the kernel's tables, and their changes when a Service changes.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+
+use super::routes::{Owner, Route};
+use super::{Backend, Balance, Frontend, Origin, ServiceName, Target};
+
+/// One element of a table in the kernel. It is replaced, never changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Element {
+    /// What happens to the connections to a frontend.
+    Frontend(Frontend, Target),
+    /// One of the frontend's backends, by which it is chosen.
+    Choice(Frontend, u32, Backend),
+    /// By which a client's last backend is known to exist still. The same for all origins.
+    Member(Frontend, Backend),
+    /// An address of a Service, all other ports of which are refused.
+    ServiceAddress(Ipv4Addr),
+    /// The address of a pod on this node, which may reach itself through a Service.
+    OwnPod(Ipv4Addr),
+}
+
+/// Elements to remove first, and then to add, at once.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Changes {
+    pub removed: Vec<Element>,
+    pub added: Vec<Element>,
+}
+
+impl Changes {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.added.is_empty()
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Table {
+    services: HashMap<ServiceName, BTreeMap<Frontend, Route>>,
+    /// Services may claim the same external address and port. The first by name has it.
+    claims: HashMap<Frontend, BTreeSet<ServiceName>>,
+    /// How many frontends need an element.
+    uses: HashMap<Element, u32>,
+}
+
+impl Table {
+    /// Replaces the routes of some Services, and returns what changes.
+    pub fn update(&mut self, services: impl IntoIterator<Item = (ServiceName, BTreeMap<Frontend, Route>)>) -> Changes {
+        // Whether an element was there before.
+        let mut touched: BTreeMap<Element, bool> = BTreeMap::new();
+        for (name, routes) in services {
+            let old = self.services.get(&name).into_iter().flat_map(BTreeMap::keys);
+            let frontends: BTreeSet<Frontend> = old.chain(routes.keys()).copied().collect();
+            let before: Vec<Vec<Element>> = frontends.iter().map(|frontend| self.elements_of(frontend)).collect();
+            for frontend in &frontends {
+                let claims = self.claims.entry(*frontend).or_default();
+                if routes.contains_key(frontend) {
+                    claims.insert(name.clone())
+                } else {
+                    claims.remove(&name)
+                };
+                if claims.is_empty() {
+                    self.claims.remove(frontend);
+                }
+            }
+            match routes.is_empty() {
+                true => self.services.remove(&name),
+                false => self.services.insert(name, routes),
+            };
+            for (frontend, before) in frontends.iter().zip(before) {
+                let after = self.elements_of(frontend);
+                for element in after {
+                    let uses = self.uses.entry(element).or_default();
+                    touched.entry(element).or_insert(*uses > 0);
+                    *uses += 1;
+                }
+                for element in before {
+                    touched.entry(element).or_insert(true);
+                    let uses = self.uses.get_mut(&element).expect("invariant: elements in use are counted");
+                    *uses -= 1;
+                    if *uses == 0 {
+                        self.uses.remove(&element);
+                    }
+                }
+            }
+        }
+        let mut changes = Changes::default();
+        for (element, was_there) in touched {
+            match (was_there, self.uses.contains_key(&element)) {
+                (true, false) => changes.removed.push(element),
+                (false, true) => changes.added.push(element),
+                _ => {}
+            }
+        }
+        changes
+    }
+
+    /// Everything that the kernel should have.
+    #[must_use]
+    pub fn elements(&self) -> Vec<Element> {
+        let mut elements: Vec<Element> = self.uses.keys().copied().collect();
+        elements.sort_unstable();
+        elements
+    }
+
+    fn elements_of(&self, frontend: &Frontend) -> Vec<Element> {
+        let owner = self.claims.get(frontend).and_then(BTreeSet::first);
+        let route = owner.and_then(|owner| self.services.get(owner)?.get(frontend));
+        route.map(|route| elements(*frontend, route)).unwrap_or_default()
+    }
+}
+
+fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
+    let is_node_port = frontend.address.is_unspecified();
+    let target = match u32::try_from(route.backends.len()).unwrap_or(u32::MAX) {
+        0 if route.is_excluded => Target::Drop,
+        0 => Target::Refuse,
+        backends => Target::Balance(Balance {
+            origin: frontend.origin,
+            is_node_port,
+            backends,
+            affinity_s: route.affinity_s,
+            hides_client: route.hides_client,
+        }),
+    };
+    let mut out = vec![Element::Frontend(frontend, target)];
+    out.extend((0..).zip(&route.backends).map(|(index, backend)| Element::Choice(frontend, index, *backend)));
+    if route.affinity_s.is_some() {
+        let of_all = Frontend { origin: Origin::Inside, ..frontend };
+        out.extend(route.backends.iter().map(|backend| Element::Member(of_all, *backend)));
+    }
+    out.extend((route.owner == Owner::Service).then_some(Element::ServiceAddress(frontend.address)));
+    let pods: BTreeSet<Ipv4Addr> = route.local.iter().map(|backend| backend.address).collect();
+    out.extend(pods.into_iter().map(Element::OwnPod));
+    out
+}
+
+#[cfg(test)]
+mod tests;

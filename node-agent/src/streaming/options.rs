@@ -1,0 +1,86 @@
+//! What a client asks for, from the query that the API server sends to a kubelet.
+
+/// The streams of an exec or attach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamOptions {
+    pub stdin: bool,
+    pub stdout: bool,
+    pub stderr: bool,
+    pub tty: bool,
+}
+
+impl StreamOptions {
+    /// # Errors
+    /// Worded as by the kubelet.
+    pub fn parse(query: &[(String, String)]) -> Result<Self, String> {
+        let is_set =
+            |name: &str| query.iter().any(|(key, value)| key == name && matches!(value.as_str(), "1" | "true"));
+        let tty = is_set("tty");
+        // A terminal has one output.
+        let options = Self { stdin: is_set("input"), stdout: is_set("output"), stderr: is_set("error") && !tty, tty };
+        if !options.stdin && !options.stdout && !options.stderr {
+            return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
+        }
+        Ok(options)
+    }
+}
+
+/// The command of an exec.
+pub fn command(query: &[(String, String)]) -> Vec<String> {
+    query.iter().filter(|(key, _)| key == "command").map(|(_, value)| value.clone()).collect()
+}
+
+/// The ports of a port-forward whose protocol has a fixed number of channels.
+///
+/// # Errors
+/// Worded as by the kubelet.
+pub fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
+    let lists: Vec<&str> = query.iter().filter(|(key, _)| key == "port").map(|(_, value)| value.as_str()).collect();
+    if lists.is_empty() {
+        return Err("query parameter \"port\" is required".to_owned());
+    }
+    lists.iter().flat_map(|list| list.split(',')).map(port).collect()
+}
+
+/// # Errors
+/// Worded as by the kubelet.
+pub fn port(text: &str) -> Result<u16, String> {
+    match text.parse() {
+        Ok(0) => Err(format!("port {text:?} must be > 0")),
+        Ok(port) => Ok(port),
+        Err(_) => Err(format!("unable to parse {text:?} as a port")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query(text: &str) -> Vec<(String, String)> {
+        text.split('&').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect()
+    }
+
+    #[test]
+    fn streams_are_parsed() {
+        let parse = |text| StreamOptions::parse(&query(text)).map(|o| (o.stdin, o.stdout, o.stderr, o.tty));
+        assert_eq!(parse("input=1&output=1&error=1"), Ok((true, true, true, false)));
+        assert_eq!(parse("output=1&error=1&tty=1"), Ok((false, true, false, true)));
+        assert_eq!(parse("error=1&tty=1"), Err("you must specify at least 1 of stdin, stdout, stderr".to_owned()));
+        assert_eq!(command(&query("command=sh&output=1&command=-c")), ["sh", "-c"]);
+    }
+
+    #[test]
+    fn ports_are_parsed() {
+        let table = [
+            ("port=80", Ok(vec![80])),
+            ("port=80,443&port=8080", Ok(vec![80, 443, 8080])),
+            ("tty=1", Err("query parameter \"port\" is required")),
+            ("port=", Err("unable to parse \"\" as a port")),
+            ("port=0", Err("port \"0\" must be > 0")),
+            ("port=65536", Err("unable to parse \"65536\" as a port")),
+        ];
+        for (text, expected) in table {
+            assert_eq!(ports(&query(text)), expected.map_err(str::to_owned), "{text}");
+        }
+    }
+}

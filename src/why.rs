@@ -1,0 +1,44 @@
+//! `kontiki why`: explains where the scheduler can place a pod.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow};
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_control::scheduler::explain::explain;
+use kontiki_control::scheduler::io::read_cluster;
+use kube::api::Api;
+
+use crate::{kubeconfig, net};
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    /// Name of the pod.
+    pod: String,
+    /// The pod's namespace.
+    #[arg(short, long, default_value = "default")]
+    namespace: String,
+    /// A kubeconfig that may read the whole cluster [default: KUBECONFIG, else that of a server on this machine].
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    net::current_thread()?.block_on(async {
+        let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
+        let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
+        let pods = Api::<Pod>::namespaced(client.clone(), &arguments.namespace);
+        let pod = pods.get(&arguments.pod).await.map_err(plain)?;
+        let mut cluster = read_cluster(&client).await.map_err(plain)?;
+        println!("{}", explain(&mut cluster, &pod));
+        Ok(())
+    })
+}
+
+/// Only the API server's message, without the whole Status.
+fn plain(error: kube::Error) -> anyhow::Error {
+    match error {
+        kube::Error::Api(status) => anyhow!(status.message),
+        other => other.into(),
+    }
+}

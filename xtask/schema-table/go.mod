@@ -1,0 +1,3 @@
+module kontiki/schema-table
+
+go 1.24
