@@ -48,14 +48,15 @@ fn machines_join_with_the_printed_commands() {
     });
     second.spawn("server", &lines[0]);
     // The machines share the disk of this one, which may be almost full.
-    third.spawn("agent", &format!("{} --eviction-hard 'memory.available<100Mi'", lines[1]));
+    let agent = format!("{} --eviction-hard 'memory.available<100Mi'", lines[1]);
+    third.spawn("agent", &agent);
     await_output(first, &format!("{KUBECTL} get nodes --no-headers"), |out| {
         out.contains("third") && out.contains(" Ready")
     });
     await_output(second, &format!("{ETCDCTL} member list"), |out| out.matches(", started, ").count() == 2);
     await_output(second, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
     a_pod_runs(first, third, &image);
-    second.spawn("agent", &lines[1]);
+    second.spawn("agent", &agent);
     pods_of_both_agents_reach_each_other(first, [second, third], &image);
     unauthenticated_clients_are_rejected(first);
     secrets_are_private_and_not_logged(&machines, &lines);

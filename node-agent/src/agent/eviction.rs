@@ -61,6 +61,7 @@ impl Evictor {
             }
             if stopping.is_empty() {
                 let shortages = self.shortages().await;
+                self.log_new(&shortages);
                 let found = shortages.iter().map(|shortage| shortage.resource.pressure());
                 self.publish(observed.observe(found, Timestamp::now()));
                 if let Some(shortage) = shortages.first() {
@@ -107,6 +108,16 @@ impl Evictor {
         let data_dir = self.config.data_dir.clone();
         let availability = Availability { image_dir: data_dir.join("images"), data_dir };
         self.config.eviction_hard.shortages(&availability.observe(self.usage.accounting()))
+    }
+
+    /// Logs the shortages that the Node does not report yet.
+    fn log_new(&self, shortages: &[Shortage]) {
+        for Shortage { resource, threshold, available } in shortages {
+            if !self.pressures.borrow().contains(&resource.pressure()) {
+                let resource = resource.name();
+                tracing::warn!(resource, available, threshold, "below --eviction-hard: rejecting and evicting pods");
+            }
+        }
     }
 
     fn publish(&self, current: Vec<Pressure>) {
