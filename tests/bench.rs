@@ -35,7 +35,13 @@ const LOADS: [&str; 14] = [
 
 fn bench(words: &[&str]) -> Value {
     let output = succeed(Command::new(KONTIKI).arg("bench").args(words));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}:\n{}", text(&output.stdout)))
+    let mut results: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}:\n{}", text(&output.stdout)));
+    // Thousands of timestamps would bury the message of a failed assertion.
+    for trial in results["failovers"].as_array_mut().into_iter().flatten() {
+        trial["acknowledged_at_ms"].take();
+    }
+    results
 }
 
 /// Checks that every run completed operations without errors.
@@ -87,7 +93,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
     assert_eq!(left, ["report"], "the members' directories are removed");
 }
 
-/// In parallel, since both mostly wait.
+/// One fault at a time: two debug clusters under load starve each other, and elect leaders for no reason.
 #[test]
 fn partitions_and_disk_stalls_run_on_kontiki_and_etcd() {
     let etcd = client("etcd").display().to_string();
@@ -100,10 +106,7 @@ fn partitions_and_disk_stalls_run_on_kontiki_and_etcd() {
         assert!(servers.len() == 2 && servers.iter().all(|server| server["only_for"].is_string()), "{servers:?}");
         results["failovers"].as_array().unwrap().clone()
     };
-    let [partitions, stalls] = std::thread::scope(|scope| {
-        let both = ["leader-partition", "leader-disk"].map(|load| scope.spawn(move || fail(load)));
-        both.map(|trials| trials.join().unwrap())
-    });
+    let [partitions, stalls] = ["leader-partition", "leader-disk"].map(fail);
     assert_eq!((partitions.len(), stalls.len()), (2, 2));
     for trial in partitions.iter().chain(&stalls) {
         assert!(trial["acknowledged"].as_u64().unwrap() > 100, "{trial:#}");

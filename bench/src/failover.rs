@@ -145,15 +145,30 @@ pub async fn trial(server: &mut Server, fault: Fault, round: u32) -> Result<Tria
     let (requests, events) = watch(&connections[0], &prefix).await?;
     let watcher = tokio::spawn(note_events(events, prefix.clone(), seen.clone()));
     let steady = put_through(server, &connections, &prefix, leader, fault, &seen).await?;
-    let (_, led_by) = server.own_and_leader(survivors[0]).await?;
+    let new_leader = is_replaced(server, survivors[0], leader_id, fault).await?;
     restore(server, leader, fault).await?;
     let stored = stored_keys(&connections[0], &prefix).await?;
     await_events(&seen, &stored).await;
     drop(requests);
     watcher.abort();
     let seen = seen.lock();
-    let new_leader = led_by != 0 && led_by != leader_id;
     Ok(Trial { new_leader, ..seen.judge(server.name(), fault, round, steady, &stored) })
+}
+
+/// Whether the survivor follows a new leader. An election may be in progress, so this waits for up to [`AFTER`].
+async fn is_replaced(server: &Server, survivor: usize, old_leader: u64, fault: Fault) -> Result<bool> {
+    let deadline = Instant::now() + AFTER;
+    loop {
+        let (_, leader) = server.own_and_leader(survivor).await?;
+        if leader != 0 && leader != old_leader {
+            return Ok(true);
+        }
+        // A leader can outlast a stalled disk, but none of the other faults.
+        if (leader == old_leader && fault == Fault::Disk) || Instant::now() >= deadline {
+            return Ok(false);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Injects the fault, and returns the tasks of faults that end by themselves.
