@@ -124,7 +124,7 @@ impl ControlPlane {
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
-        let client = http.in_process_client(User { name: "kontiki:embedder".to_owned(), groups });
+        let client = http.in_process_client(User::new("kontiki:embedder", groups));
         tasks.spawn(http.clone().watch_availability());
         tasks.spawn(http.clone().serve(listener, Arc::new(tls), shutdown.clone()));
         tasks.spawn(definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));

@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn update(plugin: &dyn Plugin, user: &str, subresource: &str, signer: &str, status: &Value) -> Option<String> {
-        let user = User { name: user.to_owned(), groups: Vec::new() };
+        let user = User::new(user, Vec::new());
         let old = json!({"spec": {"signerName": signer}});
         let write = Attributes {
             operation: Operation::Update,

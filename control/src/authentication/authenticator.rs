@@ -6,6 +6,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::json_fields::text;
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use rustls_pki_types::CertificateDer;
@@ -36,8 +37,24 @@ impl Credentials {
     /// The user; `None` if the token's account or bound object was deleted or replaced. `find` looks up an object by
     /// resource, namespace (empty for cluster scope) and name.
     pub fn user(&self, now_s: u64, find: impl Fn(&str, &str, &str) -> Option<Value>) -> Option<User> {
-        let objects_exist = self.token.as_ref().is_none_or(|claims| objects_exist(claims, now_s, find));
-        objects_exist.then(|| User { name: self.name.clone(), groups: self.groups.clone() })
+        let mut user = User::new(&self.name, self.groups.clone());
+        let Some(claims) = &self.token else { return Some(user) };
+        user.uid.clone_from(&claims.service_account_uid);
+        for RequiredObject { resource, namespace, name, uid } in claims.objects() {
+            // Another server's clock set the end of the pod's grace period.
+            let skew_s = if resource == "pods" { limits::TOKEN_CLOCK_SKEW_S } else { 0 };
+            let is_valid = |object: &Value| meta(object, "uid") == uid && !is_deleted(object, now_s, skew_s);
+            let object = find(resource, namespace, name).filter(is_valid)?;
+            let extra: &[(&str, &str)] = match resource {
+                "pods" => &[("pod-name", name), ("pod-uid", uid), ("node-name", text(&object, "/spec/nodeName"))],
+                "nodes" => &[("node-name", name), ("node-uid", uid)],
+                _ => &[],
+            };
+            for (key, value) in extra.iter().filter(|(_, value)| !value.is_empty()) {
+                user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![(*value).to_owned()]);
+            }
+        }
+        Some(user)
     }
 }
 
@@ -72,19 +89,9 @@ impl Authenticator {
     /// Verifies a ServiceAccount token and ignores its audience. 401 as above.
     pub fn read_token(&self, token: &str, now_s: u64) -> Result<Credentials, ApiError> {
         let claims = self.signing_key.verify(token, now_s)?;
-        let User { name, groups } = service_account(&claims.namespace, &claims.service_account);
+        let User { name, groups, .. } = service_account(&claims.namespace, &claims.service_account);
         Ok(Credentials { name, groups, token: Some(claims) })
     }
-}
-
-/// Whether a token's account and bound object still exist, with the uids in the claims.
-fn objects_exist(claims: &Claims, now_s: u64, find: impl Fn(&str, &str, &str) -> Option<Value>) -> bool {
-    claims.objects().all(|RequiredObject { resource, namespace, name, uid }| {
-        // Another server's clock set the end of the pod's grace period.
-        let skew_s = if resource == "pods" { limits::TOKEN_CLOCK_SKEW_S } else { 0 };
-        let found = find(resource, namespace, name);
-        found.is_some_and(|object| meta(&object, "uid") == uid && !is_deleted(&object, now_s, skew_s))
-    })
 }
 
 /// Whether `deletionTimestamp` (for a pod: the end of its grace period) has passed.

@@ -149,7 +149,7 @@ impl Provider {
             .flat_map(|mapping| texts(&claims[mapping.claim.as_str()]).map(move |group| prefixed(mapping, group)))
             .collect();
         all.push(AUTHENTICATED.to_owned());
-        Ok(User { name: prefixed(username, name), groups: all })
+        Ok(User::new(prefixed(username, name), all))
     }
 }
 

@@ -23,17 +23,7 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
     if audiences.is_empty() {
         return error("the token is not valid for the requested audiences");
     }
-    let mut info = json!({"username": user.name, "groups": user.groups});
-    if let Some(claims) = claims {
-        info["uid"] = claims.service_account_uid.as_str().into();
-    }
-    if let Some(bound) = claims.and_then(|claims| claims.bound.as_ref()).filter(|bound| bound.kind == "pod") {
-        info["extra"] = json!({
-            "authentication.kubernetes.io/pod-name": [bound.name],
-            "authentication.kubernetes.io/pod-uid": [bound.uid],
-        });
-    }
-    json!({"authenticated": true, "user": info, "audiences": audiences})
+    json!({"authenticated": true, "user": user.info(), "audiences": audiences})
 }
 
 #[cfg(test)]
@@ -54,11 +44,15 @@ mod tests {
         };
         let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
         let status = |spec: Value, objects_exist: bool| {
-            super::status(&spec, &credentials, objects_exist.then(|| user("robot", &[])))
+            super::status(
+                &spec,
+                &credentials,
+                objects_exist.then(|| User { uid: "sa-1".to_owned(), ..user("robot", &[]) }),
+            )
         };
         let good = status(json!({}), true);
         assert_eq!((&good["authenticated"], &good["audiences"]), (&json!(true), &json!([ISSUER])));
-        assert_eq!(good["user"], json!({"username": "robot", "uid": "sa-1", "groups": []}));
+        assert_eq!(good["user"], json!({"username": "robot", "uid": "sa-1"}));
         assert_eq!(status(json!({"audiences": ["vault", "bank"]}), true)["audiences"], json!(["vault"]));
         for refused in [status(json!({"audiences": ["bank"]}), true), status(json!({}), false)] {
             assert!(refused["error"].is_string() && refused["authenticated"].is_null(), "{refused}");

@@ -42,17 +42,15 @@ pub fn of_node(node_name: &str) -> String {
 
 #[must_use]
 pub fn service_account(namespace: &str, name: &str) -> User {
-    User {
-        name: format!("system:serviceaccount:{namespace}:{name}"),
-        groups: vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}"), AUTHENTICATED.to_owned()],
-    }
+    let groups = vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}"), AUTHENTICATED.to_owned()];
+    User::new(format!("system:serviceaccount:{namespace}:{name}"), groups)
 }
 
 /// The user of a control-plane component: `system:kube-…`, or the service account of a controller.
 #[must_use]
 pub fn component(name: &str) -> User {
     if name.starts_with("system:") {
-        return User { name: name.to_owned(), groups: vec![AUTHENTICATED.to_owned()] };
+        return User::new(name, vec![AUTHENTICATED.to_owned()]);
     }
     service_account("kube-system", name)
 }

@@ -137,7 +137,7 @@ pub(crate) mod testing {
     }
 
     pub(crate) fn user(name: &str, groups: &[&str]) -> User {
-        User { name: name.to_owned(), groups: groups.iter().map(|g| (*g).to_owned()).collect() }
+        User::new(name, groups.iter().map(|g| (*g).to_owned()).collect())
     }
 }
 

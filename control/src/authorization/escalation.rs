@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn attempt_update(group: &str, resource: &str, old: Option<&Value>, object: &Value) -> Option<String> {
-        let user = User { name: "ann".to_owned(), groups: vec![group.to_owned()] };
+        let user = User::new("ann", vec![group.to_owned()]);
         let write = Attributes {
             operation: if old.is_some() { Operation::Update } else { Operation::Create },
             kind: kind(GROUP, resource),

@@ -3,6 +3,7 @@
 use http::HeaderMap;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
+use percent_encoding::percent_decode_str;
 
 use super::{Attributes, ResourceRequest};
 use crate::authentication::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
@@ -18,7 +19,7 @@ pub struct Impersonation {
 impl Impersonation {
     /// The requests for which the caller must be authorized.
     pub fn requests(&self) -> impl Iterator<Item = Attributes<'_>> {
-        self.parts.iter().map(|(resource, namespace, name)| {
+        let parts = self.parts.iter().map(|(resource, namespace, name)| {
             let group = if *resource == "uids" { "authentication.k8s.io" } else { "" };
             Attributes::Resource(ResourceRequest {
                 verb: "impersonate",
@@ -28,7 +29,18 @@ impl Impersonation {
                 name,
                 ..ResourceRequest::default()
             })
-        })
+        });
+        let extra = self.user.extra.iter().flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
+        parts.chain(extra.map(|(subresource, name)| {
+            Attributes::Resource(ResourceRequest {
+                verb: "impersonate",
+                group: "authentication.k8s.io",
+                resource: "userextras",
+                subresource,
+                name,
+                ..ResourceRequest::default()
+            })
+        }))
     }
 }
 
@@ -42,7 +54,7 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
     };
     let (requested_groups, uid) = (values("impersonate-group"), values("impersonate-uid"));
     let Some(name) = values("impersonate-user").into_iter().next() else {
-        let is_partial = headers.contains_key("impersonate-group") || headers.contains_key("impersonate-uid");
+        let is_partial = headers.keys().any(|header| header.as_str().starts_with("impersonate-"));
         let error = || ApiError::bad_request("requested groups or uid without impersonating a user");
         return if is_partial { Err(error()) } else { Ok(None) };
     };
@@ -52,7 +64,7 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
         None => ("users", String::new(), name.clone()),
     }];
     parts.extend(requested_groups.iter().map(|group| ("groups", String::new(), group.clone())));
-    parts.extend(uid.into_iter().map(|uid| ("uids", String::new(), uid)));
+    parts.extend(uid.iter().map(|uid| ("uids", String::new(), uid.clone())));
     let mut groups = match account {
         Some((namespace, account)) if requested_groups.is_empty() => service_account(namespace, account).groups,
         _ => requested_groups,
@@ -61,7 +73,12 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
     if !groups.iter().any(|group| group == everyone) {
         groups.push(everyone.to_owned());
     }
-    Ok(Some(Impersonation { user: User { name, groups }, parts }))
+    let extra = headers.keys().filter_map(|header| {
+        let key = header.as_str().strip_prefix("impersonate-extra-")?;
+        Some((percent_decode_str(key).decode_utf8_lossy().into_owned(), values(header.as_str())))
+    });
+    let user = User { name, groups, uid: uid.into_iter().next().unwrap_or_default(), extra: extra.collect() };
+    Ok(Some(Impersonation { user, parts }))
 }
 
 #[cfg(test)]
@@ -78,10 +95,7 @@ mod tests {
     #[test]
     fn user_and_groups_are_authorized_separately() {
         let wish = read(&[("impersonate-user", "bob"), ("impersonate-group", "dev")]).unwrap().unwrap();
-        assert_eq!(
-            wish.user,
-            User { name: "bob".to_owned(), groups: vec!["dev".to_owned(), AUTHENTICATED.to_owned()] }
-        );
+        assert_eq!(wish.user, User::new("bob", vec!["dev".to_owned(), AUTHENTICATED.to_owned()]));
         let asked = wish.requests().map(|request| match request {
             Attributes::Resource(r) => format!("{} {} {}", r.verb, r.resource, r.name),
             Attributes::Path { .. } => unreachable!(),
@@ -99,5 +113,14 @@ mod tests {
     fn groups_require_a_user() {
         assert_eq!(read(&[("impersonate-group", "system:masters")]).unwrap_err().code, 400);
         assert_eq!(read(&[]).unwrap(), None);
+    }
+
+    #[test]
+    fn extra_values_need_their_own_permission() {
+        let headers = [("impersonate-user", "bob"), ("impersonate-extra-example.com%2fscope", "view")];
+        let impersonation = read(&headers).unwrap().unwrap();
+        assert_eq!(impersonation.user.extra["example.com/scope"], ["view"]);
+        let Some(Attributes::Resource(last)) = impersonation.requests().last() else { panic!("no request") };
+        assert_eq!((last.full_resource().as_str(), last.name), ("userextras/example.com/scope", "view"));
     }
 }

@@ -230,7 +230,7 @@ mod tests {
             ],
         );
         let count = |name: &str, group: &str, namespace| {
-            let user = User { name: name.to_owned(), groups: vec![group.to_owned()] };
+            let user = User::new(name, vec![group.to_owned()]);
             policy.rules(&user, namespace).count()
         };
         assert_eq!([count("ann", "", "team"), count("ann", "", "third"), count("ann", "", "")], [1, 0, 0]);

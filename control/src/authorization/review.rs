@@ -91,7 +91,11 @@ fn invalid(error: &FieldError) -> ApiError {
 /// 422 without user and group.
 pub fn subject(spec: &Value) -> Result<User, ApiError> {
     let names = |list: &[Value]| list.iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    let user = User { name: text(spec, "/user").to_owned(), groups: names(items(spec, "/groups")) };
+    let user = User {
+        uid: text(spec, "/uid").to_owned(),
+        extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
+        ..User::new(text(spec, "/user"), names(items(spec, "/groups")))
+    };
     if user.name.is_empty() && user.groups.is_empty() {
         let error = FieldError::invalid("spec.user", &"".into(), "at least one of user or group must be specified");
         return Err(invalid(&error));

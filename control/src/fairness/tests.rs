@@ -55,7 +55,7 @@ fn requests_are_classified_like_upstream() {
         ),
         ("ada", &["system:authenticated"], &pods, Some(Level::GlobalDefault)),
     ] {
-        let user = User { name: name.to_owned(), groups: groups.iter().map(|g| (*g).to_owned()).collect() };
+        let user = User::new(name, groups.iter().map(|g| (*g).to_owned()).collect());
         assert_eq!(classify(&user, request).map(|flow| flow.level), expected, "{name} {request:?}");
     }
 }

@@ -112,7 +112,7 @@ pub async fn compact_history(storage: &Storage, term: &CancellationToken) {
 
 /// Its writes bypass authorization, so it needs no group.
 fn system() -> User {
-    User { name: APISERVER.into(), groups: Vec::new() }
+    User::new(APISERVER, Vec::new())
 }
 
 async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), ApiError> {

@@ -63,7 +63,7 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
 }
 
 fn system() -> WriteOptions {
-    let user = User { name: APISERVER.to_owned(), groups: Vec::new() };
+    let user = User::new(APISERVER, Vec::new());
     WriteOptions::of(user)
 }
 

@@ -10,6 +10,7 @@ mod catalog;
 mod columns;
 mod definition;
 mod strategy;
+mod user;
 
 // One folder per API group.
 pub mod admissionregistration;
@@ -61,6 +62,7 @@ pub use columns::{
 pub use definition::{Kind, Subresource};
 pub use pod_network::PodNetwork;
 pub use strategy::Strategy;
+pub use user::User;
 
 /// What a verb needs to know about a request besides the object. The HTTP edge supplies time and random values.
 #[derive(Clone, Debug)]
@@ -72,13 +74,6 @@ pub struct Context {
     /// Random suffix for `generateName`, five characters.
     pub name_suffix: String,
     pub user: User,
-}
-
-/// An authenticated identity.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct User {
-    pub name: String,
-    pub groups: Vec<String>,
 }
 
 /// Ranges that addresses and ports are allocated from.

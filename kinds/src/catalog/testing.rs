@@ -20,7 +20,7 @@ pub(crate) fn context() -> Context {
         now: NOW.to_owned(),
         uid: "0f8fad5b-d9cb-469f-a165-70867728950e".to_owned(),
         name_suffix: "x7k2p".to_owned(),
-        user: User { name: "admin".to_owned(), groups: Vec::new() },
+        user: User::new("admin", Vec::new()),
     }
 }
 

@@ -174,7 +174,7 @@ pub mod testing {
             now: "2026-01-31T12:00:00Z".into(),
             uid: "6f1b1f6e-0000-4000-8000-000000000001".into(),
             name_suffix: "x7k2p".into(),
-            user: User { name: "admin".into(), groups: vec![] },
+            user: User::new("admin", vec![]),
         }
     }
 

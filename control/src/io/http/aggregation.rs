@@ -12,6 +12,7 @@ use kontiki_kinds::catalog::json_fields::{flag, items, text};
 use kontiki_kinds::catalog::{Context, User, kind};
 use kontiki_kinds::verbs::{Target, group_version, meta};
 use kontiki_schema::status::ApiError;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::outgoing::Destination;
@@ -76,10 +77,7 @@ impl HttpServer {
     async fn list_resources(&self, service: &Value, group: &str, version: &str) -> Result<Value, String> {
         let path = format!("/apis/{}", group_version(group, version));
         let mut request = Request::get(path).body(Body::empty()).map_err(|error| error.to_string())?;
-        name_user(
-            request.headers_mut(),
-            &User { name: APISERVER.to_owned(), groups: vec!["system:masters".to_owned()] },
-        );
+        name_user(request.headers_mut(), &User::new(APISERVER, vec!["system:masters".to_owned()]));
         let response = self.send_out(&destination(service)?, request).await?;
         let status = response.status();
         let limited = Limited::new(response.into_body(), limits::REQUEST_BODY_SIZE_MAX);
@@ -121,10 +119,8 @@ impl HttpServer {
             return Ok(());
         }
         let key = ObjectKey { kind: kind(GROUP, "apiservices"), namespace: None, name: meta(service, "name") };
-        let options = WriteOptions {
-            subresource: "status".to_owned(),
-            ..WriteOptions::of(User { name: APISERVER.to_owned(), groups: Vec::new() })
-        };
+        let options =
+            WriteOptions { subresource: "status".to_owned(), ..WriteOptions::of(User::new(APISERVER, Vec::new())) };
         let edit = |old: &Value, ctx: &Context| {
             let mut new = old.clone();
             new["status"] = json!({"conditions": [{
@@ -144,7 +140,7 @@ fn destination(service: &Value) -> Result<Destination, String> {
 
 /// Replaces the headers that name the user. A client must not choose them.
 fn name_user(headers: &mut HeaderMap, user: &User) {
-    let is_ours = |name: &HeaderName| name.as_str().starts_with("x-remote-");
+    let is_ours = |name: &HeaderName| ["x-remote-", "impersonate-"].iter().any(|ours| name.as_str().starts_with(ours));
     let sent: Vec<HeaderName> = headers.keys().filter(|name| is_ours(name)).cloned().collect();
     sent.iter().for_each(|name| drop(headers.remove(name)));
     if let Ok(name) = HeaderValue::from_str(&user.name) {
@@ -152,6 +148,13 @@ fn name_user(headers: &mut HeaderMap, user: &User) {
     }
     for group in user.groups.iter().filter_map(|group| HeaderValue::from_str(group).ok()) {
         headers.append("x-remote-group", group);
+    }
+    for (key, values) in &user.extra {
+        let name = format!("x-remote-extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
+        let Ok(name) = HeaderName::try_from(name) else { continue };
+        for value in values.iter().filter_map(|value| HeaderValue::from_str(value).ok()) {
+            headers.append(&name, value);
+        }
     }
 }
 
@@ -203,7 +206,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("x-remote-user", HeaderValue::from_static("root"));
         headers.insert("x-remote-extra-a", HeaderValue::from_static("b"));
-        name_user(&mut headers, &User { name: "ann".to_owned(), groups: vec!["dev".to_owned()] });
+        name_user(&mut headers, &User::new("ann", vec!["dev".to_owned()]));
         assert_eq!(
             (headers.len(), &headers["x-remote-user"], &headers["x-remote-group"]),
             (2, &HeaderValue::from_static("ann"), &HeaderValue::from_static("dev"))

@@ -20,8 +20,7 @@ impl HttpServer {
         let spec = &review["spec"];
         let (kind, status) = match (path.group.as_str(), path.resource.as_str(), path.namespace.as_deref()) {
             ("authentication.k8s.io", "selfsubjectreviews", None) => {
-                let info = json!({"username": call.user.name, "groups": call.user.groups});
-                ("SelfSubjectReview", json!({"userInfo": info}))
+                ("SelfSubjectReview", json!({"userInfo": call.user.info()}))
             }
             ("authentication.k8s.io", "tokenreviews", None) => ("TokenReview", self.review_token(spec).await?),
             ("authorization.k8s.io", "selfsubjectaccessreviews", None) => {

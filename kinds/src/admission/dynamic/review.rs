@@ -38,7 +38,7 @@ pub fn request(write: &Attributes<'_>, uid: &str) -> Value {
         "name": write.name,
         "namespace": write.namespace.unwrap_or_default(),
         "operation": operation(write.operation),
-        "userInfo": {"username": user.name, "groups": user.groups},
+        "userInfo": user.info(),
         "dryRun": write.dry_run,
         "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
     });

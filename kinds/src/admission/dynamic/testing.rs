@@ -32,7 +32,7 @@ impl View for Cluster {
 /// Creates an object `a` in the namespace `default`.
 pub(crate) fn write<T>(group: &str, resource: &str, then: impl FnOnce(&Attributes<'_>) -> T) -> T {
     let kind = kinds().iter().find(|kind| kind.group == group && kind.resource == resource).expect("a built-in kind");
-    let user = User { name: "ann".to_owned(), groups: vec!["dev".to_owned()] };
+    let user = User::new("ann", vec!["dev".to_owned()]);
     then(&Attributes {
         operation: Operation::Create,
         kind,

@@ -57,10 +57,7 @@ impl Strategy for CertificateSigningRequest {
             for field in ["username", "uid", "groups", "extra"] {
                 spec.shift_remove(field);
             }
-            spec.insert("username".to_owned(), ctx.user.name.as_str().into());
-            if !ctx.user.groups.is_empty() {
-                spec.insert("groups".to_owned(), json!(ctx.user.groups));
-            }
+            spec.extend(ctx.user.info());
         }
         if let Value::Object(map) = object {
             map.insert("status".to_owned(), Value::Object(Map::new()));
