@@ -8,7 +8,7 @@ use kontiki_kinds::admission::{
     default_storage_class::DefaultStorageClass, default_toleration_seconds::DefaultTolerationSeconds,
     limit_ranger::LimitRanger, persistent_volume_claim_resize::PersistentVolumeClaimResize,
     pod_resize_validator::PodResizeValidator, pod_security::PodSecurity, priority::Priority,
-    resource_quota::ResourceQuota, runtime_class::RuntimeClass, service_account::ServiceAccount,
+    runtime_class::RuntimeClass, service_account::ServiceAccount,
     storage_object_in_use_protection::StorageObjectInUseProtection, taint_nodes_by_condition::TaintNodesByCondition,
     unserved::Unserved,
 };
@@ -16,7 +16,7 @@ use kontiki_kinds::admission::{
 use self::certificate_signers::{CertificateApproval, CertificateSigning};
 use crate::authorization::RoleEscalation;
 
-/// In the order of upstream's chain.
+/// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when the write commits.
 pub static PLUGINS: &[&dyn Plugin] = &[
     &LimitRanger,
     &ServiceAccount,
@@ -35,6 +35,5 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &DefaultIngressClass,
     &RoleEscalation,
     &PodResizeValidator,
-    &ResourceQuota,
     &Unserved,
 ];

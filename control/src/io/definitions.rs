@@ -84,7 +84,7 @@ async fn settle_names(api: &Api) {
 }
 
 /// Changes a definition's status or finalizers.
-async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str)) -> Result<Value, ApiError> {
+async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str) + Sync) -> Result<Value, ApiError> {
     let key = ObjectKey { kind: definition_kind(), namespace: None, name };
     let edit = |old: &Value, ctx: &Context| {
         let mut new = old.clone();

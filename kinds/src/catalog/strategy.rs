@@ -148,11 +148,6 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         false
     }
 
-    /// Whether two servers must not allocate at the same time. Otherwise, they may rarely choose the same value.
-    fn allocates_exclusively(&self) -> bool {
-        false
-    }
-
     /// Allocates what must be unique in the cluster (Service: cluster IPs and node ports; Node: addresses for pods). Runs
     /// after validation. `existing` are all stored objects of the kind, possibly including this one, recognised by uid.
     /// The caller serialises allocations.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kontiki_kinds::admission::dynamic::policy;
 use kontiki_kinds::admission::{Attributes, Operation, View};
 use kontiki_kinds::catalog::{self, Kind, User};
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -14,6 +15,7 @@ use crate::admission::PLUGINS;
 use crate::authentication::user;
 use crate::authorization::node::BoundPods;
 use crate::authorization::{self, Attributes as Request, ResourceRequest, authorize};
+use crate::io::watch_cache::{Filter, WatchCache};
 
 /// Kinds that configure admission. All writes depend on them.
 const CONFIGURATION: [&str; 6] = [
@@ -90,6 +92,11 @@ impl Api {
         }
     }
 
+    /// The watch cache from which admission reads a resource.
+    pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
+        Some(self.cache(&self.served(|kind| kind.resource == resource && kind.group == group)?))
+    }
+
     /// A served kind, in any version.
     fn served(&self, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
         self.catalog().kinds().iter().find(|kind| matches(kind)).cloned()
@@ -98,18 +105,14 @@ impl Api {
 
 impl View for Api {
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
-        let kind = self.served(|kind| kind.group == group && kind.resource == resource)?;
         let key = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
-        self.cache(&kind).get(&key).map(|entry| entry.object())
+        self.viewed(group, resource)?.get(&key).map(|entry| entry.object())
     }
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
-        let Some(kind) = self.served(|kind| kind.group == group && kind.resource == resource) else {
-            return Vec::new();
-        };
-        let entries = self.cache(&kind).all();
-        let in_scope = entries.iter().filter(|entry| namespace.is_none_or(|name| entry.namespace == name));
-        in_scope.map(|entry| entry.object()).collect()
+        let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
+        let filter = Filter { namespace, labels: &LabelSelector::default(), fields: &FieldSelector::default() };
+        cache.snapshot(&filter, "", 0).items.iter().map(|entry| entry.object()).collect()
     }
 
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {

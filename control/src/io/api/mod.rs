@@ -2,6 +2,7 @@
 //! unchanged, otherwise retries. [`crate::io::http`] handles paths, bodies and response formats.
 
 mod admission;
+mod commit;
 mod defaults;
 mod definitions;
 mod lists;
@@ -30,7 +31,7 @@ use crate::io::watch_cache::WatchCache;
 use defaults::WithDefaults;
 use kontiki_kinds::catalog::custom::Registry;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
-use kontiki_kinds::verbs::NamespaceState;
+use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -53,8 +54,7 @@ struct Inner {
     /// The policy of the stored roles, and the versions of their caches that it is made from.
     policy: Mutex<Option<(PolicyVersion, Arc<Policy>)>>,
     has_default_roles: AtomicBool,
-    /// Serializes the allocation of cluster IPs and node ports.
-    allocation: tokio::sync::Mutex<()>,
+    fences: commit::Fences,
 }
 
 type PolicyVersion = (bool, [(u64, u64); 4]);
@@ -131,7 +131,7 @@ impl Api {
                 converter: Converter::default(),
                 policy: Mutex::default(),
                 has_default_roles: AtomicBool::new(false),
-                allocation: tokio::sync::Mutex::new(()),
+                fences: commit::Fences::default(),
             }),
         };
         for (group, resource) in NEEDED.into_iter().chain(RBAC) {
@@ -281,6 +281,17 @@ impl Api {
         let object = self.inner.converter.decode(key.kind, &stored).await?;
         let object = object.ok_or_else(|| ApiError::internal(format!("{} is not JSON", key.storage_key())))?;
         Ok((object, stored))
+    }
+
+    /// Checks that a new object's namespace is active, and returns the precondition that it stays so.
+    async fn require_namespace(&self, key: ObjectKey<'_>, fresh: bool) -> Result<Option<Precondition>, ApiError> {
+        let Some(namespace) = key.namespace else { return Ok(None) };
+        let (mut state, mut precondition) = self.namespace_state(namespace, fresh).await?;
+        // The cache may be stale, so only the store can refuse.
+        if state != NamespaceState::Active && !fresh {
+            (state, precondition) = self.namespace_state(namespace, true).await?;
+        }
+        check_namespace(key.kind, namespace, key.name, state).map(|()| precondition)
     }
 
     /// State of a namespace, and the precondition that it is unchanged at the write. Reads the watch cache first,

@@ -6,17 +6,16 @@ use std::sync::Arc;
 
 use kontiki_kinds::admission::{Attributes, Operation, Warnings};
 use kontiki_kinds::catalog::{Context, Kind, User};
-use kontiki_kinds::verbs::{
-    self, DeleteOptions, Deletion, NamespaceState, Target, Update, check_namespace, meta, set_meta,
-};
+use kontiki_kinds::verbs::{self, DeleteOptions, Deletion, Target, Update, meta, set_meta};
 use kontiki_schema::apply;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
+use super::commit::{Commit, Committed};
 use super::{Api, ObjectKey};
 use crate::io::clock;
 use crate::io::conversion::is_outdated;
-use crate::io::etcd::{Precondition, Written};
+use crate::io::etcd::Written;
 use crate::limits;
 
 /// Who writes, and how.
@@ -74,14 +73,7 @@ impl WriteOptions {
     }
 }
 
-/// The right to allocate, until it is dropped.
-#[derive(Default)]
-struct Turn<'a> {
-    /// Excludes other writes of this server.
-    _here: Option<tokio::sync::MutexGuard<'a, ()>>,
-    /// Fails if another server was faster.
-    precondition: Option<Precondition>,
-}
+type Edit<'a> = &'a (dyn Fn(&Value, &Context) -> Result<Value, ApiError> + Sync);
 
 /// Result of a deletion.
 #[derive(Debug)]
@@ -93,8 +85,7 @@ pub enum Removed {
 }
 
 impl Api {
-    /// Creates an object. For `generateName`, retries with new suffixes while the name is taken. Also retries when another
-    /// server allocates at the same time.
+    /// Creates an object. For `generateName`, retries with new suffixes while the name is taken.
     pub async fn create(
         &self,
         kind: &Arc<Kind>,
@@ -103,24 +94,18 @@ impl Api {
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let generated = meta(&body, "name").is_empty() && !meta(&body, "generateName").is_empty();
-        let competes = kind.strategy.allocates_exclusively();
-        let tries = match (generated, competes) {
-            (true, _) => limits::GENERATED_NAME_TRIES_MAX,
-            (false, true) => limits::CONFLICT_RETRIES_MAX,
-            (false, false) => 1,
-        };
+        if !generated {
+            return self.create_once(kind, namespace, body, options).await;
+        }
         let mut refused = None;
-        for _ in 0..tries {
+        for _ in 0..limits::GENERATED_NAME_TRIES_MAX {
             match self.create_once(kind, namespace, body.clone(), options).await {
-                Err(error) if generated && error.reason == "AlreadyExists" => refused = Some(error),
-                Err(error) if competes && error.reason == "Conflict" => refused = Some(error),
+                Err(error) if error.reason == "AlreadyExists" => refused = Some(error),
                 other => return other,
             }
         }
         let mut refused = refused.expect("at least one attempt failed");
-        if generated {
-            refused.message.push_str(", the server was not able to generate a unique name for the object");
-        }
+        refused.message.push_str(", the server was not able to generate a unique name for the object");
         Err(refused)
     }
 
@@ -138,37 +123,13 @@ impl Api {
         let write = options.attributes(Operation::Create, key, None);
         self.mutate(&write, &mut object).await?;
         options.track(kind, None, &mut object, &ctx.now);
-        let mut object = verbs::finish_create(kind, object, &ctx)?;
+        let object = verbs::finish_create(kind, object, &ctx)?;
         self.validate(&write, &object).await?;
-        let turn = self.allocate(kind, &mut object, &ctx).await?;
-        for fresh in [false, true, true, true] {
-            let mut preconditions = Vec::from_iter(turn.precondition.clone());
-            if let Some(namespace) = key.namespace {
-                let (state, precondition) = self.namespace_state(namespace, fresh).await?;
-                // The cache may be stale, so only the store can refuse.
-                if state != NamespaceState::Active && !fresh {
-                    continue;
-                }
-                check_namespace(kind, namespace, &name, state)?;
-                preconditions.extend(precondition);
-            }
-            if options.dry_run {
-                return self.create_dry(key, object).await;
-            }
-            let bytes = self.encode(kind, &object).await?;
-            let ttl_s = kind.strategy.storage_ttl_s().unwrap_or(0);
-            match self.inner.storage.create(key.storage_key(), bytes, &preconditions, ttl_s).await? {
-                Written::Done(revision) => return Ok(at_revision(object, revision)),
-                Written::Conflict(_) => return Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
-                Written::PreconditionFailed if turn.precondition.is_some() => {
-                    let why = "other servers keep changing objects of this kind";
-                    return Err(ApiError::conflict(&kind.group, &kind.resource, &name, why));
-                }
-                // The namespace has changed: read it again, from the store.
-                Written::PreconditionFailed => {}
-            }
+        match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
+            Committed::Stored(object, revision) => Ok(at_revision(object, revision)),
+            Committed::DryRun(object) => self.create_dry(key, object).await,
+            Committed::Conflict => Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
         }
-        Err(ApiError::conflict(&kind.group, &kind.resource, &name, "its namespace keeps changing"))
     }
 
     async fn create_dry(&self, key: ObjectKey<'_>, object: Value) -> Result<Value, ApiError> {
@@ -179,22 +140,6 @@ impl Api {
         }
     }
 
-    /// Allocates cluster-wide unique values. Keep the turn until the object is written.
-    async fn allocate(&self, kind: &Arc<Kind>, object: &mut Value, ctx: &Context) -> Result<Turn<'_>, ApiError> {
-        if !kind.strategy.allocates(object) {
-            return Ok(Turn::default());
-        }
-        let turn = self.inner.allocation.lock().await;
-        let cache = self.cache(kind);
-        cache.wait_for_latest().await?;
-        let unchanged = Precondition::UnchangedSince { prefix: cache.prefix(), revision: cache.revision() };
-        let precondition = Some(unchanged).filter(|_| kind.strategy.allocates_exclusively());
-        let existing: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
-        let existing: Vec<&Value> = existing.iter().collect();
-        kind.strategy.allocate(object, &existing, &self.inner.ranges, ctx)?;
-        Ok(Turn { _here: Some(turn), precondition })
-    }
-
     /// Updates an object. `edit` derives the new object from the current one, and runs again after a conflict. A
     /// `resourceVersion` in the new object is a precondition.
     pub async fn modify(
@@ -202,7 +147,18 @@ impl Api {
         key: ObjectKey<'_>,
         target: Target,
         options: &WriteOptions,
-        edit: impl Fn(&Value, &Context) -> Result<Value, ApiError>,
+        edit: impl Fn(&Value, &Context) -> Result<Value, ApiError> + Sync,
+    ) -> Result<Value, ApiError> {
+        self.modify_by(key, target, options, &edit).await
+    }
+
+    /// Not generic, so that it is compiled once instead of once per caller.
+    async fn modify_by(
+        &self,
+        key: ObjectKey<'_>,
+        target: Target,
+        options: &WriteOptions,
+        edit: Edit<'_>,
     ) -> Result<Value, ApiError> {
         let kind = key.kind;
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
@@ -232,18 +188,11 @@ impl Api {
                         return Ok(at_revision(last, revision));
                     }
                 }
-                Update::Write(mut new) => {
-                    let turn = self.allocate(kind, &mut new, &ctx).await?;
-                    if options.dry_run {
-                        return Ok(new);
-                    }
-                    let bytes = self.encode(kind, &new).await?;
-                    let ttl_s = kind.strategy.storage_ttl_s().unwrap_or(0);
-                    let preconditions = Vec::from_iter(turn.precondition.clone());
-                    let stored = self.inner.storage.update(key.storage_key(), bytes, revision, &preconditions, ttl_s);
-                    let written = stored.await?;
-                    if let Written::Done(revision) = written {
-                        return Ok(at_revision(new, revision));
+                Update::Write(new) => {
+                    match self.commit(Commit { key, write: &write, ctx: &ctx, expected: revision }, new).await? {
+                        Committed::Stored(new, revision) => return Ok(at_revision(new, revision)),
+                        Committed::DryRun(new) => return Ok(new),
+                        Committed::Conflict => {}
                     }
                 }
             }
@@ -252,7 +201,7 @@ impl Api {
     }
 
     /// Encodes an object for the store, and checks its size.
-    async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
+    pub(super) async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
         let bytes = self.inner.converter.encode(kind, object).await?;
         if bytes.len() > limits::OBJECT_SIZE_MAX {
             let why = format!("Request entity too large: limit is {}", limits::OBJECT_SIZE_MAX);

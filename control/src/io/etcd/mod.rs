@@ -61,21 +61,25 @@ pub enum Written {
 pub enum Precondition {
     /// The key was last written at this revision.
     At { key: Bytes, mod_revision: i64 },
-    /// No key with this prefix was written after this revision. Deletions do not count.
-    UnchangedSince { prefix: String, revision: i64 },
+    /// The key was not written after this revision. The write also touches the key, so of all writes that were decided at
+    /// the same revision, only one succeeds.
+    Fence { key: Bytes, revision: i64 },
 }
 
 impl Precondition {
     fn compare(&self) -> pb::Compare {
         match self {
             Self::At { key, mod_revision } => mod_revision_is(key.clone(), *mod_revision),
-            Self::UnchangedSince { prefix, revision } => pb::Compare {
-                result: CompareResult::Less.into(),
-                target: CompareTarget::Mod.into(),
-                range_end: prefix_end(prefix.as_bytes()),
-                key: prefix.clone().into(),
-                target_union: Some(TargetUnion::ModRevision(revision + 1)),
-            },
+            Self::Fence { key, revision } => {
+                pb::Compare { result: CompareResult::Less.into(), ..mod_revision_is(key.clone(), revision + 1) }
+            }
+        }
+    }
+
+    fn effect(&self) -> Option<Op> {
+        match self {
+            Self::At { .. } => None,
+            Self::Fence { key, .. } => Some(Op::RequestPut(pb::PutRequest { key: key.clone(), ..Default::default() })),
         }
     }
 }
@@ -218,9 +222,10 @@ impl Storage {
             None => Op::RequestDeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }),
         };
         let read = Op::RequestRange(pb::RangeRequest { key: key.clone(), ..Default::default() });
+        let writes = std::iter::once(op).chain(preconditions.iter().filter_map(Precondition::effect));
         let txn = pb::TxnRequest {
             compare,
-            success: vec![pb::RequestOp { request: Some(op) }],
+            success: writes.map(|op| pb::RequestOp { request: Some(op) }).collect(),
             failure: vec![pb::RequestOp { request: Some(read) }],
         };
         let (response, tries) = self.inner.endpoints.call(|e| txn_call(e, txn.clone())).await?;

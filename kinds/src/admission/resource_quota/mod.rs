@@ -1,7 +1,7 @@
 //! ResourceQuota: limits what the objects of a namespace use together.
 //!
-//! The plugin measures the present use from its view, which may lag behind the store: two writes at the same moment can exceed
-//! a quota. A controller shows the use in the status.
+//! The plugin measures current usage from its view. The API server runs it last, on a view that stays up to date until
+//! the write commits. A controller shows the usage in the status.
 
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::ApiError;
@@ -24,23 +24,25 @@ impl Plugin for ResourceQuota {
         "ResourceQuota"
     }
 
-    fn reads(&self) -> &'static [(&'static str, &'static str)] {
-        &[("", "resourcequotas"), ("", "pods"), ("", "services"), ("", "persistentvolumeclaims")]
-    }
-
     fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        if !is_charged(write) {
-            return Ok(());
-        }
-        for quota in view.list("", "resourcequotas", write.namespace) {
-            if limited(&hard(&quota), &write.kind.group, &write.kind.resource).is_empty() {
-                continue;
-            }
+        for quota in quotas(write, view) {
             let present = view.list(&write.kind.group, &write.kind.resource, write.namespace);
             charge(write, &measured(quota, write, &present), object)?;
         }
         Ok(())
     }
+}
+
+/// Whether any quota limits this write.
+#[must_use]
+pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
+    !quotas(write, view).is_empty()
+}
+
+fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Value> {
+    let mut quotas = if is_charged(write) { view.list("", "resourcequotas", write.namespace) } else { Vec::new() };
+    quotas.retain(|quota| !limited(&hard(quota), &write.kind.group, &write.kind.resource).is_empty());
+    quotas
 }
 
 /// Objects are charged when they are created. Services, claims and, by a resize, pods can also grow.

@@ -91,11 +91,6 @@ impl Strategy for Node {
         !is_set(object, "/spec/podCIDR")
     }
 
-    /// A node keeps its range for life.
-    fn allocates_exclusively(&self) -> bool {
-        true
-    }
-
     fn allocate(
         &self,
         object: &mut Value,

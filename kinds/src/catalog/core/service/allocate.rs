@@ -1,7 +1,7 @@
 //! Allocation of cluster IPs and node ports.
 //!
 //! There is no separate allocator state that could leak or diverge: the Services themselves show what is in use. The
-//! search starts at a position derived from the uid, so two servers rarely pick the same value.
+//! search starts at a position derived from the uid, so a freed value is rarely reused at once.
 
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
