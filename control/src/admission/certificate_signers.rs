@@ -118,6 +118,7 @@ mod tests {
             old: Some(&old),
             dry_run: false,
             warnings: &Warnings::default(),
+            audit: &Default::default(),
         };
         let new = json!({"spec": {"signerName": signer}, "status": status});
         plugin.validate(&write, &new, &Signers).err().map(|error| error.message)

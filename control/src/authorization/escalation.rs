@@ -198,6 +198,7 @@ mod tests {
             old,
             dry_run: false,
             warnings: &Warnings::default(),
+            audit: &Default::default(),
         };
         RoleEscalation.validate(&write, object, &testing::Defaults).err().map(|error| error.message)
     }

@@ -24,6 +24,7 @@ pub mod unserved;
 #[cfg(test)]
 mod test_cluster;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
@@ -38,6 +39,8 @@ pub enum Operation {
     Create,
     Update,
     Delete,
+    /// `exec`, `attach`, `portforward` or `proxy`. Only policies and webhooks see it.
+    Connect,
 }
 
 /// A write, as plugins see it.
@@ -57,6 +60,7 @@ pub struct Attributes<'a> {
     pub dry_run: bool,
     /// Plugins add what the client should know.
     pub warnings: &'a Warnings,
+    pub audit: &'a AuditAnnotations,
 }
 
 impl Attributes<'_> {
@@ -120,6 +124,32 @@ pub trait Plugin: Sync {
     /// To reject the write.
     fn validate(&self, _write: &Attributes<'_>, _object: &Value, _view: &dyn View) -> Result<(), ApiError> {
         Ok(())
+    }
+}
+
+/// Collects the annotations of a request's audit event.
+#[derive(Clone, Debug, Default)]
+pub struct AuditAnnotations(Arc<Mutex<BTreeMap<String, String>>>);
+
+impl AuditAnnotations {
+    pub fn set(&self, key: impl Into<String>, value: impl Into<String>) {
+        self.0.lock().insert(key.into(), value.into());
+    }
+
+    /// Adds an item to an annotation that holds a JSON list, unless it is there already.
+    pub fn append(&self, key: &str, item: Value) {
+        let mut all = self.0.lock();
+        let text = all.entry(key.to_owned()).or_default();
+        let mut list: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
+        if !list.contains(&item) {
+            list.push(item);
+        }
+        *text = Value::from(list).to_string();
+    }
+
+    #[must_use]
+    pub fn all(&self) -> BTreeMap<String, String> {
+        self.0.lock().clone()
     }
 }
 

@@ -84,6 +84,7 @@ fn run_on(
         old: old.as_ref(),
         dry_run: false,
         warnings: &warnings,
+        audit: &Default::default(),
     };
     let result = plugin.mutate(&write, &mut new, cluster).and_then(|()| plugin.validate(&write, &new, cluster));
     let shown = result.map_or_else(|error| format!("{} {}", error.code, error.message), |()| yaml(&new));

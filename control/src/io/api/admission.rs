@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::admission::dynamic::policy;
 use kontiki_kinds::admission::{Attributes, Operation, View};
 use kontiki_kinds::catalog::{self, Kind, User};
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
@@ -10,53 +9,73 @@ use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::Api;
+use super::dynamic::{GROUP, MUTATING, VALIDATING};
+use super::{Api, ObjectKey, WriteOptions};
 use crate::admission::PLUGINS;
 use crate::authentication::user;
 use crate::authorization::node::BoundPods;
 use crate::authorization::{self, Attributes as Request, ResourceRequest, authorize};
 use crate::io::watch_cache::{Filter, WatchCache};
 
-/// Kinds that configure admission. All writes depend on them.
-const CONFIGURATION: [&str; 6] = [
-    "mutatingadmissionpolicies",
-    "mutatingadmissionpolicybindings",
-    "mutatingwebhookconfigurations",
-    "validatingadmissionpolicies",
-    "validatingadmissionpolicybindings",
-    "validatingwebhookconfigurations",
-];
-
 impl Api {
     /// Lets admission complete an object: plugins first, then policies, then webhooks.
     ///
     /// # Errors
     /// If one rejects the write.
-    pub(super) async fn mutate(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
+    pub(super) async fn mutate(
+        &self,
+        options: &WriteOptions,
+        write: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
         self.wait_for_view().await?;
-        PLUGINS.iter().try_for_each(|plugin| plugin.mutate(write, object, self))?;
-        policy::mutate(write, object, self, &self.authorizer(write.user))?;
-        self.call_mutating(write, object).await
+        if write.operation != Operation::Delete {
+            PLUGINS.iter().try_for_each(|plugin| plugin.mutate(write, object, self))?;
+        }
+        if options.is_admitted { Ok(()) } else { self.run_mutating(write, object).await }
     }
 
-    /// Lets admission check the final object, and collects the kind's own warnings about it.
+    /// Lets admission check the final object, and collects the kind's own warnings about it. Follows [`Self::mutate`].
     ///
     /// # Errors
     /// If one rejects the write.
-    pub(super) async fn validate(&self, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
-        self.wait_for_view().await?;
+    pub(super) async fn validate(
+        &self,
+        options: &WriteOptions,
+        write: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), ApiError> {
         if write.operation != Operation::Delete && write.subresource.is_empty() {
             let warnings = write.kind.strategy.warnings(object);
             write.warnings.extend(warnings);
         }
         PLUGINS.iter().try_for_each(|plugin| plugin.validate(write, object, self))?;
-        policy::validate(write, object, self, &self.authorizer(write.user))?;
-        self.call_validating(write, object).await
+        if options.is_admitted { Ok(()) } else { self.run_validating(write, object).await }
+    }
+
+    /// Runs policies and webhooks on a request that has its own kind, such as an Eviction or a Scale. Returns the options
+    /// for the writes that carry it out.
+    ///
+    /// # Errors
+    /// If one rejects the request.
+    pub async fn admit(
+        &self,
+        operation: Operation,
+        key: ObjectKey<'_>,
+        options: WriteOptions,
+        old: Option<&Value>,
+        request: &mut Value,
+    ) -> Result<WriteOptions, ApiError> {
+        self.wait_for_view().await?;
+        let write = options.attributes(operation, key, old);
+        self.run_mutating(&write, request).await?;
+        self.run_validating(&write, request).await?;
+        Ok(WriteOptions { is_admitted: true, ..options })
     }
 
     /// Plugins never decide on an empty cache.
     async fn wait_for_view(&self) -> Result<(), ApiError> {
-        let configuration = CONFIGURATION.map(|resource| ("admissionregistration.k8s.io", resource));
+        let configuration = [MUTATING, VALIDATING].map(|phase| phase.map(|resource| (GROUP, resource))).concat();
         let read = PLUGINS.iter().flat_map(|plugin| plugin.reads()).copied();
         for (group, resource) in read.chain(configuration) {
             self.cache(catalog::kind(group, resource)).wait_ready().await?;

@@ -5,6 +5,7 @@ mod admission;
 mod commit;
 mod defaults;
 mod definitions;
+mod dynamic;
 mod lists;
 mod webhooks;
 mod writes;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::admission::{Attributes, Operation, Warnings};
+use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Warnings};
 use kontiki_kinds::catalog::{Context, Kind, User};
 use kontiki_kinds::verbs::{self, DeleteOptions, Deletion, Target, Update, meta, set_meta};
 use kontiki_schema::apply;
@@ -30,7 +30,10 @@ pub struct WriteOptions {
     pub subresource: String,
     /// Decide, but do not store.
     pub dry_run: bool,
+    /// Policies and webhooks have already seen the request: see [`Api::admit`].
+    pub is_admitted: bool,
     pub warnings: Warnings,
+    pub audit: AuditAnnotations,
 }
 
 impl WriteOptions {
@@ -58,7 +61,12 @@ impl WriteOptions {
         }
     }
 
-    fn attributes<'a>(&'a self, operation: Operation, key: ObjectKey<'a>, old: Option<&'a Value>) -> Attributes<'a> {
+    pub(super) fn attributes<'a>(
+        &'a self,
+        operation: Operation,
+        key: ObjectKey<'a>,
+        old: Option<&'a Value>,
+    ) -> Attributes<'a> {
         Attributes {
             operation,
             kind: key.kind,
@@ -69,6 +77,7 @@ impl WriteOptions {
             old,
             dry_run: self.dry_run,
             warnings: &self.warnings,
+            audit: &self.audit,
         }
     }
 }
@@ -120,11 +129,14 @@ impl Api {
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
+        self.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
+        // Admission may have chosen another name.
+        let name = meta(&object, "name").to_owned();
+        let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
-        self.mutate(&write, &mut object).await?;
         options.track(kind, None, &mut object, &ctx.now);
         let object = verbs::finish_create(kind, object, &ctx)?;
-        self.validate(&write, &object).await?;
+        self.validate(options, &write, &object).await?;
         match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
             Committed::Stored(object, revision) => Ok(at_revision(object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
@@ -168,7 +180,7 @@ impl Api {
             let new = edit(&old, &ctx)?;
             let mut new = verbs::prepare_update(kind, key.namespace, &old, new, target, &ctx)?;
             let write = options.attributes(Operation::Update, key, Some(&old));
-            self.mutate(&write, &mut new).await?;
+            self.mutate(options, &write, &mut new).await?;
             options.track(kind, Some(&old), &mut new, &ctx.now);
             let update = match verbs::finish_update(kind, &old, new, target)? {
                 // Storage migrations write objects as they are.
@@ -177,7 +189,7 @@ impl Api {
             };
             // Also without a change, because the response shows the object.
             let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { &old };
-            self.validate(&write, checked).await?;
+            self.validate(options, &write, checked).await?;
             match update {
                 Update::Unchanged => return Ok(old),
                 Update::Remove(last) => {
@@ -220,7 +232,10 @@ impl Api {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let ctx = clock::context(&options.user);
             let (old, revision) = self.read(key).await?;
-            self.validate(&options.attributes(Operation::Delete, key, Some(&old)), &old).await?;
+            let write =
+                Attributes { dry_run: deletion.dry_run, ..options.attributes(Operation::Delete, key, Some(&old)) };
+            self.mutate(options, &write, &mut old.clone()).await?;
+            self.validate(options, &write, &old).await?;
             match verbs::delete(key.kind, &old, deletion, &ctx)? {
                 Deletion::Unchanged => return Ok(Removed::Marked(old)),
                 Deletion::Remove(last) => {

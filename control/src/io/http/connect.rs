@@ -10,8 +10,11 @@ use http::header::{
 };
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use kontiki_kinds::admission::Operation;
+use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::agents::escaped;
@@ -31,24 +34,23 @@ static UPGRADE_HEADERS: [HeaderName; 6] = [
 
 impl HttpServer {
     pub(super) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
+        self.authorize_connect(call, key, subresource).await?;
+        let mut options = options(&call.query);
+        self.admit(call, Operation::Connect, key, subresource, &mut options).await?;
         if !is_upgrade(&call.headers) {
             return Err(ApiError::bad_request("Upgrade request required"));
         }
-        self.authorize_connect(call, key, subresource).await?;
         let pod = self.inner.api.get(key, false).await?;
         let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
             "portforward" => format!("/portForward/{place}"),
-            _ => format!(
-                "/{subresource}/{place}/{}",
-                log::container(&pod, call.query.param("container").unwrap_or_default())?
-            ),
+            _ => format!("/{subresource}/{place}/{}", log::container(&pod, text(&options, "/container"))?),
         };
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
             return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", key.name)));
         }
-        let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&call.query)));
+        let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
         if let Some(headers) = request.headers_mut() {
             *headers = upgrade_headers(&call.headers);
         }
@@ -83,15 +85,40 @@ fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
     headers.iter().filter(is_kept).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// Flags of `exec` and `attach`, and the kubelet's names for them.
+const FLAGS: [(&str, &str); 4] = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
+
+/// The query as `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`, which admission sees and may change.
+fn options(query: &Vec<(String, String)>) -> Value {
+    let values = |name: &'static str| query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str());
+    // The agent rejects a port that is not a number.
+    let port = |port: &str| port.parse::<u16>().map_or_else(|_| json!(port), Value::from);
+    let mut options = json!({});
+    for (name, _) in FLAGS.into_iter().filter(|(name, _)| flag(query, name)) {
+        options[name] = true.into();
+    }
+    if let Some(container) = query.param("container") {
+        options["container"] = container.into();
+    }
+    if query.param("command").is_some() {
+        options["command"] = values("command").collect();
+    }
+    if query.param("ports").is_some() {
+        options["ports"] = values("ports").flat_map(|list| list.split(',')).map(port).collect();
+    }
+    options
+}
+
 /// The options in the kubelet's words.
-fn agent_query(query: &Vec<(String, String)>) -> String {
-    let flags = [("stdin", "input=1"), ("stdout", "output=1"), ("stderr", "error=1"), ("tty", "tty=1")];
-    let flags = flags.into_iter().filter(|(name, _)| flag(query, name)).map(|(_, flag)| flag.to_owned());
-    let values = |name: &'static str, to: &'static str| {
-        let values = query.iter().filter(move |(key, _)| key == name);
-        values.map(move |(_, value)| format!("{to}={}", escaped(value)))
+fn agent_query(options: &Value) -> String {
+    let flags = FLAGS.into_iter().filter(|(name, _)| options[name] == true).map(|(_, flag)| format!("{flag}=1"));
+    let values = |field: &str, name: &'static str| {
+        items(options, field).iter().map(move |value| match value {
+            Value::String(text) => format!("{name}={}", escaped(text)),
+            number => format!("{name}={}", escaped(&number.to_string())),
+        })
     };
-    flags.chain(values("command", "command")).chain(values("ports", "port")).collect::<Vec<_>>().join("&")
+    flags.chain(values("/command", "command")).chain(values("/ports", "port")).collect::<Vec<_>>().join("&")
 }
 
 /// Copies between two upgraded connections until either side ends, or until `shutdown`.
@@ -119,12 +146,12 @@ mod tests {
                 "command=sh&command=-c&command=a b%26&container=c&stdin=true&stdout=1&stderr=false&tty=",
                 "input=1&output=1&tty=1&command=sh&command=-c&command=a%20b%26",
             ),
-            ("ports=80,443&ports=22", "port=80%2C443&port=22"),
+            ("ports=80,443&ports=22", "port=80&port=443&port=22"),
         ];
         for (query, expected) in table {
             let uri = format!("/?{}", query.replace(' ', "+")).parse().unwrap();
             let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&uri).unwrap().0;
-            assert_eq!(agent_query(&query), expected);
+            assert_eq!(agent_query(&options(&query)), expected);
         }
     }
 }

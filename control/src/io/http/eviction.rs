@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context};
 use kontiki_kinds::verbs::{DeleteOptions, Target, meta};
@@ -10,20 +11,20 @@ use serde_json::{Value, json};
 
 use super::objects::write_options;
 use super::{Call, HandlerResult, HttpServer, body, respond};
-use crate::io::api::ObjectKey;
+use crate::io::api::{ObjectKey, WriteOptions};
 
 impl HttpServer {
     pub(super) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let eviction = body::plain(&call.headers, &body::read(body).await?)?;
+        let mut eviction = body::plain(&call.headers, &body::read(body).await?)?;
         if meta(&eviction, "name") != key.name {
             return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
         }
+        let write = self.admit_request(call, Operation::Create, key, "eviction", &mut eviction).await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
-        let write = write_options(call, "eviction")?;
         options.dry_run |= write.dry_run;
         let pod = self.inner.api.get(key, false).await?;
         let cache = self.inner.api.cache(catalog::kind("policy", "poddisruptionbudgets"));
-        cache.wait_ready().await?;
+        cache.wait_for_latest().await?;
         let budgets: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
         let mut guard = None;
         match eviction::decide(&pod, &budgets)? {
@@ -34,7 +35,7 @@ impl HttpServer {
             }
             Eviction::Budgeted(budget) => self.spend(call, meta(budget, "name"), key, options.dry_run).await?,
         }
-        match self.delete_evicted(call, key, options).await {
+        match self.delete_evicted(&write, key, options).await {
             // The pod may have become healthy, so that its budget counts again.
             Err(error) if error.code == 409 && guard.is_some() => Err(eviction::try_again(guard.unwrap_or_default())),
             Err(error) => Err(error),
@@ -53,7 +54,7 @@ impl HttpServer {
     /// Tells the pod's owner why it ends, and deletes it.
     async fn delete_evicted(
         &self,
-        call: &Call,
+        write: &WriteOptions,
         key: ObjectKey<'_>,
         mut options: DeleteOptions,
     ) -> Result<(), ApiError> {
@@ -65,12 +66,13 @@ impl HttpServer {
                 }
                 Ok(with_condition(old, &ctx.now))
             };
-            let pod = self.inner.api.modify(key, Target::Status, &write_options(call, "status")?, edit).await?;
+            let status = WriteOptions { subresource: "status".to_owned(), ..write.clone() };
+            let pod = self.inner.api.modify(key, Target::Status, &status, edit).await?;
             if let Some(version) = &mut options.resource_version {
                 meta(&pod, "resourceVersion").clone_into(version);
             }
         }
-        self.inner.api.delete(key, &options, &write_options(call, "eviction")?).await.map(drop)
+        self.inner.api.delete(key, &options, write).await.map(drop)
     }
 }
 

@@ -43,7 +43,7 @@ use http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH, VARY,
 };
 use http::{Method, Request, Response, StatusCode, Uri};
-use kontiki_kinds::admission::Warnings;
+use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::{Catalog, User};
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_kinds::verbs::selector::FieldSelector;
@@ -57,7 +57,7 @@ use crate::authentication::provider::Provider;
 use crate::authentication::token::SigningKey;
 use crate::authentication::{Authenticator, Credentials};
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::io::api::{Api, core_kind};
+use crate::io::api::{Api, WriteOptions, core_kind};
 use crate::io::bound_pods::BoundPodsView;
 use crate::io::join::messages;
 use crate::io::pki::PkiError;
@@ -133,6 +133,15 @@ struct Call {
     credentials: Option<Credentials>,
     /// Sent with the response, also if it is an error.
     warnings: Warnings,
+    audit: AuditAnnotations,
+}
+
+impl Call {
+    /// Options for writes by the caller, without those in the query.
+    fn write_options(&self, subresource: &str) -> WriteOptions {
+        let (warnings, audit) = (self.warnings.clone(), self.audit.clone());
+        WriteOptions { subresource: subresource.to_owned(), warnings, audit, ..WriteOptions::of(self.user.clone()) }
+    }
 }
 
 impl HttpServer {
@@ -198,7 +207,8 @@ impl HttpServer {
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
             .0;
         let (method, uri, headers) = (parts.method, parts.uri, parts.headers);
-        let call = Call { method, uri, headers, query, user, credentials, warnings };
+        let call =
+            Call { method, uri, headers, query, user, credentials, warnings, audit: AuditAnnotations::default() };
         let found = route(call.uri.path());
         if let Route::Resource(path) = found {
             let watch = flag(&call.query, "watch");

@@ -43,6 +43,9 @@ impl HttpServer {
         if kind.group == metrics::GROUP && path.subresource.is_none() {
             return self.usage(&call, kind, path).await;
         }
+        if kind.group.is_empty() && kind.resource == "bindings" && path.namespace.is_some() && path.name.is_none() {
+            return self.bind(&call, path.namespace.as_deref(), None, body).await;
+        }
         if !kind.is_stored() {
             return self.review(&call, path, body).await;
         }
@@ -335,13 +338,7 @@ fn manager(call: &Call) -> Result<String, ApiError> {
 
 /// Who writes, and how; `subresource` is empty for the object itself.
 pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
-    Ok(WriteOptions {
-        manager: manager(call)?,
-        subresource: subresource.to_owned(),
-        dry_run: dry_run(call)?,
-        warnings: call.warnings.clone(),
-        ..WriteOptions::of(call.user.clone())
-    })
+    Ok(WriteOptions { manager: manager(call)?, dry_run: dry_run(call)?, ..call.write_options(subresource) })
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.

@@ -18,13 +18,14 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog;
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use location::{Links, Target};
 
 use rand::seq::IndexedRandom as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 pub(super) use tls::trust_all;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -70,8 +71,10 @@ impl HttpServer {
         if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
             return redirect(prefix, call.uri.query());
         }
+        let mut options = json!({"path": path});
+        self.admit_request(call, Operation::Connect, key, "proxy", &mut options).await?;
         let backend = self.backend(key).await?;
-        let path = if path.is_empty() { "/" } else { path };
+        let path = options["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
         let uri = call.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let uri: PathAndQuery = uri.parse().map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
         let host = call.headers.get(HOST).and_then(|host| host.to_str().ok());

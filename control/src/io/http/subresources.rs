@@ -2,9 +2,10 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::Context;
 use kontiki_kinds::catalog::core::{namespace, pod};
-use kontiki_kinds::verbs::{Target, check_type_of, meta, set_meta};
+use kontiki_kinds::verbs::{Target, check_type_of, group_version, meta};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -13,8 +14,9 @@ use super::objects::{Patch, response_format, write_options};
 use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::admission::node_restriction;
 use crate::authentication::token_request;
-use crate::io::api::{ObjectKey, core_kind};
+use crate::io::api::{ObjectKey, WriteOptions, core_kind};
 use crate::io::clock;
+use crate::limits;
 
 impl HttpServer {
     pub(super) async fn subresource(
@@ -42,7 +44,7 @@ impl HttpServer {
         }
         match (subresource, verb) {
             ("finalize", _) => self.finalize(&call, key, body).await,
-            ("binding", _) => self.bind(&call, key, body).await,
+            ("binding", _) => self.bind(&call, key.namespace, Some(key.name), body).await,
             ("eviction", _) => self.evict(&call, key, body).await,
             ("scale", "get") => {
                 let object = self.inner.api.get(key, false).await?;
@@ -64,47 +66,78 @@ impl HttpServer {
         Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
     }
 
-    async fn bind(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+    /// Runs policies and webhooks on the body or the options of a request to a subresource.
+    pub(super) async fn admit(
+        &self,
+        call: &Call,
+        operation: Operation,
+        key: ObjectKey<'_>,
+        subresource: &str,
+        request: &mut Value,
+    ) -> Result<WriteOptions, ApiError> {
+        let served = key.kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
+        let fields = request.as_object_mut().ok_or_else(|| ApiError::bad_request("the body must be an object"))?;
+        fields.insert("kind".to_owned(), served.kind.as_str().into());
+        fields.insert("apiVersion".to_owned(), group_version(&served.group, &served.version).into());
+        let options = match operation {
+            // The query is for the container or the proxied server, so `dryRun` means nothing here.
+            Operation::Connect => call.write_options(subresource),
+            _ => write_options(call, subresource)?,
+        };
+        self.inner.api.admit(operation, key, options, None, request).await
+    }
+
+    /// Binds a pod to a node. Without a `name`, the Binding names the pod.
+    pub(super) async fn bind(
+        &self,
+        call: &Call,
+        namespace: Option<&str>,
+        name: Option<&str>,
+        body: Body,
+    ) -> HandlerResult {
         let mut binding = body::plain(&call.headers, &body::read(body).await?)?;
         check_type_of("", "v1", "Binding", &mut binding)?;
+        let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
+        let key = ObjectKey { kind: core_kind("pods"), namespace, name };
+        let options = self.admit(call, Operation::Create, key, "binding", &mut binding).await?;
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
-        self.inner.api.modify(key, Target::Exact, &write_options(call, "binding")?, edit).await?;
+        self.inner.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
     }
 
     async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         let raw = body::read(body).await?;
-        let replacement = match verb {
-            "update" => Some(body::plain(&call.headers, &raw)?),
-            _ => None,
-        };
         let scale_gvk = Gvk::new("autoscaling", "v1", "Scale");
         let patch = match verb {
             "patch" => Some(Patch::parse(super::negotiate::media_type(&call.headers), &raw)?),
             _ => None,
         };
-        let edit = |old: &Value, _: &Context| {
-            let present = scale_of(key, old)?;
-            let mut wanted = match (&replacement, &patch) {
-                (Some(scale), _) => scale.clone(),
-                (None, Some(patch)) => patch.apply(&present, &scale_gvk)?,
-                (None, None) => present,
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let mut object = self.inner.api.get(key, false).await?;
+            let present = scale_of(key, &object)?;
+            let mut wanted = match &patch {
+                Some(patch) => patch.apply(&present, &scale_gvk)?,
+                None => body::plain(&call.headers, &raw)?,
             };
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
-            let mut new = old.clone();
-            key.kind.strategy.apply_scale(&mut new, &wanted)?;
-            let version = meta(&wanted, "resourceVersion").to_owned();
-            if !version.is_empty() {
-                set_meta(&mut new, "resourceVersion", Some(version.into()));
+            if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
+                break;
             }
-            Ok(new)
-        };
-        let object = self.inner.api.modify(key, Target::Main, &write_options(call, "scale")?, edit).await?;
-        Ok(respond::json(StatusCode::OK, &scale_of(key, &object)?))
+            let options = write_options(call, "scale")?;
+            let options = self.inner.api.admit(Operation::Update, key, options, Some(&present), &mut wanted).await?;
+            key.kind.strategy.apply_scale(&mut object, &wanted)?;
+            // The object keeps its resource version, so this fails if admission has seen an outdated Scale.
+            match self.inner.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
+                Err(error) if error.code == 409 => {}
+                written => return Ok(respond::json(StatusCode::OK, &scale_of(key, &written?)?)),
+            }
+        }
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
     }
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let request = body::plain(&call.headers, &body::read(body).await?)?;
+        let mut request = body::plain(&call.headers, &body::read(body).await?)?;
+        self.admit(call, Operation::Create, key, "token", &mut request).await?;
         let account = self.inner.api.get(key, false).await?;
         let namespace = key.namespace.unwrap_or_default();
         let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };

@@ -17,54 +17,68 @@ pub fn is_exempt(kind: &Kind) -> bool {
     kind.group == GROUP
 }
 
-/// The API version in which a webhook sees a write.
+/// The API version in which a webhook or a policy sees a write.
 #[derive(Clone, Copy, Debug)]
 pub enum SeenAs<'a> {
     Written,
     Equivalent(&'a Arc<Kind>),
 }
 
-/// Finds the version that a rule of a webhook covers. Others than the written one count if the webhook accepts equivalent
-/// ones. `None` if the webhook does not apply.
-#[must_use]
-pub fn seen_as<'a>(
-    webhook: &Value,
-    write: &Attributes<'_>,
-    versions: &'a [Arc<Kind>],
-    object: &Value,
-    view: &dyn View,
-) -> Option<SeenAs<'a>> {
-    let rules = items(webhook, "/rules");
-    let equivalent = |rule| versions.iter().find(|kind| covers(rule, &Attributes { kind, ..*write }));
-    let seen = if rules.iter().any(|rule| covers(rule, write)) {
-        SeenAs::Written
-    } else if webhook["matchPolicy"] == "Exact" {
-        return None;
-    } else {
-        SeenAs::Equivalent(rules.iter().find_map(equivalent)?)
-    };
-    let is_selected = selects_namespace(&webhook["namespaceSelector"], write, object, view)
-        && selects_object(&webhook["objectSelector"], write, object);
-    is_selected.then_some(seen)
+/// Matches a write against webhooks, policies and bindings.
+#[derive(Clone, Copy)]
+pub struct Matcher<'a> {
+    pub write: &'a Attributes<'a>,
+    pub object: &'a Value,
+    /// All served versions of the written kind.
+    pub versions: &'a [Arc<Kind>],
+    pub view: &'a dyn View,
 }
 
-/// Whether the `matchConstraints` of a policy or the `matchResources` of a binding, which may have no rules, match a write.
-#[must_use]
-pub fn policy_applies(constraints: &Value, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
-    let (rules, excluded) = (items(constraints, "/resourceRules"), items(constraints, "/excludeResourceRules"));
-    (rules.is_empty() || rules.iter().any(|rule| covers(rule, write)))
-        && !excluded.iter().any(|rule| covers(rule, write))
-        && selects_namespace(&constraints["namespaceSelector"], write, object, view)
-        && selects_object(&constraints["objectSelector"], write, object)
+impl<'a> Matcher<'a> {
+    /// `None` if the webhook does not apply.
+    #[must_use]
+    pub fn webhook(&self, webhook: &Value) -> Option<SeenAs<'a>> {
+        self.covered(webhook, "/rules").filter(|_| self.is_selected(webhook))
+    }
+
+    /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may have no rules.
+    #[must_use]
+    pub fn policy(&self, constraints: &Value) -> Option<SeenAs<'a>> {
+        let seen = match items(constraints, "/resourceRules") {
+            [] => SeenAs::Written,
+            _ => self.covered(constraints, "/resourceRules")?,
+        };
+        let is_excluded = self.covered(constraints, "/excludeResourceRules").is_some();
+        (!is_excluded && self.is_selected(constraints)).then_some(seen)
+    }
+
+    /// The version that one of the rules covers. Other versions than the written one count unless the match is `Exact`.
+    fn covered(&self, constraints: &Value, rules: &str) -> Option<SeenAs<'a>> {
+        let rules = items(constraints, rules);
+        if rules.iter().any(|rule| covers(rule, self.write)) {
+            return Some(SeenAs::Written);
+        }
+        if constraints["matchPolicy"] == "Exact" {
+            return None;
+        }
+        let equivalent = |rule| self.versions.iter().find(|kind| covers(rule, &Attributes { kind, ..*self.write }));
+        rules.iter().find_map(equivalent).map(SeenAs::Equivalent)
+    }
+
+    fn is_selected(&self, constraints: &Value) -> bool {
+        selects_namespace(&constraints["namespaceSelector"], self.write, self.object, self.view)
+            && selects_object(&constraints["objectSelector"], self.write, self.object)
+    }
 }
 
-/// `CREATE`, `UPDATE`, `DELETE`.
+/// The operation as rules and reviews name it.
 #[must_use]
 pub fn operation(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "CREATE",
         Operation::Update => "UPDATE",
         Operation::Delete => "DELETE",
+        Operation::Connect => "CONNECT",
     }
 }
 
@@ -153,9 +167,11 @@ mod tests {
             write("autoscaling", "horizontalpodautoscalers", |write| {
                 let is_same = |kind: &&Arc<Kind>| kind.storage_prefix == write.kind.storage_prefix;
                 let versions: Vec<Arc<Kind>> = crate::catalog::kinds().iter().filter(is_same).cloned().collect();
-                seen_as(&webhook, write, &versions, &object, &view).map(|seen| match seen {
-                    SeenAs::Written => "as written".to_owned(),
-                    SeenAs::Equivalent(kind) => kind.version.clone(),
+                Matcher { write, object: &object, versions: &versions, view: &view }.webhook(&webhook).map(|seen| {
+                    match seen {
+                        SeenAs::Written => "as written".to_owned(),
+                        SeenAs::Equivalent(kind) => kind.version.clone(),
+                    }
                 })
             })
         };
@@ -172,7 +188,9 @@ mod tests {
         let cluster = Cluster::with([namespace]);
         let selects = |constraints: Value| {
             let pod = json!({"metadata": {"labels": {"app": "web"}}});
-            write("", "pods", |write| policy_applies(&constraints, write, &pod, &cluster))
+            write("", "pods", |write| {
+                Matcher { write, object: &pod, versions: &[], view: &cluster }.policy(&constraints).is_some()
+            })
         };
         assert!(selects(json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}})));
         assert!(!selects(

@@ -1,10 +1,10 @@
 //! CEL expressions of webhooks and policies, and the variables they read.
 
 use kontiki_schema::cel::{Budget, Decision, Place, Program, Question, Type, Value as CelValue};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::review::request;
-use crate::admission::{Attributes, View};
+use super::review::Review;
+use crate::admission::View;
 use crate::catalog::json_fields::{items, text};
 
 /// Answers what `authorizer` is asked.
@@ -18,15 +18,28 @@ pub struct Scope<'a> {
     namespace: Value,
     params: &'a Value,
     authorizer: Authorizer<'a>,
+    /// The policy's own variables that have a value.
+    variables: Value,
+    /// Names and errors of the others.
+    failed: Vec<(String, String)>,
 }
 
 impl<'a> Scope<'a> {
-    /// `object` is `null` for a delete.
     #[must_use]
-    pub fn new(write: &Attributes<'a>, object: &'a Value, view: &dyn View, authorizer: Authorizer<'a>) -> Self {
+    pub fn new(review: &Review<'a>, view: &dyn View, authorizer: Authorizer<'a>) -> Self {
+        let Review { write, object, .. } = *review;
         let namespace = write.namespace.and_then(|name| view.get("", "namespaces", None, name)).unwrap_or_default();
-        let (request, old) = (request(write, ""), write.old.unwrap_or(&Value::Null));
-        Self { object, old, request, namespace, params: &Value::Null, authorizer }
+        let (request, old) = (review.request(""), write.old.unwrap_or(&Value::Null));
+        Self {
+            object,
+            old,
+            request,
+            namespace,
+            params: &Value::Null,
+            authorizer,
+            variables: json!({}),
+            failed: Vec::new(),
+        }
     }
 
     #[must_use]
@@ -34,11 +47,11 @@ impl<'a> Scope<'a> {
         Self { params, ..self }
     }
 
-    /// Runs an expression. `variables` are those that the policy defines.
+    /// Runs an expression.
     ///
     /// # Errors
     /// Why it has no value.
-    pub fn run(&self, text: &str, variables: &Value, place: Place, budget: &mut Budget) -> Result<Value, String> {
+    pub fn run(&self, text: &str, place: Place, budget: &mut Budget) -> Result<Value, String> {
         let question = Question {
             group: text_of(&self.request, "/resource/group"),
             resource: text_of(&self.request, "/resource/resource"),
@@ -54,14 +67,14 @@ impl<'a> Scope<'a> {
             ("request", (&self.request).into()),
             ("namespaceObject", (&self.namespace).into()),
             ("params", self.params.into()),
-            ("variables", variables.into()),
+            ("variables", (&self.variables).into()),
             ("authorizer", CelValue::authorizer(authorizer, question)),
         ];
         let types = values
             .each_ref()
             .map(|(name, _)| (*name, if *name == "authorizer" { Type::AUTHORIZER } else { Type::Dyn }));
         let program = Program::compile(text, &types, place).map_err(|error| error.to_string())?.program;
-        let value = program.run(&values, budget).map_err(|error| error.to_string())?;
+        let value = program.run(&values, budget).map_err(|error| self.explain(error.to_string()))?;
         value.to_json().map_err(|error| error.to_string())
     }
 
@@ -72,7 +85,7 @@ impl<'a> Scope<'a> {
     pub fn matches(&self, conditions: &[Value], budget: &mut Budget) -> Result<bool, String> {
         let mut failure = None;
         for condition in conditions {
-            match self.run(text(condition, "/expression"), &Value::Null, Place::Validation, budget) {
+            match self.run(text(condition, "/expression"), Place::Validation, budget) {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(error) => {
@@ -83,19 +96,22 @@ impl<'a> Scope<'a> {
         failure.map_or(Ok(true), Err)
     }
 
-    /// Evaluates the `variables` of a policy in order. Each may read the earlier ones.
-    ///
-    /// # Errors
-    /// Which variable has no value.
-    pub fn variables(&self, policy: &Value, budget: &mut Budget) -> Result<Value, String> {
-        let mut variables = Value::Object(serde_json::Map::new());
+    /// Evaluates the `variables` of a policy in order. Each may read the earlier ones. Upstream evaluates them lazily, so
+    /// an error only counts when an expression reads the variable.
+    pub fn define_variables(&mut self, policy: &Value, place: Place, budget: &mut Budget) {
         for variable in items(policy, "/spec/variables") {
             let name = text(variable, "/name");
-            let value = self.run(text(variable, "/expression"), &variables, Place::Validation, budget);
-            variables[name] =
-                value.map_err(|error| format!("composited variable {name:?} fails to evaluate: {error}"))?;
+            match self.run(text(variable, "/expression"), place, budget) {
+                Ok(value) => self.variables[name] = value,
+                Err(error) => self.failed.push((name.to_owned(), error)),
+            }
         }
-        Ok(variables)
+    }
+
+    /// Replaces the error of reading a failed variable with its cause.
+    fn explain(&self, error: String) -> String {
+        let failed = self.failed.iter().find(|(name, _)| error.strip_prefix("no such key: ") == Some(name));
+        failed.map_or(error, |(name, cause)| format!("composited variable {name:?} fails to evaluate: {cause}"))
     }
 }
 

@@ -3,174 +3,192 @@
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::patch;
-use kontiki_schema::status::ApiError;
-use serde_json::Value;
+use kontiki_schema::status::{ApiError, truncated};
+use serde_json::{Value, json};
 
-use super::constraints::policy_applies;
 use super::expressions::{Authorizer, Scope};
+use super::review::Review;
 use super::{denied, fails_closed};
-use crate::admission::{Attributes, Operation, View};
+use crate::admission::{Attributes, View};
 use crate::catalog::json_fields::{items, text};
 use crate::verbs::meta;
 use crate::verbs::selector::LabelSelector;
 
-const GROUP: &str = "admissionregistration.k8s.io";
 /// Longer messages of expressions are ignored, as upstream does.
 const MESSAGE_SIZE_MAX: usize = 5 * 1024;
+/// Longer values of audit annotations are truncated, as upstream does.
+const ANNOTATION_SIZE_MAX: usize = 10 * 1024;
 
-/// A policy, one of its bindings, and one of the objects that parametrise it.
-struct Case<'a> {
-    policy: &'a Value,
-    binding: &'a Value,
-    params: Value,
+/// A policy and one of its bindings, which both match the write.
+#[derive(Clone, Copy)]
+pub struct BoundPolicy<'a> {
+    pub policy: &'a Value,
+    pub binding: &'a Value,
+    pub view: &'a dyn View,
+    pub authorizer: Authorizer<'a>,
 }
 
 /// Why a policy rejects an object.
 struct Violation {
+    /// Position in the policy's `validations`.
+    index: usize,
     message: String,
     reason: String,
 }
 
-/// Checks an object against all ValidatingAdmissionPolicies.
-///
-/// # Errors
-/// If one denies the write.
-pub fn validate(
-    write: &Attributes<'_>,
-    object: &Value,
-    view: &dyn View,
-    authorizer: Authorizer<'_>,
-) -> Result<(), ApiError> {
-    let policies = view.list(GROUP, "validatingadmissionpolicies", None);
-    if policies.is_empty() {
-        return Ok(());
-    }
-    let bindings = view.list(GROUP, "validatingadmissionpolicybindings", None);
-    let shown = if write.operation == Operation::Delete { &Value::Null } else { object };
-    for case in cases(&policies, &bindings, write, object, view)? {
-        let scope = Scope::new(write, shown, view, authorizer).with_params(&case.params);
-        for violation in violations(&scope, case.policy) {
-            enforce(write, &case, &violation)?;
-        }
-    }
-    Ok(())
-}
-
-fn enforce(write: &Attributes<'_>, case: &Case<'_>, violation: &Violation) -> Result<(), ApiError> {
-    let (policy, binding) = (meta(case.policy, "name"), meta(case.binding, "name"));
-    let has = |action: &str| items(case.binding, "/spec/validationActions").iter().any(|set| set == action);
-    if has("Warn") {
-        let Violation { message, .. } = violation;
-        write.warnings.add(format!(
-            "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{binding}': {message}"
-        ));
-    }
-    if !has("Deny") {
-        return Ok(());
-    }
-    let message =
-        format!("ValidatingAdmissionPolicy '{policy}' with binding '{binding}' denied request: {}", violation.message);
-    Err(denied(write, &message, &violation.reason))
-}
-
-/// Lets all MutatingAdmissionPolicies change an object.
-///
-/// # Errors
-/// If one fails and must not be ignored.
-pub fn mutate(
-    write: &Attributes<'_>,
-    object: &mut Value,
-    view: &dyn View,
-    authorizer: Authorizer<'_>,
-) -> Result<(), ApiError> {
-    let policies = view.list(GROUP, "mutatingadmissionpolicies", None);
-    if policies.is_empty() || write.operation == Operation::Delete {
-        return Ok(());
-    }
-    let bindings = view.list(GROUP, "mutatingadmissionpolicybindings", None);
-    for case in cases(&policies, &bindings, write, object, view)? {
-        for mutation in items(case.policy, "/spec/mutations") {
-            match mutated(write, object, &case, mutation, view, authorizer) {
-                Ok(Some(new)) => *object = new,
-                Ok(None) => {}
-                Err(_) if !fails_closed(&case.policy["spec"]) => {}
-                Err(error) => {
-                    let (policy, binding) = (meta(case.policy, "name"), meta(case.binding, "name"));
-                    let message = format!("policy '{policy}' with binding '{binding}' denied request: {error}");
-                    return Err(denied(write, &message, ""));
-                }
+impl BoundPolicy<'_> {
+    /// Runs a ValidatingAdmissionPolicy.
+    ///
+    /// # Errors
+    /// If it denies the write.
+    pub fn validate(&self, review: &Review<'_>) -> Result<(), ApiError> {
+        for params in self.params(&review.write)? {
+            let scope = Scope::new(review, self.view, self.authorizer).with_params(&params);
+            for violation in self.evaluate(&review.write, scope) {
+                self.enforce(&review.write, &violation)?;
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Runs a MutatingAdmissionPolicy, and returns the new object.
+    ///
+    /// # Errors
+    /// If it fails and must not be ignored.
+    pub fn mutate(&self, review: &Review<'_>) -> Result<Value, ApiError> {
+        let mut object = review.object.clone();
+        for params in self.params(&review.write)? {
+            match self.mutate_with(review, &params, &mut object) {
+                Err(why) if fails_closed(&self.policy["spec"]) => return Err(self.denial(&review.write, &why, "")),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(object)
+    }
+
+    fn params(&self, write: &Attributes<'_>) -> Result<Vec<Value>, ApiError> {
+        match params(self.policy, self.binding, write, self.view) {
+            Ok(found) => Ok(found),
+            Err(_) if !fails_closed(&self.policy["spec"]) => Ok(Vec::new()),
+            Err(why) => Err(self.denial(write, &format!("failed to configure binding: {why}"), "")),
+        }
+    }
+
+    /// Runs the validations and records the audit annotations.
+    fn evaluate(&self, write: &Attributes<'_>, mut scope: Scope<'_>) -> Vec<Violation> {
+        let (policy, mut budget) = (self.policy, Budget::default());
+        // An error counts as a violation, unless the policy ignores failures.
+        let failure =
+            |index, message| fails_closed(&policy["spec"]).then(|| Violation { index, message, reason: String::new() });
+        match scope.matches(items(policy, "/spec/matchConditions"), &mut budget) {
+            Ok(true) => {}
+            Ok(false) => return Vec::new(),
+            Err(why) => return Vec::from_iter(failure(0, why)),
+        }
+        scope.define_variables(policy, Place::Validation, &mut budget);
+        let mut run = |expression: &str| {
+            let value = scope.run(expression, Place::Validation, &mut budget);
+            value.map_err(|why| format!("expression '{expression}' resulted in error: {why}"))
+        };
+        let mut violations = Vec::new();
+        for (index, validation) in items(policy, "/spec/validations").iter().enumerate() {
+            match run(text(validation, "/expression")) {
+                Ok(Value::Bool(true)) => {}
+                Ok(_) => {
+                    let message = message(validation, run(text(validation, "/messageExpression")).ok().as_ref());
+                    violations.push(Violation { index, message, reason: text(validation, "/reason").to_owned() });
+                }
+                Err(why) => violations.extend(failure(index, why)),
+            }
+        }
+        for annotation in items(policy, "/spec/auditAnnotations") {
+            match run(text(annotation, "/valueExpression")) {
+                Ok(Value::String(value)) if !value.is_empty() => {
+                    let key = format!("{}/{}", meta(policy, "name"), text(annotation, "/key"));
+                    write.audit.set(key, truncated(&value, ANNOTATION_SIZE_MAX));
+                }
+                Ok(_) => {}
+                Err(why) => violations.extend(failure(0, why)),
+            }
+        }
+        violations
+    }
+
+    fn enforce(&self, write: &Attributes<'_>, violation: &Violation) -> Result<(), ApiError> {
+        let Violation { index, message, reason } = violation;
+        let (policy, binding) = (meta(self.policy, "name"), meta(self.binding, "name"));
+        let actions = items(self.binding, "/spec/validationActions");
+        let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+        if has("Warn") {
+            write.warnings.add(format!(
+                "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{binding}': {message}"
+            ));
+        }
+        if has("Audit") {
+            let failure = json!({
+                "message": message, "policy": policy, "binding": binding,
+                "expressionIndex": index, "validationActions": actions,
+            });
+            write.audit.append("validation.policy.admission.k8s.io/validation_failure", failure);
+        }
+        if has("Deny") { Err(self.denial(write, message, reason)) } else { Ok(()) }
+    }
+
+    fn denial(&self, write: &Attributes<'_>, why: &str, reason: &str) -> ApiError {
+        let (policy, binding) = (meta(self.policy, "name"), meta(self.binding, "name"));
+        let kind = match text(self.policy, "/kind") {
+            "MutatingAdmissionPolicy" => "policy",
+            kind => kind,
+        };
+        denied(write, &format!("{kind} '{policy}' with binding '{binding}' denied request: {why}"), reason)
+    }
+
+    /// The conditions are checked once: the first mutation often makes them false.
+    fn mutate_with(&self, review: &Review<'_>, params: &Value, object: &mut Value) -> Result<(), String> {
+        for (index, mutation) in items(self.policy, "/spec/mutations").iter().enumerate() {
+            let (review, mut budget) = (Review { object, ..*review }, Budget::default());
+            let mut scope = Scope::new(&review, self.view, self.authorizer).with_params(params);
+            if index == 0 && !scope.matches(items(self.policy, "/spec/matchConditions"), &mut budget)? {
+                break;
+            }
+            scope.define_variables(self.policy, Place::Mutation, &mut budget);
+            *object = mutated(&review, mutation, |expression| scope.run(expression, Place::Mutation, &mut budget))?;
+        }
+        Ok(())
+    }
 }
 
 fn mutated(
-    write: &Attributes<'_>,
-    object: &Value,
-    case: &Case<'_>,
+    review: &Review<'_>,
     mutation: &Value,
-    view: &dyn View,
-    authorizer: Authorizer<'_>,
-) -> Result<Option<Value>, String> {
-    let scope = Scope::new(write, object, view, authorizer).with_params(&case.params);
-    let mut budget = Budget::default();
-    if !scope.matches(items(case.policy, "/spec/matchConditions"), &mut budget)? {
-        return Ok(None);
-    }
-    let variables = scope.variables(case.policy, &mut budget)?;
-    let mut run = |expression: &str| scope.run(expression, &variables, Place::Mutation, &mut budget);
+    run: impl FnOnce(&str) -> Result<Value, String>,
+) -> Result<Value, String> {
+    let (kind, object) = (review.write.kind, review.object);
     let failed = |error: ApiError| error.message;
     if text(mutation, "/patchType") == "JSONPatch" {
         let operations = run(text(mutation, "/jsonPatch/expression"))?;
-        return patch::json(object, operations.to_string().as_bytes()).map(Some).map_err(failed);
+        return patch::json(object, operations.to_string().as_bytes()).map_err(failed);
     }
     let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
     for field in ["apiVersion", "kind"] {
         configuration[field] = object[field].clone();
     }
     // Merged like a forced server-side apply, but the fields stay with the writer.
-    let api_version = write.kind.api_version();
+    let api_version = kind.api_version();
     let writer = Writer { manager: "policy", api_version: &api_version, subresource: "", now: "", resets: &[] };
-    let mut merged = apply(write.kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
+    let mut merged = apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
     merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
-    crate::verbs::drop_absent(write.kind, &mut merged);
-    Ok(Some(merged))
+    crate::verbs::drop_absent(kind, &mut merged);
+    Ok(merged)
 }
 
-/// The policies that apply to a write, with their bindings and parameters.
-fn cases<'a>(
-    policies: &'a [Value],
-    bindings: &'a [Value],
-    write: &Attributes<'_>,
-    object: &Value,
-    view: &dyn View,
-) -> Result<Vec<Case<'a>>, ApiError> {
-    let mut cases = Vec::new();
-    for policy in
-        policies.iter().filter(|policy| policy_applies(&policy["spec"]["matchConstraints"], write, object, view))
-    {
-        let own = bindings.iter().filter(|binding| text(binding, "/spec/policyName") == meta(policy, "name"));
-        for binding in own.filter(|binding| policy_applies(&binding["spec"]["matchResources"], write, object, view)) {
-            match params(policy, binding, write, view) {
-                Ok(found) => cases.extend(found.into_iter().map(|params| Case { policy, binding, params })),
-                Err(_) if !fails_closed(&policy["spec"]) => {}
-                Err(why) => {
-                    let (policy, binding) = (meta(policy, "name"), meta(binding, "name"));
-                    let message = format!(
-                        "{}AdmissionPolicy '{policy}' with binding '{binding}' denied request: failed to configure binding: {why}",
-                        if bindings_validate(bindings) { "Validating" } else { "Mutating" }
-                    );
-                    return Err(denied(write, &message, ""));
-                }
-            }
-        }
-    }
-    Ok(cases)
-}
-
-fn bindings_validate(bindings: &[Value]) -> bool {
-    bindings.first().is_some_and(|binding| binding["kind"] == "ValidatingAdmissionPolicyBinding")
+/// Group and resource of a policy's parameters, and whether they are namespaced.
+#[must_use]
+pub fn param_resource<'a>(policy: &'a Value, view: &dyn View) -> Option<(&'a str, String, bool)> {
+    let kind = policy["spec"].get("paramKind")?;
+    let (group, _) = text(kind, "/apiVersion").rsplit_once('/').unwrap_or_default();
+    let (resource, is_namespaced) = view.resource(group, text(kind, "/kind"))?;
+    Some((group, resource, is_namespaced))
 }
 
 /// The parameters of a binding; a single `null` if the policy takes none.
@@ -179,8 +197,7 @@ fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn Vi
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Value::Null]);
     }
-    let (group, _) = text(kind, "/apiVersion").rsplit_once('/').unwrap_or(("", ""));
-    let Some((resource, is_namespaced)) = view.resource(group, text(kind, "/kind")) else {
+    let Some((group, resource, is_namespaced)) = param_resource(policy, view) else {
         return Err(format!("failed to find resource referenced by paramKind: '{}'", kind["kind"]));
     };
     let namespace = match text(reference, "/namespace") {
@@ -207,38 +224,6 @@ fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn Vi
     Ok(found)
 }
 
-fn violations(scope: &Scope<'_>, policy: &Value) -> Vec<Violation> {
-    let mut budget = Budget::default();
-    // An error counts as a violation, unless the policy ignores failures.
-    let failure = |message: String| {
-        let violation = Violation { message, reason: String::new() };
-        if fails_closed(&policy["spec"]) { vec![violation] } else { Vec::new() }
-    };
-    match scope.matches(items(policy, "/spec/matchConditions"), &mut budget) {
-        Ok(true) => {}
-        Ok(false) => return Vec::new(),
-        Err(why) => return failure(why),
-    }
-    let variables = match scope.variables(policy, &mut budget) {
-        Ok(variables) => variables,
-        Err(why) => return failure(why),
-    };
-    let mut violations = Vec::new();
-    for validation in items(policy, "/spec/validations") {
-        let expression = text(validation, "/expression");
-        match scope.run(expression, &variables, Place::Validation, &mut budget) {
-            Ok(Value::Bool(true)) => {}
-            Ok(_) => {
-                let own = scope.run(text(validation, "/messageExpression"), &variables, Place::Validation, &mut budget);
-                let message = message(validation, own.ok().as_ref());
-                violations.push(Violation { message, reason: text(validation, "/reason").to_owned() });
-            }
-            Err(why) => violations.extend(failure(format!("expression '{expression}' resulted in error: {why}"))),
-        }
-    }
-    violations
-}
-
 fn message(validation: &Value, own: Option<&Value>) -> String {
     let own = own.and_then(Value::as_str).map(str::trim).unwrap_or_default();
     let is_usable = !own.is_empty() && own.len() <= MESSAGE_SIZE_MAX && !own.contains('\n');
@@ -252,16 +237,11 @@ fn message(validation: &Value, own: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use kontiki_schema::cel::Decision;
-    use serde_json::json;
 
     use super::*;
     use crate::admission::dynamic::testing::{Cluster, write};
 
     fn policy(kind: &str, spec: Value) -> Value {
-        let mut spec = spec;
-        spec["matchConstraints"] = json!({"resourceRules": [
-            {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]},
-        ]});
         json!({"kind": format!("{kind}AdmissionPolicy"), "metadata": {"name": "p"}, "spec": spec})
     }
 
@@ -272,9 +252,11 @@ mod tests {
     fn validated(policy: Value, binding: Value) -> Result<(), String> {
         let limit =
             json!({"kind": "ConfigMap", "metadata": {"name": "limit", "namespace": "default"}, "data": {"max": "2"}});
-        let cluster = Cluster::with([policy, binding, limit]);
+        let cluster = Cluster::with([limit]);
+        let bound =
+            BoundPolicy { policy: &policy, binding: &binding, view: &cluster, authorizer: &|_| Decision::default() };
         let pod = json!({"kind": "Pod", "metadata": {"name": "a", "labels": {"size": "3"}}});
-        write("", "pods", |write| validate(write, &pod, &cluster, &|_| Decision::default()))
+        write("", "pods", |write| bound.validate(&Review { write: *write, object: &pod, requested: write.kind }))
             .map_err(|error| error.message)
     }
 
@@ -311,13 +293,27 @@ mod tests {
 
     #[test]
     fn mutations_are_applied_in_order() {
-        let spec = json!({"mutations": [
+        let spec = json!({"matchConditions": [{"expression": "!has(object.metadata.labels)"}], "mutations": [
             {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{metadata: Object.metadata{labels: {'a': 'b'}}}"}},
             {"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'add', path: '/metadata/labels/c', value: object.metadata.labels.a}]"}},
         ]});
-        let cluster = Cluster::with([policy("Mutating", spec), binding("Mutating", json!({"policyName": "p"}))]);
-        let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
-        write("", "pods", |write| mutate(write, &mut pod, &cluster, &|_| Decision::default())).unwrap();
+        let (policy, binding) = (&policy("Mutating", spec), &binding("Mutating", json!({"policyName": "p"})));
+        let bound = BoundPolicy { policy, binding, view: &Cluster::default(), authorizer: &|_| Decision::default() };
+        let object = &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
+        let pod =
+            write("", "pods", |write| bound.mutate(&Review { write: *write, object, requested: write.kind })).unwrap();
         assert_eq!(pod["metadata"]["labels"], json!({"a": "b", "c": "b"}));
+    }
+
+    #[test]
+    fn a_failing_variable_only_counts_when_it_is_read() {
+        let check = |expression: &str| {
+            let variables = json!([{"name": "owner", "expression": "object.metadata.annotations.owner"}]);
+            let spec = json!({"variables": variables, "validations": [{"expression": expression}]});
+            validated(policy("Validating", spec), binding("Validating", json!({"validationActions": ["Deny"]})))
+        };
+        assert_eq!(check("!has(object.metadata.annotations) || variables.owner != ''"), Ok(()));
+        let error = check("variables.owner != ''").unwrap_err();
+        assert!(error.ends_with("variable \"owner\" fails to evaluate: no such key: annotations"), "{error}");
     }
 }

@@ -1,5 +1,7 @@
 //! The protocol of admission webhooks: `AdmissionReview` requests and responses.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::ApiError;
@@ -10,87 +12,115 @@ use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
 use crate::catalog::json_fields::{items, text};
 
-/// What a webhook answers about an allowed write.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+const V1: &str = "admission.k8s.io/v1";
+
+/// A write, in the API version that a webhook or a policy asks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Review<'a> {
+    pub write: Attributes<'a>,
+    /// `null` for a delete.
+    pub object: &'a Value,
+    /// The version that the client used.
+    pub requested: &'a Kind,
+}
+
+/// A webhook's response.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Answer {
+    pub denial: Option<ApiError>,
     /// A JSON patch.
     pub patch: Option<Vec<u8>>,
     pub warnings: Vec<String>,
+    pub audit: BTreeMap<String, String>,
 }
 
-/// The request without its objects, as expressions see it.
-#[must_use]
-pub fn request(write: &Attributes<'_>, uid: &str) -> Value {
-    let Attributes { kind, user, subresource, .. } = write;
-    let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
-    let resource = json!({"group": kind.group, "version": kind.version, "resource": kind.resource});
-    let options = match write.operation {
-        Operation::Create => "CreateOptions",
-        Operation::Update => "UpdateOptions",
-        Operation::Delete => "DeleteOptions",
-    };
-    let mut request = json!({
-        "uid": uid,
-        "kind": gvk,
-        "resource": resource,
-        "requestKind": gvk,
-        "requestResource": resource,
-        "name": write.name,
-        "namespace": write.namespace.unwrap_or_default(),
-        "operation": operation(write.operation),
-        "userInfo": user.info(),
-        "dryRun": write.dry_run,
-        "options": {"kind": options, "apiVersion": "meta.k8s.io/v1"},
-    });
-    if !subresource.is_empty() {
-        request["subResource"] = (*subresource).into();
-        request["requestSubResource"] = (*subresource).into();
+impl Review<'_> {
+    /// The request without its objects, as expressions see it.
+    #[must_use]
+    pub fn request(&self, uid: &str) -> Value {
+        let Attributes { kind, user, subresource, name, namespace, dry_run, .. } = self.write;
+        let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.resource});
+        let gvk = |kind: &Kind| match kind.subresource(subresource).filter(|body| body.kind != kind.kind) {
+            Some(body) => json!({"group": body.group, "version": body.version, "kind": body.kind}),
+            None => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
+        };
+        let options = match self.write.operation {
+            Operation::Create => Some("CreateOptions"),
+            Operation::Update => Some("UpdateOptions"),
+            Operation::Delete => Some("DeleteOptions"),
+            Operation::Connect => None,
+        };
+        let mut request = json!({
+            "uid": uid,
+            "kind": gvk(kind),
+            "resource": resource(kind),
+            "requestKind": gvk(self.requested),
+            "requestResource": resource(self.requested),
+            "name": name,
+            "namespace": namespace.unwrap_or_default(),
+            "operation": operation(self.write.operation),
+            "userInfo": user.info(),
+            "dryRun": dry_run,
+            "options": options.map(|kind| json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"})),
+        });
+        if !subresource.is_empty() {
+            request["subResource"] = subresource.into();
+            request["requestSubResource"] = subresource.into();
+        }
+        request
     }
-    request
+
+    /// The body of the request to a webhook.
+    #[must_use]
+    pub fn body(&self, api_version: &str, uid: &str) -> Value {
+        let mut request = self.request(uid);
+        request["object"] = self.object.clone();
+        request["oldObject"] = self.write.old.cloned().unwrap_or_default();
+        json!({"apiVersion": api_version, "kind": "AdmissionReview", "request": request})
+    }
 }
 
-/// The body for a webhook. `object` is ignored for a delete. The client has used the version `requested`.
+/// The first version of `AdmissionReview` that both the webhook and this server speak.
 #[must_use]
-pub fn body(write: &Attributes<'_>, requested: &Kind, object: &Value, uid: &str) -> Value {
-    let mut request = request(write, uid);
-    let Kind { group, version, kind, resource, .. } = requested;
-    request["requestKind"] = json!({"group": group, "version": version, "kind": kind});
-    request["requestResource"] = json!({"group": group, "version": version, "resource": resource});
-    request["object"] = if write.operation == Operation::Delete { Value::Null } else { object.clone() };
-    request["oldObject"] = write.old.cloned().unwrap_or_default();
-    json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request})
+pub fn api_version(webhook: &Value) -> &'static str {
+    let mut versions = items(webhook, "/admissionReviewVersions").iter().filter_map(Value::as_str);
+    match versions.find(|version| matches!(*version, "v1" | "v1beta1")) {
+        Some("v1beta1") => "admission.k8s.io/v1beta1",
+        _ => V1,
+    }
 }
 
-/// Reads the response of the webhook `name`.
+/// Reads a webhook's response.
 ///
 /// # Errors
-/// `Err(Ok(_))` if it denies the write, `Err(Err(_))` if the response is invalid.
-pub fn answer(name: &str, uid: &str, review: &Value) -> Result<Answer, Result<ApiError, String>> {
-    let response = &review["response"];
-    let expected = ("admission.k8s.io/v1", "AdmissionReview");
-    let found = (text(review, "/apiVersion"), text(review, "/kind"));
-    if found != expected {
-        let why = format!(
-            "expected webhook response of {}, Kind={}, got {}, Kind={}",
-            expected.0, expected.1, found.0, found.1
-        );
-        return Err(Err(why));
+/// Why the response is invalid.
+pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
+    let response = review.get("response").ok_or("webhook response was absent")?;
+    // Responses of v1beta1 need not repeat their type, the uid or the type of their patch.
+    if api_version(webhook) == V1 {
+        check_envelope(uid, review)?;
     }
-    if text(response, "/uid") != uid {
-        return Err(Err(format!("expected response.uid={uid:?}, got {:?}", text(response, "/uid"))));
+    let patch = response["patch"].as_str().filter(|patch| !patch.is_empty()).map(|patch| STANDARD.decode(patch));
+    Ok(Answer {
+        denial: (response["allowed"] != true).then(|| denial(text(webhook, "/name"), &response["status"])),
+        patch: patch.transpose().map_err(|error| format!("response.patch is not base64: {error}"))?,
+        warnings: items(response, "/warnings").iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        audit: serde_json::from_value(response["auditAnnotations"].clone()).unwrap_or_default(),
+    })
+}
+
+fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
+    let (api_version, kind) = (text(review, "/apiVersion"), text(review, "/kind"));
+    if (api_version, kind) != (V1, "AdmissionReview") {
+        return Err(format!("expected webhook response of {V1}, Kind=AdmissionReview, got {api_version}, Kind={kind}"));
     }
-    if response["allowed"] != true {
-        return Err(Ok(denial(name, &response["status"])));
+    if text(review, "/response/uid") != uid {
+        return Err(format!("expected response.uid={uid:?}, got {:?}", text(review, "/response/uid")));
     }
-    let warnings = items(response, "/warnings").iter().filter_map(Value::as_str).map(str::to_owned).collect();
-    let patch = match text(response, "/patch") {
-        "" => None,
-        patch if text(response, "/patchType") == "JSONPatch" => {
-            Some(STANDARD.decode(patch).map_err(|error| Err(format!("response.patch is not base64: {error}")))?)
-        }
-        _ => return Err(Err(format!("unsupported patch type {:?}", text(response, "/patchType")))),
-    };
-    Ok(Answer { patch, warnings })
+    match (text(review, "/response/patch"), text(review, "/response/patchType")) {
+        ("", _) | (_, "JSONPatch") => Ok(()),
+        (_, other) => Err(format!("unsupported patch type {other:?}")),
+    }
 }
 
 fn denial(name: &str, status: &Value) -> ApiError {
@@ -108,16 +138,17 @@ fn denial(name: &str, status: &Value) -> ApiError {
         "Conflict" => "Conflict",
         _ => "",
     };
-    ApiError::new(code.unwrap_or(400), reason, message)
+    // kubectl prints the causes of an `Invalid` status instead of its message.
+    ApiError { details: status.get("details").cloned(), ..ApiError::new(code.unwrap_or(400), reason, message) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(response: Value) -> Result<Answer, Result<ApiError, String>> {
+    fn read(response: Value) -> Result<Answer, String> {
         answer(
-            "hook.io",
+            &json!({"name": "hook.io"}),
             "u",
             &json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}),
         )
@@ -127,14 +158,26 @@ mod tests {
     fn responses_allow_patch_or_deny() {
         let patched =
             read(json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": "W10=", "warnings": ["w"]}));
-        assert_eq!(patched, Ok(Answer { patch: Some(b"[]".to_vec()), warnings: vec!["w".to_owned()] }));
-        let denied =
-            read(json!({"uid": "u", "allowed": false, "status": {"message": "no", "code": 403}})).unwrap_err().unwrap();
+        assert_eq!(
+            patched,
+            Ok(Answer { patch: Some(b"[]".to_vec()), warnings: vec!["w".to_owned()], ..Answer::default() })
+        );
+        let denied = read(json!({"uid": "u", "allowed": false, "status": {"message": "no", "code": 403}}))
+            .unwrap()
+            .denial
+            .unwrap();
         assert_eq!(
             (denied.code, denied.message.as_str()),
             (403, "admission webhook \"hook.io\" denied the request: no")
         );
-        assert_eq!(read(json!({"uid": "u"})).unwrap_err().unwrap().code, 400);
-        assert!(read(json!({"uid": "other", "allowed": true})).unwrap_err().is_err());
+        assert_eq!(read(json!({"uid": "u"})).unwrap().denial.unwrap().code, 400);
+        assert!(read(json!({"uid": "other", "allowed": true})).is_err());
+    }
+
+    #[test]
+    fn webhooks_of_v1beta1_may_omit_the_envelope() {
+        let bare = json!({"response": {"allowed": true}});
+        assert_eq!(answer(&json!({"admissionReviewVersions": ["v1beta1"]}), "u", &bare), Ok(Answer::default()));
+        assert!(answer(&json!({"admissionReviewVersions": ["v1", "v1beta1"]}), "u", &bare).is_err());
     }
 }

@@ -43,5 +43,6 @@ pub(crate) fn write<T>(group: &str, resource: &str, then: impl FnOnce(&Attribute
         old: None,
         dry_run: false,
         warnings: &Warnings::default(),
+        audit: &Default::default(),
     })
 }

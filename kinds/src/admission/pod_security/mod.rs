@@ -1,7 +1,7 @@
 //! PodSecurity: the Pod Security Standards, chosen by labels of the namespace.
 //!
-//! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods. `audit` needs an audit log.
-//! [`checks`] has the standards themselves.
+//! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods. `audit` annotates audit
+//! events. [`checks`] has the standards themselves.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -49,6 +49,7 @@ struct Standard {
 struct Policy {
     enforce: Standard,
     warn: Standard,
+    audit: Standard,
 }
 
 #[derive(Debug)]
@@ -82,17 +83,25 @@ impl Plugin for PodSecurity {
         }
         let namespace = view.get("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
         let (policy, _) = Policy::of(&namespace);
+        if is_pod {
+            write.audit.set(format!("{PREFIX}enforce-policy"), policy.enforce.to_string());
+        }
+        if let Some(message) = would_violate(policy.audit, pod) {
+            write.audit.set(format!("{PREFIX}audit-violations"), message);
+        }
         let enforced = checks::evaluate(policy.enforce, pod);
         if is_pod && !enforced.is_empty() {
             let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, details(&enforced));
             return Err(write.forbidden(&why));
         }
-        let violations = checks::evaluate(policy.warn, pod);
-        if !violations.is_empty() {
-            write.warnings.add(format!("would violate PodSecurity \"{}\": {}", policy.warn, details(&violations)));
-        }
+        write.warnings.extend(would_violate(policy.warn, pod));
         Ok(())
     }
+}
+
+fn would_violate(standard: Standard, pod: &Value) -> Option<String> {
+    let violations = checks::evaluate(standard, pod);
+    (!violations.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", details(&violations)))
 }
 
 /// Labels must be valid; those of an existing namespace may have been invalid before. A stricter standard does not affect
@@ -163,7 +172,7 @@ fn details(violations: &[checks::Violation]) -> String {
 impl Default for Policy {
     fn default() -> Self {
         let privileged = Standard { level: Level::Privileged, minor: None };
-        Self { enforce: privileged, warn: privileged }
+        Self { enforce: privileged, warn: privileged, audit: privileged }
     }
 }
 
@@ -197,7 +206,7 @@ impl Policy {
         };
         let has_enforce = read("enforce", &mut policy.enforce, Level::Restricted);
         read("warn", &mut policy.warn, Level::Privileged);
-        read("audit", &mut Standard { level: Level::Privileged, minor: None }, Level::Privileged);
+        read("audit", &mut policy.audit, Level::Privileged);
         if label("warn").is_none() && has_enforce && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if label("warn-version").is_none() {

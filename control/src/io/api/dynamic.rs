@@ -1,0 +1,200 @@
+//! Runs the admission that objects configure: policies first, then webhooks.
+//!
+//! Each sees the write in the API version that it asks for, so clients cannot avoid it by using another version.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use futures::future::try_join_all;
+use kontiki_kinds::admission::dynamic::constraints::{Matcher, SeenAs, is_exempt};
+use kontiki_kinds::admission::dynamic::policy::{BoundPolicy, param_resource};
+use kontiki_kinds::admission::dynamic::review::Review;
+use kontiki_kinds::admission::{Attributes, Operation, View};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::verbs::{drop_absent, meta};
+use kontiki_schema::patch;
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::Api;
+
+pub(super) const GROUP: &str = "admissionregistration.k8s.io";
+
+/// The resources of one phase: policies, their bindings, and webhooks.
+type Phase = [&'static str; 3];
+pub(super) const MUTATING: Phase =
+    ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings", "mutatingwebhookconfigurations"];
+pub(super) const VALIDATING: Phase =
+    ["validatingadmissionpolicies", "validatingadmissionpolicybindings", "validatingwebhookconfigurations"];
+
+enum Hook {
+    Policy { policy: Value, binding: Value },
+    Webhook(Value),
+}
+
+/// A write in the API version that a hook asks for.
+struct Seen<'a> {
+    /// `None` for the version of the write.
+    kind: Option<Arc<Kind>>,
+    object: Cow<'a, Value>,
+    old: Option<Cow<'a, Value>>,
+}
+
+impl Api {
+    /// Runs the mutating hooks one by one. Those that ask for it run again if a later one changes the object.
+    pub(super) async fn run_mutating(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
+        let hooks = self.hooks(MUTATING, write);
+        let mut last_change = 0;
+        for (at, hook) in hooks.iter().enumerate() {
+            if self.mutate_by(hook, write, object).await? {
+                last_change = at;
+            }
+        }
+        for hook in &hooks[..last_change] {
+            if hook.is_reinvoked() {
+                self.mutate_by(hook, write, object).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the validating hooks concurrently.
+    pub(super) async fn run_validating(&self, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let hooks = self.hooks(VALIDATING, write);
+        try_join_all(hooks.iter().map(|hook| self.validate_by(hook, write, object))).await.map(drop)
+    }
+
+    /// Returns whether the hook has changed the object.
+    async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<bool, ApiError> {
+        let Some(seen) = self.see(hook, write, object).await? else { return Ok(false) };
+        let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
+        let mut new = match hook {
+            Hook::Policy { .. } if is_delete => return Ok(false),
+            Hook::Policy { policy, binding } => {
+                BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.mutate(&review)?
+            }
+            Hook::Webhook(webhook) => match self.call_webhook(webhook, &review).await? {
+                Some(patch) if !is_delete => patch::json(review.object, &patch)?,
+                _ => return Ok(false),
+            },
+        };
+        drop_absent(write.kind, &mut new);
+        if new == *seen.object {
+            return Ok(false);
+        }
+        check_identity(write.operation, &seen.object, &new)?;
+        *object = match seen.kind {
+            Some(kind) => self.convert(&kind, write.kind, &new).await?.into_owned(),
+            None => new,
+        };
+        Ok(true)
+    }
+
+    async fn validate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let Some(seen) = self.see(hook, write, object).await? else { return Ok(()) };
+        let review = seen.review(write);
+        match hook {
+            Hook::Policy { policy, binding } => {
+                BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.validate(&review)
+            }
+            Hook::Webhook(webhook) => self.call_webhook(webhook, &review).await.map(drop),
+        }
+    }
+
+    /// All hooks of a phase, in the order of their objects' names.
+    fn hooks(&self, phase: Phase, write: &Attributes<'_>) -> Vec<Hook> {
+        if is_exempt(write.kind) {
+            return Vec::new();
+        }
+        let [policies, bindings, configurations] = phase.map(|resource| View::list(self, GROUP, resource, None));
+        let mut hooks = Vec::new();
+        for policy in &policies {
+            let own = bindings.iter().filter(|binding| text(binding, "/spec/policyName") == meta(policy, "name"));
+            hooks.extend(own.map(|binding| Hook::Policy { policy: policy.clone(), binding: binding.clone() }));
+        }
+        let webhooks = configurations.iter().flat_map(|configuration| items(configuration, "/webhooks"));
+        hooks.extend(webhooks.cloned().map(Hook::Webhook));
+        hooks
+    }
+
+    /// A write as the hook sees it. `None` if the hook does not apply.
+    async fn see<'a>(
+        &self,
+        hook: &Hook,
+        write: &Attributes<'a>,
+        object: &'a Value,
+    ) -> Result<Option<Seen<'a>>, ApiError> {
+        let versions = &self.versions(write.kind);
+        let Some(seen_as) = hook.seen_as(&Matcher { write, object, versions, view: self }) else { return Ok(None) };
+        // A cache that has only just started would report the parameters as missing.
+        if let Hook::Policy { policy, .. } = hook
+            && let Some((group, resource, _)) = param_resource(policy, self)
+            && let Some(params) = self.viewed(group, &resource)
+        {
+            params.wait_ready().await?;
+        }
+        let SeenAs::Equivalent(kind) = seen_as else {
+            return Ok(Some(Seen { kind: None, object: Cow::Borrowed(object), old: write.old.map(Cow::Borrowed) }));
+        };
+        let old = match write.old {
+            Some(old) => Some(self.convert(write.kind, kind, old).await?),
+            None => None,
+        };
+        Ok(Some(Seen { kind: Some(kind.clone()), object: self.convert(write.kind, kind, object).await?, old }))
+    }
+
+    /// The served versions of a kind, some of which may be in another group.
+    fn versions(&self, written: &Kind) -> Vec<Arc<Kind>> {
+        let is_same = |other: &&Arc<Kind>| other.kind == written.kind && other.storage_prefix == written.storage_prefix;
+        self.catalog().kinds().iter().filter(is_same).cloned().collect()
+    }
+
+    async fn convert<'a>(&self, from: &Kind, to: &Kind, object: &'a Value) -> Result<Cow<'a, Value>, ApiError> {
+        // A Scale is the same in all versions.
+        if object["kind"] != from.kind {
+            return Ok(Cow::Borrowed(object));
+        }
+        Ok(Cow::Owned(self.inner.converter.between(from, to, object).await?))
+    }
+}
+
+impl Hook {
+    fn seen_as<'a>(&self, matcher: &Matcher<'a>) -> Option<SeenAs<'a>> {
+        match self {
+            Self::Webhook(webhook) => matcher.webhook(webhook),
+            Self::Policy { policy, binding } => {
+                let seen_as = matcher.policy(&policy["spec"]["matchConstraints"])?;
+                matcher.policy(&binding["spec"]["matchResources"]).and(Some(seen_as))
+            }
+        }
+    }
+
+    fn is_reinvoked(&self) -> bool {
+        let settings = match self {
+            Self::Policy { policy, .. } => &policy["spec"],
+            Self::Webhook(webhook) => webhook,
+        };
+        settings["reinvocationPolicy"] == "IfNeeded"
+    }
+}
+
+impl Seen<'_> {
+    fn review<'a>(&'a self, write: &Attributes<'a>) -> Review<'a> {
+        Review {
+            write: Attributes { kind: self.kind.as_deref().unwrap_or(write.kind), old: self.old.as_deref(), ..*write },
+            object: if write.operation == Operation::Delete { &Value::Null } else { &self.object },
+            requested: write.kind,
+        }
+    }
+}
+
+/// A hook may name a new object, but never turn an object into another one: its key in the store would not match.
+fn check_identity(operation: Operation, before: &Value, after: &Value) -> Result<(), ApiError> {
+    let name = (operation != Operation::Create).then_some("/metadata/name");
+    let mut fixed = ["/apiVersion", "/kind", "/metadata/namespace", "/metadata/uid"].into_iter().chain(name);
+    match fixed.find(|field| text(before, field) != text(after, field)) {
+        Some(field) => Err(ApiError::bad_request(format!("mutating admission must not change {field}"))),
+        None => Ok(()),
+    }
+}
