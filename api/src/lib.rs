@@ -1,4 +1,4 @@
-//! The etcd v3 gRPC types and services, generated from `proto/` (see `tests/generated.rs`).
+//! The etcd v3 gRPC types and services, generated from `proto/` by `generator/`.
 //!
 //! Keys and values are [`bytes::Bytes`], so decoding a request slices the receive buffer instead of copying.
 

@@ -36,7 +36,7 @@ const SHORT: &[&str] = &[
 pub fn run_all(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::BUILD)?;
     let begin = SystemTime::now();
-    run(optimised("bench").arg("--package=kontiki-bench").args(rest))?;
+    run(optimised("bench").arg("--package=kontiki-microbench").args(rest))?;
     let target = target_dir()?;
     let mut measured = criterion_since(&target.join("criterion"), begin);
     if rest.is_empty() {

@@ -19,6 +19,7 @@ pub fn run_all() -> Result<(), Failure> {
             .args(["--workspace", "--no-deps", "--document-private-items"])
             .env("RUSTDOCFLAGS", "--deny warnings"),
     )?;
+    timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;
     tests(&[])?;
     step("packages");

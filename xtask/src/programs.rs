@@ -11,6 +11,10 @@ use std::time::Instant;
 
 use crate::process::{Failure, cargo, output, workspace};
 
+/// The packages with tests. The other two would turn on features of shared dependencies, so that the tests could not
+/// reuse the build of the program.
+pub const TESTED: [&str; 3] = ["--workspace", "--exclude=kontiki-api-generator", "--exclude=kontiki-microbench"];
+
 /// A program that cargo has built.
 pub struct Program {
     /// Directory of its package in the workspace; empty for the root package.
@@ -22,8 +26,7 @@ pub struct Program {
 
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
-    let options = ["--workspace", "--no-run"];
-    let programs = built(cargo("test").args(options))?;
+    let programs = built(cargo("test").args(TESTED).arg("--no-run"))?;
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),
