@@ -1,11 +1,14 @@
 //! `kontiki control`: the control plane alone, on any etcd v3 cluster.
 
+mod audit;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use kontiki_control::authentication::provider::{self, Provider};
+use kontiki_control::authorization::chain::{self, Authorizer};
 use kontiki_control::io::etcd::Storage;
 use kontiki_control::io::join::API_PORT;
 use kontiki_control::io::pki;
@@ -34,8 +37,14 @@ pub struct Settings {
     pub kubeconfig: Option<PathBuf>,
     /// File with the OpenID Connect providers whose tokens are accepted: an AuthenticationConfiguration, as for
     /// kube-apiserver.
-    #[arg(long, value_name = "FILE", value_parser = providers)]
-    pub authentication_config: Option<Providers>,
+    #[arg(long, value_name = "FILE", value_parser = file(provider::read))]
+    pub authentication_config: Option<List<Provider>>,
+    /// File with webhooks that authorize requests before or after RBAC: an AuthorizationConfiguration, as for
+    /// kube-apiserver.
+    #[arg(long, value_name = "FILE", value_parser = file(chain::read))]
+    pub authorization_config: Option<List<Authorizer>>,
+    #[command(flatten)]
+    audit: audit::Settings,
     /// Addresses of all pods; the same for all servers. Each node gets 256 of them. Must not contain addresses of machines.
     #[arg(long, value_name = "RANGE", default_value = "10.244.0.0/16")]
     pub pod_network: PodNetwork,
@@ -53,13 +62,12 @@ pub struct Settings {
     pub end_with_parent: bool,
 }
 
-/// The content of `--authentication-config`.
-#[derive(Clone, Debug, Default)]
-pub struct Providers(Vec<Provider>);
+/// A list that is one value of a flag. clap would take a plain `Vec` for a repeated flag.
+type List<T> = Vec<T>;
 
-fn providers(path: &str) -> Result<Providers, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    provider::read(&text).map(Providers)
+/// Parses the file that a flag names.
+fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |path| parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?)
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -97,7 +105,8 @@ impl Settings {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.advertise.clone_from(&self.api_advertise);
         config.ranges.pods = Some(self.pod_network);
-        config.providers = self.authentication_config.clone().unwrap_or_default().0;
+        config.providers = self.authentication_config.clone().unwrap_or_default();
+        config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.node_grace = Duration::from_secs(self.node_grace);
         config.controllers.unreachable_toleration_s = Some(self.unreachable_toleration);
@@ -108,11 +117,12 @@ impl Settings {
     /// `None` when `shutdown` comes before the store has a leader.
     pub async fn start(
         &self,
-        config: ControlConfig,
+        mut config: ControlConfig,
         storage: Storage,
         leads: watch::Receiver<bool>,
         shutdown: &CancellationToken,
     ) -> Result<Option<Running>> {
+        config.audit = self.audit.open()?;
         tokio::select! {
             running = ControlPlane::start(config, storage, leads) => Ok(Some(running.context("cannot start the control plane")?)),
             () = shutdown.cancelled() => Ok(None),

@@ -22,6 +22,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use queue::Queue;
 pub use queue::flush;
+pub use rotation::LogFile;
 
 /// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`.
 const QUIET_LIBRARIES: &str = "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn";

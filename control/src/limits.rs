@@ -70,6 +70,11 @@ pub const LARGE_BODY_SIZE: usize = 64 << 10;
 /// Total size of large bodies processed at once, each of which needs many times its size. Further ones wait.
 pub const LARGE_BODIES_SIZE_MAX: usize = 12 << 20;
 
+/// Larger bodies are left out of audit events, which then have the annotation `audit.k8s.io/truncated`.
+pub const AUDITED_BODY_SIZE_MAX: usize = REQUEST_BODY_SIZE_MAX;
+/// Smaller responses are never compressed. Upstream's value.
+pub const COMPRESSED_SIZE_MIN: u64 = 128 << 10;
+
 /// Shortest lifetime of a ServiceAccount token. Shorter requests get 422.
 pub const TOKEN_EXPIRATION_S_MIN: u64 = 600;
 
@@ -88,6 +93,11 @@ pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PROVIDER_INTERVAL: Duration = Duration::from_secs(10);
 /// Size of a provider's configuration and keys.
 pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
+
+/// Longest timeout that an authorization webhook may be given. Upstream's value.
+pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// Cached verdicts per authorization webhook. When the cache is full, it is emptied.
+pub const CACHED_VERDICTS_MAX: usize = 8192;
 
 /// How long an aggregated API server may take to list its resources. Then they are missing in discovery.
 pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -13,14 +13,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::audit::AuditLog;
 use crate::authentication::provider::Provider;
 use crate::authentication::user::{self, AUTHENTICATED, MASTERS};
+use crate::authorization::chain::{self, Authorizer};
 use crate::controllers::{ClientFactory, ControllersConfig};
 use crate::io::api::Api;
 use crate::io::etcd::Storage;
 use crate::io::http::{Access, HttpServer, JoinConfig};
 use crate::io::pki::{ClusterPki, PkiError};
-use crate::io::{bootstrap, definitions};
+use crate::io::{authorizers, bootstrap, definitions};
 
 /// Configuration of a control plane.
 #[derive(Clone, Debug)]
@@ -39,6 +41,8 @@ pub struct ControlConfig {
     pub admits_servers: bool,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
+    pub authorizers: Vec<Authorizer>,
+    pub audit: Option<AuditLog>,
     /// Lifetime of issued certificates.
     pub certificate_lifetime: Duration,
     pub ranges: Ranges,
@@ -58,6 +62,8 @@ impl ControlConfig {
             data_dir: data_dir.into(),
             admits_servers: false,
             providers: Vec::new(),
+            authorizers: chain::built_in(),
+            audit: None,
             certificate_lifetime: crate::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
@@ -71,6 +77,8 @@ impl ControlConfig {
 pub enum StartError {
     #[error("listen on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
+    #[error("kubeconfig of an authorization webhook: {0}")]
+    Authorizer(String),
     #[error(transparent)]
     Pki(#[from] PkiError),
 }
@@ -107,6 +115,7 @@ impl ControlPlane {
             .await
             .map_err(|source| StartError::Listen { address: config.listen, source })?;
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
+        let authorizers = authorizers::connect(&config.authorizers).await.map_err(StartError::Authorizer)?;
         let advertised = advertised(&config, address);
         let shutdown = CancellationToken::new();
         let tasks = TaskTracker::new();
@@ -118,7 +127,7 @@ impl ControlPlane {
 
         let api = Api::new(storage.clone(), config.ranges.clone(), &tasks, &shutdown);
         let join = JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder) };
-        let access = Access::new(join, &config.providers)?;
+        let access = Access::new(join, &config.providers, authorizers, config.audit.clone())?;
         let http = HttpServer::new(api.clone(), access, shutdown.clone());
         let server = http.clone();
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));

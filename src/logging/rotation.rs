@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
@@ -17,6 +18,8 @@ use kontiki_store::config::logs::LogRotation;
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S.%3f";
 const MEGABYTE: u64 = 1 << 20;
 
+/// New and compressed files get the permissions of the file that they replace.
+#[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
     file: File,
@@ -27,7 +30,7 @@ pub struct LogFile {
 impl LogFile {
     /// Appends to an existing file.
     pub fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<Self> {
-        let file = append(path)?;
+        let file = append(path, 0o666)?;
         let bytes = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, bytes, rotation })
     }
@@ -50,7 +53,7 @@ impl LogFile {
         let now = Zoned::now().with_time_zone(zone);
         let old = self.path.with_file_name(Name::of(&self.path).old(&now.strftime(TIME_FORMAT).to_string()));
         fs::rename(&self.path, old)?;
-        self.file = append(&self.path)?;
+        self.file = append(&self.path, self.file.metadata()?.mode())?;
         self.bytes = 0;
         let (path, rotation) = (self.path.clone(), rotation.clone());
         // In the background, because compression is slow. If no thread can start, the next rotation does it.
@@ -62,8 +65,8 @@ impl LogFile {
     }
 }
 
-fn append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+fn append(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
 /// Removes old files beyond the limits on number and age, and compresses the rest if configured.
@@ -84,7 +87,9 @@ fn clean_up(path: &Path, rotation: &LogRotation, now: DateTime) -> io::Result<()
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(".gz");
-    let mut encoder = GzEncoder::new(File::create(target)?, Compression::default());
+    let target =
+        OpenOptions::new().create(true).write(true).truncate(true).mode(path.metadata()?.mode()).open(target)?;
+    let mut encoder = GzEncoder::new(target, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;
     fs::remove_file(path)

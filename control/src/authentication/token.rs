@@ -22,6 +22,18 @@ use crate::limits;
 /// Issuer of all tokens, and the API server's own audience.
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
+/// The discovery document through which other programs find the keys that verify tokens.
+#[must_use]
+pub fn openid_configuration() -> Value {
+    json!({
+        "issuer": ISSUER,
+        "jwks_uri": format!("{ISSUER}/openid/v1/jwks"),
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": ["ES256"],
+    })
+}
+
 /// DER prefix of an uncompressed P-256 point in a SubjectPublicKeyInfo.
 const SPKI_PREFIX: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce,
@@ -129,6 +141,14 @@ impl SigningKey {
         spki.update(pair.public_key().as_ref());
         let id = URL_SAFE_NO_PAD.encode(spki.finalize());
         Ok(Self { pair, random, id })
+    }
+
+    /// The public key as a JSON Web Key Set.
+    #[must_use]
+    pub fn key_set(&self) -> Value {
+        // 0x04, followed by two 32-byte coordinates.
+        let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&self.pair.public_key().as_ref()[start..start + 32]));
+        json!({"keys": [{"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y}]})
     }
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.

@@ -26,6 +26,8 @@ pub struct ResourceRequest<'a> {
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, `impersonate`.
     pub verb: &'a str,
     pub group: &'a str,
+    /// For audit events and webhooks. Roles apply to all versions.
+    pub version: &'a str,
     pub resource: &'a str,
     /// Empty for the object itself.
     pub subresource: &'a str,
@@ -35,6 +37,15 @@ pub struct ResourceRequest<'a> {
     pub name: &'a str,
     /// The field selector of a collection request.
     pub fields: Option<&'a FieldSelector>,
+}
+
+impl Attributes<'_> {
+    #[must_use]
+    pub fn verb(&self) -> &str {
+        match self {
+            Self::Resource(ResourceRequest { verb, .. }) | Self::Path { verb, .. } => verb,
+        }
+    }
 }
 
 impl ResourceRequest<'_> {
@@ -129,7 +140,16 @@ pub(crate) mod testing {
         let parts: Vec<&str> = place.split(':').collect();
         let (resource, subresource) = parts[2].split_once('/').unwrap_or((parts[2], ""));
         let (group, namespace, name) = (parts[0], parts[1], parts[3]);
-        Attributes::Resource(ResourceRequest { verb, group, resource, subresource, namespace, name, fields: None })
+        Attributes::Resource(ResourceRequest {
+            verb,
+            group,
+            resource,
+            subresource,
+            namespace,
+            name,
+            version: "v1",
+            fields: None,
+        })
     }
 
     pub(crate) fn path<'a>(verb: &'a str, path: &'a str) -> Attributes<'a> {

@@ -36,6 +36,7 @@ impl<'a> AccessReview<'a> {
         Attributes::Resource(ResourceRequest {
             verb: text(resource, "/verb"),
             group: text(resource, "/group"),
+            version: text(resource, "/version"),
             resource: text(resource, "/resource"),
             subresource: text(resource, "/subresource"),
             namespace: text(resource, "/namespace"),

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the I/O edge")]
 
 pub mod api;
+pub mod authorizers;
 pub mod bootstrap;
 pub mod bound_pods;
 pub mod clock;

@@ -96,7 +96,7 @@ impl Api {
                 subresource: &question.subresource,
                 namespace: &question.namespace,
                 name: &question.name,
-                fields: None,
+                ..ResourceRequest::default()
             };
             let request = match question.path.as_str() {
                 "" => Request::Resource(resource),

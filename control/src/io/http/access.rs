@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::HttpServer;
 use super::ingress_secrets::secret_of;
 use crate::authentication::{Credentials, bearer_token, user};
+use crate::authorization::chain::Authorizer;
 use crate::authorization::node::BoundPods;
 use crate::authorization::rbac::Policy;
 use crate::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
@@ -23,8 +24,8 @@ use crate::io::clock;
 use crate::io::watch_cache::WatchCache;
 
 impl HttpServer {
-    /// Authenticates a request from the network. Returns its effective user and its credentials.
-    pub(super) async fn user(
+    /// Authenticates a request from the network. Returns its user and its credentials.
+    pub(super) async fn authenticate(
         &self,
         headers: &HeaderMap,
         certificates: &[CertificateDer<'_>],
@@ -36,11 +37,19 @@ impl HttpServer {
         let authenticate = || self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s());
         let credentials = foreign.map_or_else(authenticate, Ok)?;
         let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
-        let Some(impersonation) = impersonation(headers)? else { return Ok((user, credentials)) };
+        Ok((user, credentials))
+    }
+
+    /// The user that the caller asks to act as, if any.
+    ///
+    /// # Errors
+    /// 403 if the caller may not.
+    pub(super) async fn impersonate(&self, caller: &User, headers: &HeaderMap) -> Result<Option<User>, ApiError> {
+        let Some(impersonation) = impersonation(headers)? else { return Ok(None) };
         for request in impersonation.requests() {
-            self.authorize(&user, &request).await?;
+            self.authorize(caller, &request).await?;
         }
-        Ok((impersonation.user, credentials))
+        Ok(Some(impersonation.user))
     }
 
     /// The user of these credentials; `None` if the token's account or bound object was deleted.
@@ -71,6 +80,29 @@ impl HttpServer {
     /// # Errors
     /// 503 or 504 if the decision depends on an unavailable store.
     pub(super) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+        let mut decision = Decision::Denied(String::new());
+        let is_node = user::node_name(user).is_some();
+        for authorizer in self.inner.access.authorizers.iter() {
+            match authorizer {
+                Authorizer::Node if is_node => decision = self.decide_built_in(user, request).await?,
+                Authorizer::Rbac if !is_node => decision = self.decide_built_in(user, request).await?,
+                // No webhook can lock administrators out.
+                Authorizer::Webhook(webhook) if !user::is_in(user, user::MASTERS) => {
+                    if let Some(verdict) = webhook.ask(user, request).await {
+                        return Ok(verdict);
+                    }
+                }
+                Authorizer::Node | Authorizer::Rbac | Authorizer::Webhook(_) => {}
+            }
+            if decision == Decision::Allowed {
+                break;
+            }
+        }
+        Ok(decision)
+    }
+
+    /// Decides by roles and, for node agents, by the pods on their node.
+    async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
         let decide = |policy: &Policy| match user::node_name(user) {
             Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
             Some(_) => self.inner.bound_pods.read(|pods| match authorize(user, request, policy, pods) {

@@ -36,7 +36,7 @@ impl HttpServer {
     pub(super) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
         self.authorize_connect(call, key, subresource).await?;
         let mut options = options(&call.query);
-        self.admit(call, Operation::Connect, key, subresource, &mut options).await?;
+        self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
         if !is_upgrade(&call.headers) {
             return Err(ApiError::bad_request("Upgrade request required"));
         }
@@ -65,6 +65,7 @@ impl HttpServer {
         let request = ResourceRequest {
             verb: "create",
             group: &key.kind.group,
+            version: &key.kind.version,
             resource: &key.kind.resource,
             subresource,
             namespace: key.namespace.unwrap_or_default(),

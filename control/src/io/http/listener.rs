@@ -76,6 +76,7 @@ async fn connection(
 ) {
     let shutdown = upgrades.shutdown.clone();
     let _ = stream.set_nodelay(true);
+    let Ok(address) = stream.peer_addr() else { return };
     let stream = GuardedIo::new(stream, place.clone());
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
@@ -88,7 +89,7 @@ async fn connection(
         Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let peer = Peer::Tls(Arc::new(certificates));
+    let peer = Peer::Tls { address: address.ip(), certificates: Arc::new(certificates) };
     let service = {
         let place = place.clone();
         hyper::service::service_fn(move |request| {
@@ -121,7 +122,8 @@ async fn handle(
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let splicing = connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown);
-        let counted = place.request();
+        // The body is empty, but keeps the request open in the audit log and the metrics.
+        let counted = (place.request(), std::mem::take(response.body_mut()));
         upgrades.running.spawn(async move {
             splicing.await;
             drop(counted);

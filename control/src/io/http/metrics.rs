@@ -93,6 +93,8 @@ impl<'a> Labels<'a> {
             Route::Health => "/healthz",
             Route::Metrics => "/metrics",
             Route::Version => "/version",
+            Route::OpenIdConfiguration => "/.well-known/openid-configuration",
+            Route::OpenIdKeys => "/openid/v1/jwks",
             Route::Root => "/",
             Route::CoreVersions => "/api",
             Route::Groups | Route::Group(_) | Route::Resources { .. } => "/apis",

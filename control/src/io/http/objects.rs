@@ -23,13 +23,7 @@ use crate::io::api::{ObjectKey, Removed, WriteOptions};
 use crate::limits;
 
 impl HttpServer {
-    pub(super) async fn resource(
-        &self,
-        call: Call,
-        path: &ResourcePath,
-        verb: &'static str,
-        body: Body,
-    ) -> HandlerResult {
+    pub(super) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
         let kind = &self.inner.api.kind(&path.group, &path.version, &path.resource).await?;
         if !kind.namespaced && path.namespace.is_some() {
             return Err(ApiError::unknown_resource());
@@ -68,7 +62,7 @@ impl HttpServer {
         call: Call,
         kind: &Arc<Kind>,
         namespace: Option<&str>,
-        verb: &'static str,
+        verb: &str,
         body: Body,
     ) -> HandlerResult {
         match verb {
@@ -122,7 +116,7 @@ impl HttpServer {
         Ok(respond::list(kind, &list, response_format(&call)?))
     }
 
-    async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &'static str, body: Body) -> HandlerResult {
+    async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         match verb {
             "get" => {
                 let format = response_format(&call)?;
@@ -164,6 +158,7 @@ impl HttpServer {
         let request = ResourceRequest {
             verb: "create",
             group: &key.kind.group,
+            version: &key.kind.version,
             resource: &key.kind.resource,
             namespace: key.namespace.unwrap_or_default(),
             name: key.name,

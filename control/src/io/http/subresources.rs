@@ -24,7 +24,7 @@ impl HttpServer {
         call: Call,
         key: ObjectKey<'_>,
         subresource: &str,
-        verb: &'static str,
+        verb: &str,
         body: Body,
     ) -> HandlerResult {
         let kind = key.kind;
@@ -67,7 +67,7 @@ impl HttpServer {
     }
 
     /// Runs policies and webhooks on the body or the options of a request to a subresource.
-    pub(super) async fn admit(
+    pub(super) async fn admit_request(
         &self,
         call: &Call,
         operation: Operation,
@@ -99,7 +99,7 @@ impl HttpServer {
         check_type_of("", "v1", "Binding", &mut binding)?;
         let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
         let key = ObjectKey { kind: core_kind("pods"), namespace, name };
-        let options = self.admit(call, Operation::Create, key, "binding", &mut binding).await?;
+        let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
         self.inner.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
@@ -137,7 +137,7 @@ impl HttpServer {
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut request = body::plain(&call.headers, &body::read(body).await?)?;
-        self.admit(call, Operation::Create, key, "token", &mut request).await?;
+        self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
         let account = self.inner.api.get(key, false).await?;
         let namespace = key.namespace.unwrap_or_default();
         let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
