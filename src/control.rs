@@ -13,6 +13,7 @@ use kontiki_control::io::etcd::Storage;
 use kontiki_control::io::join::API_PORT;
 use kontiki_control::io::pki;
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
+use kontiki_control::scheduler::profile::Profiles;
 use kontiki_control::server::PodNetwork;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use tokio::sync::watch;
@@ -45,6 +46,9 @@ pub struct Settings {
     pub authorization_config: Option<List<Authorizer>>,
     #[command(flatten)]
     audit: audit::Settings,
+    /// File with scheduler profiles: a KubeSchedulerConfiguration. Give all servers the same.
+    #[arg(long, value_name = "FILE", value_parser = file(Profiles::parse))]
+    pub scheduler_config: Option<Profiles>,
     /// Addresses of all pods; the same for all servers. Each node gets 256 of them. Must not contain addresses of machines.
     #[arg(long, value_name = "RANGE", default_value = "10.244.0.0/16")]
     pub pod_network: PodNetwork,
@@ -108,6 +112,7 @@ impl Settings {
         config.providers = self.authentication_config.clone().unwrap_or_default();
         config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
+        config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
         config.controllers.node_grace = Duration::from_secs(self.node_grace);
         config.controllers.unreachable_toleration_s = Some(self.unreachable_toleration);
         config.controllers.force_remove_after = Some(Duration::from_secs(self.node_grace));

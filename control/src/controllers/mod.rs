@@ -109,6 +109,7 @@ pub struct ControllersConfig {
     /// Initial backoff after a failed pod of a Job, doubled up to `job_backoff_max`.
     pub job_backoff: Duration,
     pub job_backoff_max: Duration,
+    pub scheduler_profiles: scheduler::profile::Profiles,
 }
 
 impl Default for ControllersConfig {
@@ -121,6 +122,7 @@ impl Default for ControllersConfig {
             force_remove_after: Some(Duration::from_secs(30)),
             job_backoff: Duration::from_secs(10),
             job_backoff_max: Duration::from_secs(600),
+            scheduler_profiles: scheduler::profile::Profiles::default(),
         }
     }
 }
@@ -151,7 +153,14 @@ pub async fn run(clients: ClientFactory, config: ControllersConfig, shutdown: Ca
     let recorder = EventRecorder::new(scheduler.clone(), &events);
     tokio::join!(
         driver.run(controller_events, shutdown.clone()),
-        scheduler::run(scheduler, recorder, clock, scheduler_events, shutdown.clone()),
+        scheduler::run(
+            scheduler,
+            recorder,
+            clock,
+            config.scheduler_profiles.clone(),
+            scheduler_events,
+            shutdown.clone()
+        ),
     );
     tasks.shutdown().await;
 }

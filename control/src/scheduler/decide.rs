@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::incoming::Incoming;
 use super::limits;
-use super::neighbours::spread;
-use super::score::{self, Neighbours};
+use super::profile::Profile;
+use super::score::scores;
 use super::view::{Candidate, ClusterView};
 use crate::controllers::object::Object;
 
@@ -37,6 +37,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     if let Some(found) = nominated.filter(|found| incoming.refusal(*found).is_none()) {
         return Decision::Bind { node: found.view.name.clone() };
     }
+    let enough = compared(nodes, view.profiles.of(pod));
     let mut candidates = Vec::new();
     let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
     for position in visits(nodes, tie) {
@@ -47,7 +48,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
             }
             None => candidates.push(found),
         }
-        if candidates.len() >= compared(nodes) {
+        if candidates.len() >= enough {
             break;
         }
     }
@@ -62,18 +63,12 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     Decision::Bind { node: winners[chosen].view.name.clone() }
 }
 
-/// The score of each candidate, compared with the others.
-pub(super) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
-    let neighbours = Neighbours {
-        attraction: &incoming.surroundings.attraction(),
-        spread: &spread::scores(&incoming.info, incoming.view, candidates),
-    };
-    score::scores(&incoming.info, candidates, &neighbours)
-}
-
 /// How many possible nodes are compared.
-fn compared(nodes: usize) -> usize {
-    let percentage = 50_usize.saturating_sub(nodes / 125).max(5);
+fn compared(nodes: usize, profile: &Profile) -> usize {
+    let percentage = match profile.percentage_of_nodes {
+        0 => 50_usize.saturating_sub(nodes / 125).max(5),
+        chosen => chosen.into(),
+    };
     (nodes * percentage / 100).max(limits::NODES_COMPARED_MIN)
 }
 

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
 use super::preempt::{Preemption, preempt};
+use super::profile::Profiles;
 use super::queue::PendingQueue;
 use super::view::ClusterView;
 use super::volumes::Progress;
@@ -77,14 +78,16 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(client: Client, events: EventRecorder, clock: Clock) -> Self {
+    pub(super) fn new(client: Client, events: EventRecorder, clock: Clock, profiles: Profiles) -> Self {
+        let mut view = ClusterView::default();
+        view.profiles = profiles;
         Self {
             client,
             events,
             clock,
             pods: ObjectCache::default(),
             nodes: ObjectCache::default(),
-            view: ClusterView::default(),
+            view,
             queue: PendingQueue::default(),
             running: JoinSet::new(),
             binding: 0,
@@ -218,7 +221,7 @@ impl Driver {
     }
 
     fn volumes_requested(&mut self, pod: Arc<Pod>, node: String, result: Result<Vec<(Resource, Value)>, Failure>) {
-        let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current);
+        let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current, &self.view.profiles);
         let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
         match result {
             Ok(written) => {
@@ -375,10 +378,10 @@ fn nominated_node(pod: &Pod) -> Option<&str> {
 }
 
 /// Whether the pod is pending, has no scheduling gates and requests this scheduler.
-fn is_ours(pod: &Pod) -> bool {
+fn is_ours(pod: &Pod, profiles: &Profiles) -> bool {
     let Some(spec) = &pod.spec else { return false };
     pods::node_name(pod).is_none()
         && pods::is_active(pod)
         && spec.scheduling_gates.iter().flatten().next().is_none()
-        && spec.scheduler_name.as_deref().unwrap_or(NAME) == NAME
+        && profiles.serves(pod)
 }

@@ -6,9 +6,10 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kontiki_rules::quantity::{Format, Quantity};
 
 use super::NAME;
-use super::decide::scores;
 use super::filter::{self, PodInfo, Refusal, untolerated};
 use super::incoming::Incoming;
+use super::profile::scheduler_name;
+use super::score::scores;
 use super::view::{Candidate, ClusterView};
 use crate::controllers::object::Object;
 use crate::controllers::pods;
@@ -85,7 +86,7 @@ fn summary(pod: &Pod) -> String {
     let key = pod.key();
     let Some(spec) = &pod.spec else { return format!("{key} has no spec.") };
     let gates: Vec<&str> = spec.scheduling_gates.iter().flatten().map(|gate| gate.name.as_str()).collect();
-    let scheduler = spec.scheduler_name.as_deref().unwrap_or(NAME);
+    let scheduler = scheduler_name(pod);
     if let Some(node) = pods::node_name(pod) {
         return format!("{key} {} on {node}.", if pods::is_finished(pod) { "ran" } else { "is" });
     }

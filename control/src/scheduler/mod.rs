@@ -22,13 +22,14 @@ pub mod io;
 pub mod limits;
 pub mod neighbours;
 pub mod preempt;
+pub mod profile;
 pub mod queue;
 pub mod resources;
 pub mod score;
 pub mod view;
 pub mod volumes;
 
-/// `spec.schedulerName` of the pods to schedule.
+/// `spec.schedulerName` of the default profile.
 pub const NAME: &str = "default-scheduler";
 
 /// Schedules pods until `shutdown`, with `watched` as the source of pods, nodes and all else that matters.
@@ -36,8 +37,9 @@ pub(crate) async fn run(
     client: kube::Client,
     events: EventRecorder,
     clock: Clock,
+    profiles: profile::Profiles,
     watched: mpsc::Receiver<Watched>,
     shutdown: CancellationToken,
 ) {
-    driver::Driver::new(client, events, clock).run(watched, shutdown).await;
+    driver::Driver::new(client, events, clock, profiles).run(watched, shutdown).await;
 }

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
+use self::images::Images;
 use self::node::{NodeView, PlacedPod};
 use self::owners::Owners;
 use self::register::{Register, Registered, Shared};
 use self::topology::Topology;
 use super::incoming::priority;
 use super::neighbours::{Look, Rule, Term};
+use super::profile::Profiles;
 use super::resources::Request;
 use super::volumes::Storage;
 use super::{limits, resources};
@@ -23,6 +25,7 @@ use crate::controllers::object::Object;
 use crate::controllers::pods;
 use crate::controllers::resource::Key;
 
+pub mod images;
 pub mod node;
 pub mod owners;
 pub mod register;
@@ -67,6 +70,8 @@ pub struct ClusterView {
     nominated: BTreeMap<String, BTreeMap<Key, PlacedPod>>,
     pub budgets: ObjectCache<PodDisruptionBudget>,
     pub storage: Storage,
+    pub images: Images,
+    pub profiles: Profiles,
     /// How many pods on nodes have each priority.
     priorities: BTreeMap<i32, usize>,
     /// PersistentVolumeClaims of pods that have a node, with the number of these pods.
@@ -182,6 +187,7 @@ impl ClusterView {
             .spec
             .as_ref()
             .is_some_and(|spec| spec.unschedulable == Some(true) || spec.taints.iter().flatten().next().is_some());
+        self.images.update(id, view.node.as_deref(), Some(&node));
         view.node = Some(node);
     }
 
@@ -189,7 +195,7 @@ impl ClusterView {
         let Ok(position) = self.position(name) else { return };
         let id = self.existing.remove(position);
         self.topologies.values_mut().for_each(|topology| topology.set(id, None));
-        self.nodes[id.0].node = None;
+        self.images.update(id, self.nodes[id.0].node.take().as_deref(), None);
         self.forget_if_empty(id);
     }
 

@@ -10,6 +10,8 @@
 //! delete b/db
 //! budget web app=web allows=1                       protects pods of its namespace from preemption
 //! pod urgent priority=9 cpu=4                       may preempt pods of a lower priority
+//! profile pack percentageOfNodesToScore: 50         a profile in YAML, for pods with scheduler=pack
+//! node n2 image=nginx                               has a large image, which pods with image=nginx use
 //! retry urgent                                      schedules a pod again
 //! why web cpu=1                                     explains which nodes can run such a pod
 //! ```
@@ -30,6 +32,7 @@ use crate::controllers::object::Object;
 use crate::controllers::resource::Key;
 use crate::scheduler::explain::explain;
 use crate::scheduler::preempt::{Preemption, preempt};
+use crate::scheduler::profile::Profiles;
 use crate::scheduler::view::ClusterView;
 
 /// Runs the script, and compares its lines.
@@ -71,6 +74,7 @@ impl Cluster {
                 let service = json!({"metadata": metadata, "spec": {"selector": words(settings)}});
                 self.view.owners.services.feed(WatchEvent::Apply(Arc::new(serde_json::from_value(service).unwrap())));
             }
+            "profile" => self.view.profiles = profiles(name, settings).unwrap(),
             "node" => self.view.set_node(Arc::new(node(name, settings))),
             "pod" => return self.pod(&key(name), settings),
             "why" => return Some(explain(&mut self.view, &pod(&key(name), settings)).to_string()),
@@ -140,6 +144,11 @@ impl Cluster {
     }
 }
 
+pub fn profiles(name: &str, settings: &str) -> Result<Profiles, String> {
+    let head = "apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration";
+    Profiles::parse(&format!("{{{head}, profiles: [{{schedulerName: {name}, {settings}}}]}}"))
+}
+
 fn key(name: &str) -> Key {
     let (namespace, name) = name.split_once('/').unwrap_or(("default", name));
     Key::new(namespace, name)
@@ -170,11 +179,12 @@ fn node(name: &str, settings: &str) -> Node {
     let mut labels = words(settings);
     let cpu = take(&mut labels, "cpu").unwrap_or("8".into());
     let taints = take(&mut labels, "taint").map(|key| json!([{"key": key, "effect": "NoSchedule"}]));
+    let images = take(&mut labels, "image").map(|name| json!([{"names": [name], "sizeBytes": 500 << 20}]));
     labels["kubernetes.io/hostname"] = name.into();
     serde_json::from_value(json!({
         "metadata": {"name": name, "labels": labels},
         "spec": {"taints": taints},
-        "status": {"allocatable": {"cpu": cpu, "memory": "8Gi", "pods": "110"}},
+        "status": {"allocatable": {"cpu": cpu, "memory": "8Gi", "pods": "110"}, "images": images},
     }))
     .unwrap()
 }
@@ -184,7 +194,8 @@ fn pod(key: &Key, settings: &str) -> Pod {
     let mut labels = words(parts.next().unwrap());
     let cpu = take(&mut labels, "cpu").unwrap_or("0".into());
     let mut spec = json!({
-        "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}],
+        "containers": [{"name": "c", "image": take(&mut labels, "image"), "resources": {"requests": {"cpu": cpu}}}],
+        "schedulerName": take(&mut labels, "scheduler"),
         "nodeName": take(&mut labels, "on"),
         "priority": take(&mut labels, "priority").map(|priority| priority.parse::<i32>().unwrap()),
         "preemptionPolicy": take(&mut labels, "preempts"),

@@ -86,7 +86,7 @@ impl Driver {
             let waits_for = |waiting: &Arc<Pod>| neighbours::waits_for(waiting, &look, namespaces);
             self.queue.changed_for(now, |waiting| pods.get(waiting).is_some_and(waits_for));
         }
-        if is_deleted || !is_ours(pod) {
+        if is_deleted || !is_ours(pod, &self.view.profiles) {
             self.queue.remove(&key);
             if self.waiting.remove(&key).is_some() && pods::node_name(pod).is_none() {
                 self.view.displace(&key);
