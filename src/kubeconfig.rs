@@ -79,18 +79,22 @@ async fn in_store(endpoints: &[String], access: &Access) -> Result<ClusterPki> {
     Err(last.context("--etcd-servers names no endpoint")?)
 }
 
-/// An administrator's configuration: that of `path`, KUBECONFIG, or a server on this machine.
+/// The current context of the file that [`read`] finds.
 pub async fn load(path: Option<&Path>) -> Result<kube::Config> {
+    kube::Config::from_custom_kubeconfig(read(path)?, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+}
+
+/// Reads `path`, or else KUBECONFIG, or else the kubeconfig of a server on this machine.
+pub fn read(path: Option<&Path>) -> Result<Kubeconfig> {
+    if let Some(path) = path {
+        return Kubeconfig::read_from(path).with_context(|| format!("--kubeconfig {}", path.display()));
+    }
+    if let Some(file) = Kubeconfig::from_env().context("KUBECONFIG")? {
+        return Ok(file);
+    }
     let own = Path::new(DATA_DIR).join("admin.kubeconfig");
-    let file = match path {
-        Some(path) => Kubeconfig::read_from(path).with_context(|| format!("--kubeconfig {}", path.display()))?,
-        None => match Kubeconfig::from_env().context("KUBECONFIG")? {
-            Some(file) => file,
-            None => Kubeconfig::read_from(&own)
-                .with_context(|| format!("cannot read {}; set --kubeconfig or KUBECONFIG", own.display()))?,
-        },
-    };
-    kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+    Kubeconfig::read_from(&own)
+        .with_context(|| format!("cannot read {}; set --kubeconfig or KUBECONFIG", own.display()))
 }
 
 /// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all `servers` are ready.

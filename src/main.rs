@@ -18,6 +18,7 @@ mod machine;
 mod man_pages;
 mod net;
 mod node_agent;
+mod proxy;
 mod server;
 mod signals;
 mod snapshot;
@@ -56,6 +57,8 @@ enum Command {
     Control(control::Arguments),
     /// Run pods on this Linux machine.
     NodeAgent(node_agent::Arguments),
+    /// Give kubectl one local address that fails over between the API servers.
+    Proxy(proxy::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
     Why(why::Arguments),
     /// Create, list and delete the tokens that machines use to join the cluster.
@@ -111,6 +114,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::Control(arguments) => control::run(&arguments),
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
+        Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),

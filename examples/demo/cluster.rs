@@ -76,26 +76,13 @@ impl Cluster {
     }
 
     pub fn live_endpoints(&self) -> Vec<String> {
-        self.live().map(|(_, server)| server.client_url.clone()).collect()
+        let live = self.ready.servers.iter().filter(|server| !self.dead.contains(&server.name));
+        live.map(|server| server.client_url.clone()).collect()
     }
 
-    /// The kubeconfig context of a live server.
-    pub fn live_context(&self) -> Result<String> {
-        let (at, _) = self.live().next().context("no server is alive")?;
-        context_name(&self.ready.kubeconfig, at)
-    }
-
-    pub async fn live_client(&self) -> Result<kube::Client> {
-        let (at, _) = self.live().next().context("no server is alive")?;
-        self.client(at).await
-    }
-
-    /// A client of the server at this index.
-    pub async fn client(&self, at: usize) -> Result<kube::Client> {
+    pub async fn client(&self) -> Result<kube::Client> {
         let file = Kubeconfig::read_from(&self.ready.kubeconfig)?;
-        let context = Some(context_name(&self.ready.kubeconfig, at)?);
-        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-        Ok(kube::Client::try_from(kube::Config::from_custom_kubeconfig(file, &options).await?)?)
+        Ok(kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?.try_into()?)
     }
 
     /// Kills the server behind a client URL; returns its name.
@@ -132,10 +119,6 @@ impl Cluster {
         println!("no processes, mounts or directories are left");
         Ok(())
     }
-
-    fn live(&self) -> impl Iterator<Item = (usize, &Server)> {
-        self.ready.servers.iter().enumerate().filter(|(_, server)| !self.dead.contains(&server.name))
-    }
 }
 
 impl Drop for Cluster {
@@ -149,11 +132,6 @@ impl Drop for Cluster {
             }
         }
     }
-}
-
-fn context_name(kubeconfig: &Path, at: usize) -> Result<String> {
-    let file = Kubeconfig::read_from(kubeconfig)?;
-    Ok(file.contexts.get(at).context("the kubeconfig has too few contexts")?.name.clone())
 }
 
 fn kill(pid: i32, signal: Signal) -> Result<()> {

@@ -8,17 +8,11 @@ use anyhow::{Context, Result, ensure};
 
 pub struct Kubectl {
     kubeconfig: PathBuf,
-    context: Option<String>,
 }
 
 impl Kubectl {
     pub fn new(kubeconfig: &Path) -> Self {
-        Self { kubeconfig: kubeconfig.to_owned(), context: None }
-    }
-
-    /// Uses another server of the kubeconfig.
-    pub fn with_context(self, context: String) -> Self {
-        Self { context: Some(context), ..self }
+        Self { kubeconfig: kubeconfig.to_owned() }
     }
 
     /// Prints a command and its output.
@@ -40,9 +34,6 @@ impl Kubectl {
     fn run(&self, arguments: &[&str], input: Option<&str>) -> Result<String> {
         let mut command = Command::new("kubectl");
         command.arg("--kubeconfig").arg(&self.kubeconfig);
-        if let Some(context) = &self.context {
-            command.args(["--context", context]);
-        }
         let mut child = command
             .args(arguments)
             .stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() })

@@ -103,8 +103,6 @@ async fn show(cluster: &mut Cluster) -> Result<()> {
     title("The leader is killed with SIGKILL while a client writes");
     kill_leader(cluster).await?;
     title("The cluster keeps working: a ReplicationController with three replicas, and a Job");
-    // The kubeconfig's first server may be the dead one.
-    let kubectl = kubectl.with_context(cluster.live_context()?);
     workloads(cluster, &kubectl).await?;
     title("A node agent is killed: its pods are replaced on another node");
     kill_agent(cluster, &kubectl).await
@@ -112,7 +110,7 @@ async fn show(cluster: &mut Cluster) -> Result<()> {
 
 /// Applies the example, and prints the time of each step.
 async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    let client = cluster.client(0).await?;
+    let client = cluster.client().await?;
     let watch = timeline::watch(client, "default", "command-demo");
     print!("{EXAMPLE_POD}");
     let applied = Instant::now();
@@ -158,7 +156,7 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
 async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     kubectl.apply(CONTROLLER)?;
     kubectl.apply(JOB)?;
-    let client = cluster.live_client().await?;
+    let client = cluster.client().await?;
     let controllers = Api::<ReplicationController>::namespaced(client.clone(), "default");
     until("three replicas to be ready", || async {
         let controller = controllers.get("sleepers").await?;
@@ -174,7 +172,7 @@ async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
 }
 
 async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
-    let pods = Api::<Pod>::namespaced(cluster.live_client().await?, "default");
+    let pods = Api::<Pod>::namespaced(cluster.client().await?, "default");
     let sleepers = ListParams::default().labels("app=sleepers");
     let victim = pods
         .list(&sleepers)

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -135,13 +135,22 @@ impl Layout {
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
         etcd::write_environment(&self.etcdctl(), &self.client_urls(), &store.files())?;
-        let pki = ClusterPki::cached(&folder, CERTIFICATE_LIFETIME)?.context("the keys were written just now")?;
-        let apis: Vec<String> = self.servers.iter().map(Server::api_url).collect();
-        write_private(&self.kubeconfig(), &pki.admin_kubeconfig(&apis)?)?;
+        let (pki, apis) = (self.pki()?, Vec::from_iter(self.servers.iter().map(Server::api_url)));
         for agent in &self.agents {
             write_private(&agent.kubeconfig, &pki.agent_kubeconfig(&agent.name, &apis)?)?;
         }
-        Ok(())
+        self.write_kubeconfig(None)
+    }
+
+    /// Writes the administrator's kubeconfig: a context for the proxy, which is current, and one for each server.
+    pub fn write_kubeconfig(&self, proxy: Option<SocketAddr>) -> Result<()> {
+        let proxy = proxy.map(|address| format!("https://{address}"));
+        let urls: Vec<String> = proxy.into_iter().chain(self.servers.iter().map(Server::api_url)).collect();
+        Ok(write_private(&self.kubeconfig(), &self.pki()?.admin_kubeconfig(&urls)?)?)
+    }
+
+    fn pki(&self) -> Result<ClusterPki> {
+        ClusterPki::cached(&self.root.join("pki"), CERTIFICATE_LIFETIME)?.context("the cluster's keys are missing")
     }
 
     pub fn client_urls(&self) -> Vec<String> {

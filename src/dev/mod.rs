@@ -1,19 +1,23 @@
 //! `kontiki dev`: a whole cluster as child processes on this machine, removed on Ctrl-C.
 //!
 //! Servers and agents are ordinary `kontiki server` and `kontiki node-agent` processes with their own directories,
-//! ports and bridges, so that any of them can be killed to see what happens.
+//! ports and bridges, so that any of them can be killed to see what happens. The kubeconfig leads through a proxy in
+//! this process, so kubectl keeps working.
 
 mod child;
 mod layout;
 
 use std::io::IsTerminal;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use futures::future::OptionFuture;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use crate::proxy::Failover;
 use crate::{kubeconfig, net, signals};
 use child::Child;
 use layout::Layout;
@@ -84,8 +88,12 @@ impl Cluster {
                 self.layout.logs().display()
             ),
         }
+        let proxy = if arguments.servers > 1 { Some(self.bind_proxy().await?) } else { None };
         self.print_ready(arguments, started.elapsed());
-        self.watch(shutdown).await;
+        tokio::select! {
+            () = self.watch(shutdown) => {}
+            Some(()) = OptionFuture::from(proxy.map(Failover::serve)) => {}
+        }
         Ok(())
     }
 
@@ -99,6 +107,14 @@ impl Cluster {
             self.children.push(Child::spawn(&agent.name, &arguments, &self.layout.logs())?);
         }
         self.await_nodes().await
+    }
+
+    /// Makes a proxy for all servers the kubeconfig's current context.
+    async fn bind_proxy(&self) -> Result<Failover> {
+        let servers = kubeconfig::read(Some(&self.layout.kubeconfig()))?;
+        let proxy = Failover::bind((Ipv4Addr::LOCALHOST, 0).into(), servers).await?;
+        self.layout.write_kubeconfig(Some(proxy.address()))?;
+        Ok(proxy)
     }
 
     /// Waits until every API server responds and reports all nodes as ready.
