@@ -180,7 +180,7 @@ impl Layout {
         self.root.join("admin.kubeconfig")
     }
 
-    pub fn server_arguments(&self, server: &Server) -> Vec<OsString> {
+    pub fn server_arguments(&self, server: &Server, arguments: &Arguments) -> Vec<OsString> {
         let cluster: Vec<String> = self.servers.iter().map(|s| format!("{}={}", s.name, s.peer_url())).collect();
         let mut words = ArgumentList::new("server");
         words.pair("--name", &server.name);
@@ -196,6 +196,7 @@ impl Layout {
         words.pair("--pod-network", &self.pod_network);
         words.pair("--node-grace", self.node_grace_s.to_string());
         words.flag("--end-with-parent");
+        words.0.extend_from_slice(&arguments.server_flags);
         words.0
     }
 

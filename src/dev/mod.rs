@@ -7,6 +7,7 @@
 mod child;
 mod layout;
 
+use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -52,6 +53,9 @@ pub struct Arguments {
     /// Output format; `json` prints one object once the cluster is ready.
     #[arg(long, default_value = "text", value_parser = ["text", "json"])]
     pub output: String,
+    /// More flags for each `kontiki server`.
+    #[arg(last = true)]
+    pub server_flags: Vec<OsString>,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -100,7 +104,11 @@ impl Cluster {
     async fn start(&mut self, arguments: &Arguments) -> Result<()> {
         self.layout.write_keys()?;
         for server in &self.layout.servers {
-            self.children.push(Child::spawn(&server.name, &self.layout.server_arguments(server), &self.layout.logs())?);
+            self.children.push(Child::spawn(
+                &server.name,
+                &self.layout.server_arguments(server, arguments),
+                &self.layout.logs(),
+            )?);
         }
         for agent in &self.layout.agents {
             let arguments = self.layout.agent_arguments(agent, arguments);
@@ -137,12 +145,15 @@ impl Cluster {
         let (etcdctl, files) = (self.layout.etcdctl(), self.layout.store_files());
         if arguments.output == "json" {
             let pid = |name: &str| self.children.iter().find(|child| child.name() == name).map(Child::pid);
-            let servers = self.layout.servers.iter().map(
-                |s| json!({"name": s.name, "pid": pid(&s.name), "client_url": s.client_url(), "api_url": s.api_url()}),
-            );
+            let text = |words: Vec<OsString>| Vec::from_iter(words.iter().map(|word| word.display().to_string()));
+            let servers = self.layout.servers.iter().map(|s| {
+                json!({
+                    "name": s.name, "pid": pid(&s.name), "client_url": s.client_url(), "api_url": s.api_url(),
+                    "arguments": text(self.layout.server_arguments(s, arguments)),
+                })
+            });
             let agents = self.layout.agents.iter().map(|a| {
-                let words = self.layout.agent_arguments(a, arguments);
-                let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+                let words = text(self.layout.agent_arguments(a, arguments));
                 json!({"name": a.name, "pid": pid(&a.name), "arguments": words})
             });
             let ready = json!({

@@ -23,7 +23,7 @@ pub struct Server {
 
 impl Server {
     pub async fn start(command: Command) -> Self {
-        let dev = tokio::task::spawn_blocking(|| Dev::start_by(command, 1, 0)).await.unwrap();
+        let dev = tokio::task::spawn_blocking(|| Dev::start_by(command, 1, 0, &[])).await.unwrap();
         let kubeconfig = Kubeconfig::read_from(dev.kubeconfig()).unwrap();
         let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
         Self { dev, config }

@@ -1,6 +1,7 @@
 //! `kontiki dev` as a child process, kubectl for it, and a busybox image.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
@@ -8,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
-use super::{KONTIKI, client, succeed, text, wait_for};
+use super::{KONTIKI, Process, client, succeed, text, wait_for};
 
 /// Deadline for everything that a user would wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -20,16 +22,18 @@ pub struct Dev {
     child: Child,
     pub ready: Value,
     pub dir: tempfile::TempDir,
+    /// Servers and agents that a test has started again, by name.
+    restarted: RefCell<BTreeMap<String, Process>>,
     stopped: bool,
 }
 
 impl Dev {
     pub fn start(servers: usize, agents: usize) -> Self {
-        Self::start_by(Command::new(KONTIKI), servers, agents)
+        Self::start_by(Command::new(KONTIKI), servers, agents, &[])
     }
 
     /// Starts the cluster with a command that runs `kontiki` with further arguments.
-    pub fn start_by(mut command: Command, servers: usize, agents: usize) -> Self {
+    pub fn start_by(mut command: Command, servers: usize, agents: usize, server_flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let image = busybox_image(dir.path());
         let log = fs::File::create(dir.path().join("dev.log")).unwrap();
@@ -40,6 +44,8 @@ impl Dev {
             .arg(dir.path().join("data"))
             .arg("--image")
             .arg(format!("busybox={}", image.display()))
+            .arg("--")
+            .args(server_flags)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log)
@@ -51,11 +57,21 @@ impl Dev {
             let _ = child.wait();
             panic!("kontiki dev did not start\n{}", logs(dir.path()));
         }
-        Self { child, ready: serde_json::from_str(&line).unwrap(), dir, stopped: false }
+        Self { child, ready: serde_json::from_str(&line).unwrap(), dir, restarted: RefCell::default(), stopped: false }
     }
 
     pub fn kubeconfig(&self) -> &Path {
         Path::new(self.ready["kubeconfig"].as_str().unwrap())
+    }
+
+    /// A client of one server, or of the kubeconfig's current context.
+    pub async fn client(&self, server: Option<&str>) -> kube::Client {
+        let file = Kubeconfig::read_from(self.kubeconfig()).unwrap();
+        let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await.unwrap();
+        if let Some(server) = server {
+            config.cluster_url = self.process(server)["api_url"].as_str().unwrap().parse().unwrap();
+        }
+        config.try_into().unwrap()
     }
 
     /// `kubectl` as found on PATH.
@@ -80,16 +96,39 @@ impl Dev {
         programs.into_iter().map(|program| Kubectl { dev: self, home: home(&program), program }).collect()
     }
 
+    /// What `kontiki dev` has printed about a server or an agent.
+    pub fn process(&self, name: &str) -> &Value {
+        let mut all = ["servers", "agents"].iter().flat_map(|kind| self.ready[*kind].as_array().unwrap());
+        all.find(|entry| entry["name"] == name).unwrap()
+    }
+
     /// The process id of a server or an agent.
     pub fn pid(&self, name: &str) -> i32 {
-        let all = ["servers", "agents"].iter().flat_map(|kind| self.ready[*kind].as_array().unwrap());
-        let found = all.into_iter().find(|entry| entry["name"] == name).unwrap();
-        i32::try_from(found["pid"].as_i64().unwrap()).unwrap()
+        let restarted = self.restarted.borrow().get(name).map(|process| process.pid().into());
+        i32::try_from(restarted.or(self.process(name)["pid"].as_i64()).unwrap()).unwrap()
+    }
+
+    /// Kills a server or an agent, and waits until it is gone.
+    pub fn kill(&self, name: &str) {
+        let pid = self.pid(name);
+        signal(pid, rustix::process::Signal::KILL);
+        self.restarted.borrow_mut().remove(name);
+        wait_for(&format!("{name} to exit"), TIMEOUT, || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
+    }
+
+    /// Starts a killed server or agent again.
+    pub fn restart(&self, name: &str) {
+        let arguments = self.process(name)["arguments"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
+        let log = self.dir.path().join(format!("data/logs/{name}.log"));
+        self.restarted
+            .borrow_mut()
+            .insert(name.to_owned(), Process::spawn(name, Command::new(KONTIKI).args(arguments), &log));
     }
 
     /// Stops the cluster as Ctrl-C does.
     pub fn stop(&mut self) {
         self.stopped = true;
+        self.restarted.take();
         signal(i32::try_from(self.child.id()).unwrap(), rustix::process::Signal::INT);
         let status = wait_for("kontiki dev to stop", TIMEOUT, || self.child.try_wait().unwrap());
         assert!(status.success(), "{status}\n{}", logs(self.dir.path()));
@@ -102,6 +141,7 @@ impl Drop for Dev {
             eprintln!("{}", logs(self.dir.path()));
         }
         if !self.stopped {
+            self.restarted.take();
             signal(i32::try_from(self.child.id()).unwrap(), rustix::process::Signal::TERM);
             let _ = self.child.wait();
         }

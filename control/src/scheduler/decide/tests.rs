@@ -202,6 +202,6 @@ fn every_node_gets_its_turn_and_neighbours_do_not_follow_each_other() {
 fn a_part_of_a_large_cluster_is_compared() {
     let table = [(50, 100), (100, 100), (400, 188), (1000, 420), (5000, 500), (10_000, 500)];
     for (nodes, expected) in table {
-        assert_eq!(compared(nodes), expected, "{nodes} nodes");
+        assert_eq!(compared(nodes, &Profile::default()), expected, "{nodes} nodes");
     }
 }
