@@ -67,7 +67,7 @@ enum Command {
     Kubeconfig(kubeconfig::Arguments),
     /// Import, list and remove images of a node agent.
     Image(image::Arguments),
-    /// Benchmark an etcd v3 server, alone or against another one.
+    /// Benchmark an etcd v3 server, alone or against another one; or the Kubernetes API, or the start of pods.
     Bench(kontiki_bench::Arguments),
     /// Save, inspect and restore snapshots of the store.
     Snapshot(snapshot::Arguments),

@@ -93,6 +93,20 @@ fn every_load_runs_on_kontiki_and_etcd() {
     assert_eq!(left, ["report"], "the members' directories are removed");
 }
 
+#[test]
+fn the_kubernetes_benchmarks_run_and_clean_up() {
+    let (dir, images) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let image = format!("--image={}", support::dev::busybox_image(images.path()).display());
+    for (words, last) in [
+        (&["api", "--shrink=500"][..], "memory of servers with these ConfigMaps"),
+        (&["pods", "--shrink=25", &image], "memory of agents with 6 pods in all"),
+    ] {
+        let printed = text(&succeed(Command::new(KONTIKI).env("TMPDIR", dir.path()).arg("bench").args(words)).stdout);
+        assert!(printed.lines().last().unwrap().starts_with(last), "{printed}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}
+
 /// One fault at a time: two debug clusters under load starve each other, and elect leaders for no reason.
 #[test]
 fn partitions_and_disk_stalls_run_on_kontiki_and_etcd() {

@@ -3,6 +3,8 @@
 //! Runs of the two servers alternate (A B B A …) and never overlap. A difference is reported only if the confidence
 //! interval of the paired ratios excludes 1. CPU time, bytes written and memory are measured only for servers that the
 //! benchmark starts itself, with `--start` or `--etcd-bin`.
+//!
+//! [`kubernetes`] measures the API server, the scheduler and the node agent.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
 
@@ -13,6 +15,7 @@ mod disk;
 mod drive;
 mod failover;
 mod isolation;
+mod kubernetes;
 mod load;
 mod measure;
 mod namespace;
@@ -44,7 +47,10 @@ use self::servers::{Server, Servers};
 /// `kontiki bench`.
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct Arguments {
+    #[command(subcommand)]
+    kubernetes: Option<kubernetes::Benchmark>,
     /// Loads to run, such as `put` or `put:64` for 64 clients; see --list [default: all].
     loads: Vec<String>,
     /// List the available loads and exit.
@@ -131,6 +137,9 @@ struct Results {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
+    if let Some(benchmark) = &arguments.kubernetes {
+        return until_interrupted(benchmark.run());
+    }
     if arguments.list {
         print!("{}", load::list());
         return Ok(());
@@ -143,6 +152,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     })?;
     // Fail before the first load rather than in the middle.
     loads.faults().try_for_each(|fault| fault.ensure_possible(owned))?;
+    until_interrupted(measure(arguments, &loads))
+}
+
+fn until_interrupted(benchmark: impl Future<Output = Result<()>>) -> Result<()> {
     // One thread: the load generator competes with the servers for the CPU.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.context("cannot start the async runtime")?.block_on(async {
@@ -150,7 +163,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         // Dropping the future stops everything that it started.
         tokio::select! {
-            done = measure(arguments, &loads) => done,
+            done = benchmark => done,
             _ = tokio::signal::ctrl_c() => bail!("interrupted"),
             _ = hang_up.recv() => bail!("the terminal was closed"),
             _ = terminate.recv() => bail!("terminated"),

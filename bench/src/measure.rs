@@ -111,6 +111,10 @@ impl Usage {
         Some(Self { cpu_us: schedstat as f64 / 1e3, written_bytes: written, resident_bytes: resident_kib << 10 })
     }
 
+    pub fn cpu_us(self) -> f64 {
+        self.cpu_us
+    }
+
     pub fn resident_bytes(self) -> u64 {
         self.resident_bytes
     }
