@@ -11,7 +11,7 @@ mod support;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kontiki_control::authentication::provider;
+use kontiki_control::authentication::{jwks, provider};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 use support::{Cluster, kubectls};
@@ -96,6 +96,13 @@ fn a_token_secret_gets_a_token_and_goes_with_its_account() {
     let user =
         cluster.ok(&kubectl, &["auth", "whoami", "--user=robot", "-o", "jsonpath={.status.userInfo.username}"], "");
     assert_eq!(user, "system:serviceaccount:default:robot");
+    // What Vault and other relying parties do to verify a token.
+    let get = |path: &str| -> Value {
+        serde_json::from_str(&cluster.ok(&kubectl, &["get", "--user=robot", "--raw", path], "")).unwrap()
+    };
+    let discovery = get("/.well-known/openid-configuration");
+    let keys = get(discovery["jwks_uri"].as_str().unwrap().parse::<http::Uri>().unwrap().path());
+    assert_eq!(jwks::Keys::new(&keys).verify(&token).unwrap()["iss"], discovery["issuer"]);
     cluster.ok(&kubectl, &["delete", "serviceaccount", "robot"], "");
     cluster.wait("the secret is gone", || !cluster.run(&kubectl, &["get", "secret", "robot"], "").status.success());
 }

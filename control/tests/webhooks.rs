@@ -238,3 +238,83 @@ fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
     }
     assert_eq!(cluster.ok(&kubectl, &["get", "--raw", "/readyz"], ""), "ok");
 }
+
+#[test]
+fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    cluster.ok(&kubectl, &["create", "serviceaccount", "default"], "");
+    cluster.ok(&kubectl, &["run", "p", "--image=i"], "");
+    cluster.ok(&kubectl, &["create", "deployment", "d", "--image=i"], "");
+    let (url, authority) = serve(|request| {
+        let seen = json!([request["operation"], request["kind"]["kind"], request["object"]]);
+        json!({"allowed": false, "status": {"message": seen.to_string().replace('"', "")}})
+    });
+    let mut everything: Value = serde_json::from_str(&configuration("Validating", &url, &authority)).unwrap();
+    everything["webhooks"][0]["rules"] =
+        json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]);
+    cluster.ok(&kubectl, &["create", "-f", "-"], &everything.to_string());
+    let (eviction, binding) = (r#"{"metadata":{"name":"p"}}"#, r#"{"metadata":{"name":"p"},"target":{"name":"n"}}"#);
+    for (command, body, operation, part) in [
+        ("exec p -- rm file", "", "CONNECT,PodExecOptions", "command:[rm,file]"),
+        ("get --raw NS/pods/p/proxy/admin", "", "CONNECT,PodProxyOptions", "path:/admin"),
+        ("create --raw NS/pods/p/eviction -f -", eviction, "CREATE,Eviction", "apiVersion:policy/v1"),
+        ("create --raw NS/pods/p/binding -f -", binding, "CREATE,Binding", "target:{name:n}"),
+        ("create --raw NS/bindings -f -", binding, "CREATE,Binding", "target:{name:n}"),
+        ("create --raw NS/serviceaccounts/default/token -f -", "{}", "CREATE,TokenRequest", "kind:TokenRequest"),
+        ("scale deployment d --replicas=7", "", "UPDATE,Scale", "spec:{replicas:7}"),
+        ("delete pod p", "", "DELETE,Pod", "null]"),
+    ] {
+        let command = command.replace("NS", "/api/v1/namespaces/default");
+        let refused = cluster.refused(&kubectl, &Vec::from_iter(command.split(' ')), body);
+        assert!(refused.contains(operation) && refused.contains(part), "{command}: {refused}");
+    }
+}
+
+#[test]
+fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let (url, authority) = serve(|request| {
+        let path = format!("/metadata/{}", request["name"].as_str().unwrap());
+        let patch = json!([{"op": "add", "path": path, "value": "other"}]);
+        json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
+    });
+    cluster.ok(&kubectl, &["create", "-f", "-"], &configuration("Mutating", &url, &authority));
+    cluster.ok(&kubectl, &["create", "configmap", "name"], "");
+    cluster.ok(&kubectl, &["get", "configmap", "other"], "");
+    let refused = cluster.refused(&kubectl, &["create", "configmap", "namespace"], "");
+    assert!(refused.contains("must not change /metadata/namespace"), "{refused}");
+}
+
+#[test]
+fn a_policy_also_applies_to_other_versions_of_its_resource() {
+    let cluster = Cluster::start(false);
+    let kubectl = kubectls().pop().unwrap();
+    let policy = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: calm}
+spec:
+  matchConstraints:
+    resourceRules: [{operations: [CREATE], apiGroups: [autoscaling], apiVersions: [v2], resources: ['*']}]
+  validations: [{expression: 'object.spec.metrics[0].resource.target.averageUtilization > 20', message: too eager}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: all}
+spec: {policyName: calm, validationActions: [Deny]}
+";
+    cluster.ok(&kubectl, &["create", "-f", "-"], policy);
+    let autoscaler = |percent: u32| {
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+        json!({
+            "apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"generateName": "a-"},
+            "spec": {"scaleTargetRef": target, "maxReplicas": 3, "targetCPUUtilizationPercentage": percent},
+        })
+        .to_string()
+    };
+    cluster.ok(&kubectl, &["create", "-f", "-"], &autoscaler(50));
+    let refused = cluster.refused(&kubectl, &["create", "-f", "-"], &autoscaler(5));
+    assert!(refused.contains("too eager"), "{refused}");
+}
