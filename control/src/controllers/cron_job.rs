@@ -182,7 +182,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
     let mut since = last.or(cron_job.created_at()).unwrap_or(now);
     let deadline = spec.starting_deadline_seconds.map(|seconds| std::time::Duration::from_secs(seconds.unsigned_abs()));
     if let Some(deadline) = deadline {
-        since = since.max(now - deadline);
+        since = since.max(now.checked_sub(deadline).unwrap_or(since));
     }
     let next = times::next(&schedule, &zone, now);
     let Missed { latest, count } = times::missed(&schedule, &zone, since, now);

@@ -1,6 +1,7 @@
 //! The event loop of the controllers: watch events update the local caches, changes enqueue keys, and plans become
 //! requests. A single task owns all state, so there are no locks; requests run concurrently.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::informers::{Changed, Cluster, Watched};
 use super::io::clock::Clock;
 use super::io::execute::{Executor, Outcome, Written};
 use super::limits;
-use super::plan::{Attempt, Failure};
+use super::plan::{Attempt, Failure, Plan};
 use super::queue::WorkQueue;
 use super::resource::Key;
 
@@ -112,7 +113,13 @@ impl Driver {
 
     fn reconcile(&mut self, work: WorkKey, attempt: &Attempt, now: Timestamp) {
         let (index, key) = &work;
-        let plan = self.controllers[*index].reconcile(&self.cluster, key, attempt, now);
+        let controller = &self.controllers[*index];
+        // One odd object must not stop all controllers, here and on every later leader. A reconcile changes no cache.
+        let plan = catch_unwind(AssertUnwindSafe(|| controller.reconcile(&self.cluster, key, attempt, now)));
+        let plan = plan.unwrap_or_else(|_| {
+            tracing::error!(controller = controller.name(), %key, "a reconcile panicked, skipping the object");
+            Plan::nothing()
+        });
         if let Some(at) = plan.wake_at {
             self.queue.add_at(work.clone(), at);
         }

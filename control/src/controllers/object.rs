@@ -17,7 +17,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
 
 use super::resource::{Key, Resource, Target};
@@ -239,4 +239,10 @@ pub fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeConditio
 #[must_use]
 pub fn time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).expect("truncation keeps a timestamp in range"))
+}
+
+/// Adds seconds from a field of an object. Negative ones count as 0, and the result saturates.
+#[must_use]
+pub fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
+    start.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX)
 }

@@ -280,3 +280,9 @@ fn a_recreated_job_does_not_take_over_the_pods_of_its_predecessor() {
     );
     assert!(!summary[0].contains("SuccessCriteriaMet"));
 }
+
+#[test]
+fn the_longest_deadline_never_expires() {
+    let plan = planned([job(json!({"activeDeadlineSeconds": i64::MAX}))]);
+    assert_eq!(summary(&plan).last().unwrap(), "create a pod");
+}

@@ -1,7 +1,5 @@
 //! Upstream's ttl-after-finished controller: deletes finished Jobs after `ttlSecondsAfterFinished`.
 
-use std::time::Duration;
-
 use k8s_openapi::jiff::Timestamp;
 
 use super::{KIND, finished, spec};
@@ -31,7 +29,7 @@ impl Controller for FinishedJobs {
         let Some(ttl) = spec(job).ttl_seconds_after_finished else { return plan };
         let Some(condition) = job.status.as_ref().and_then(finished) else { return plan };
         let finished_at = condition.last_transition_time.as_ref().map_or(now, |time| time.0);
-        let due = finished_at + Duration::from_secs(u64::try_from(ttl).unwrap_or(0));
+        let due = object::seconds_after(finished_at, ttl.into());
         if due > now {
             plan.wake(due);
             return plan;

@@ -3,8 +3,6 @@
 //! The verdict is recorded first, as `SuccessCriteriaMet` or `FailureTarget`. The Job only becomes `Complete` or
 //! `Failed`, which is final, when no pod is running and all are counted.
 
-use std::time::Duration;
-
 use k8s_openapi::api::batch::v1::JobStatus;
 use k8s_openapi::jiff::Timestamp;
 
@@ -71,9 +69,9 @@ fn is_success(view: &View<'_>, tally: &Tally) -> bool {
 
 /// When `activeDeadlineSeconds` expires.
 pub(super) fn deadline(view: &View<'_>, status: &JobStatus) -> Option<Timestamp> {
-    let seconds = u64::try_from(view.spec.active_deadline_seconds?).ok()?;
+    let seconds = view.spec.active_deadline_seconds?;
     let started = status.start_time.as_ref()?.0;
-    (!view.is_suspended()).then(|| started + Duration::from_secs(seconds))
+    (!view.is_suspended()).then(|| object::seconds_after(started, seconds))
 }
 
 /// Sets the final condition if there is a verdict, no pod is running and all are counted.

@@ -99,7 +99,7 @@ impl Evictions {
                     return Some(now);
                 }
                 let seconds = matching.filter_map(|t| self.toleration_s(t)).min()?;
-                Some(since + Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
+                Some(object::seconds_after(since, seconds))
             })
             .min()
     }
