@@ -4,16 +4,18 @@
 //! a finalizer. The uid of a finished pod is first added to `status.uncountedTerminatedPods`, then the finalizer is
 //! removed, and only then the uid moves to the counters ([`tracking`]). Succeeded indexes of an Indexed Job are a set,
 //! which needs no such protocol ([`indexes`]). [`verdict`] decides when a Job is over, [`workers`] which pods it runs.
+//! [`failure_policy`] and [`retries`] decide what a failed pod costs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use self::failure_policy::Consequence;
 use self::tracking::Tally;
+use self::workers::Backoff;
 use super::ControllersConfig;
 use super::controller::Controller;
 use super::informers::cache::Index;
@@ -23,7 +25,9 @@ use super::plan::{Action, Attempt, EventRecord, OutcomeEvents, Plan, Step};
 use super::pods;
 use super::resource::{Key, Resource, Target};
 
+mod failure_policy;
 mod indexes;
+mod retries;
 mod tracking;
 mod ttl;
 mod verdict;
@@ -34,18 +38,19 @@ pub use ttl::FinishedJobs;
 /// Prevents the removal of a pod before it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 const COMPONENT: &str = "job-controller";
+/// The name under which pods that have been orphaned are reconciled.
+const NO_JOB: &str = "";
 const KIND: Resource = Resource::JOB;
 
 #[derive(Debug)]
 pub struct Jobs {
-    backoff: Duration,
-    backoff_max: Duration,
+    backoff: Backoff,
 }
 
 impl Jobs {
     #[must_use]
     pub fn new(config: &ControllersConfig) -> Self {
-        Self { backoff: config.job_backoff, backoff_max: config.job_backoff_max }
+        Self { backoff: Backoff { first: config.job_backoff, max: config.job_backoff_max } }
     }
 }
 
@@ -60,7 +65,9 @@ impl Controller for Jobs {
             Changed::Pod(change) => {
                 for pod in change.old.iter().chain(&change.new) {
                     let owner = pod.controller().filter(|o| o.kind == KIND.kind);
-                    keys.extend(owner.map(|o| Key::new(pod.namespace(), &o.name)));
+                    if owner.is_some() || pod.has_finalizer(FINALIZER) {
+                        keys.push(Key::new(pod.namespace(), owner.map_or(NO_JOB, |o| &o.name)));
+                    }
                 }
             }
             _ => {}
@@ -101,6 +108,11 @@ impl View<'_> {
         self.pods.iter().filter(|p| p.is_terminating() && !pods::is_finished(p))
     }
 
+    /// Pods that are yet to be counted. Surplus pods that the Job has deleted itself are not among them.
+    fn tracked(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.iter().filter(|p| p.has_finalizer(FINALIZER))
+    }
+
     fn is_indexed(&self) -> bool {
         self.spec.completion_mode.as_deref() == Some("Indexed")
     }
@@ -111,6 +123,21 @@ impl View<'_> {
 
     fn parallelism(&self) -> i64 {
         i64::from(self.spec.parallelism.unwrap_or(1))
+    }
+
+    fn completions(&self) -> i64 {
+        self.spec.completions.unwrap_or(0).into()
+    }
+
+    /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only replaces pods that have
+    /// ended.
+    fn failure(&self, pod: &Pod) -> Option<Consequence> {
+        let has_failed = match pods::phase(pod) {
+            "Failed" => true,
+            "Succeeded" => false,
+            _ => pod.is_terminating() && !self.only_replaces_failed(),
+        };
+        has_failed.then(|| failure_policy::consequence(self.spec, pod))
     }
 
     fn only_replaces_failed(&self) -> bool {
@@ -158,7 +185,7 @@ impl Jobs {
         start_or_suspend(&view, &mut status, &mut events);
         let tally = tracking::count(&view, &mut status);
         let verdict = verdict::decide(&view, &mut status, &tally);
-        let work = self.work(&view, &status, &tally, verdict.is_some());
+        let work = self.work(&view, &status, &tally, verdict);
         set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
 
@@ -166,7 +193,7 @@ impl Jobs {
             plan.then([status_write(job, &status)]);
         }
         plan.then(events);
-        plan.then(tracking::release(&view, &status));
+        plan.then(tracking::release(&view, &status, &tally));
         plan.batches.extend(work.batches);
         let wake_ups = [verdict::deadline(&view, &status), work.wake_at].into_iter().flatten();
         // An expired deadline would requeue the Job immediately until its last pod has ended.
@@ -174,15 +201,15 @@ impl Jobs {
         plan
     }
 
-    fn work(&self, view: &View<'_>, status: &JobStatus, tally: &Tally, is_over: bool) -> Plan {
+    fn work(&self, view: &View<'_>, status: &JobStatus, tally: &Tally, verdict: Option<&str>) -> Plan {
         if view.job.is_terminating() {
             Plan::nothing()
-        } else if is_over {
+        } else if verdict == Some("FailureTarget") {
             workers::stop(view)
-        } else if view.is_suspended() {
+        } else if verdict.is_some() || view.is_suspended() {
             workers::suspend(view)
         } else {
-            workers::run(view, status, tally, self.backoff, self.backoff_max)
+            workers::run(view, status, tally, self.backoff)
         }
     }
 }
@@ -273,17 +300,17 @@ fn status_write(job: &Job, status: &JobStatus) -> Step {
     Action::Patch { target: object::target(&KIND, job), subresource: Some("status"), patch }.into()
 }
 
-/// Removes the finalizer from pods of a deleted Job, since nobody would count them.
+/// Removes the finalizer from pods without a Job, since nobody would count them.
 fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> Plan {
     let mut plan = Plan::nothing();
     let mut checks = Vec::new();
     let mut writes = Vec::new();
     for pod in cluster.pods.in_namespace(&key.namespace).filter(|p| p.has_finalizer(FINALIZER)) {
-        let Some(owner) = pod.controller().filter(|o| o.kind == KIND.kind && o.name == key.name) else { continue };
-        if Some(owner.uid.as_str()) == current_uid {
+        let owner = pod.controller().filter(|o| o.kind == KIND.kind);
+        if owner.map_or(NO_JOB, |o| &o.name) != key.name || owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
             continue;
         }
-        if !cluster.graph.was_deleted(&owner.uid) {
+        if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {
             let target = Target { resource: KIND, key: key.clone() };
             checks.push(Action::RequireAbsent { target, uid: owner.uid.clone() });
         }

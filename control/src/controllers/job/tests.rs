@@ -2,6 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::controllers::informers::fixture::{at, now, stamp};
+use crate::controllers::simulation::Simulation;
 
 fn job(spec: Value) -> Value {
     let mut job = json!({
@@ -285,4 +286,80 @@ fn a_recreated_job_does_not_take_over_the_pods_of_its_predecessor() {
 fn the_longest_deadline_never_expires() {
     let plan = planned([job(json!({"activeDeadlineSeconds": i64::MAX}))]);
     assert_eq!(summary(&plan).last().unwrap(), "create a pod");
+}
+
+#[test]
+fn an_orphaned_pod_loses_its_finalizer() {
+    let mut orphan = pod("p", "Running");
+    orphan["metadata"]["ownerReferences"].take();
+    let (cluster, jobs) = (Cluster::default().with([orphan]), Jobs::new(&ControllersConfig::default()));
+    let mut keys = Vec::new();
+    cluster.all_objects().iter().for_each(|changed| jobs.affected(&cluster, changed, &mut keys));
+    assert_eq!(summary(&jobs.reconcile(&cluster, &keys[0], &Attempt::default(), now())), ["free p"]);
+}
+
+/// Ends the running pods, each with its index as the exit code. Index 3 keeps running.
+fn end_pods(simulation: &mut Simulation) {
+    for running in Vec::from_iter(simulation.cluster.pods.iter().filter(|pod| pods::is_active(pod)).cloned()) {
+        let Some(index) = indexes::of(&running).filter(|index| *index != 3) else { continue };
+        let mut status = pod("", if index == 0 { "Succeeded" } else { "Failed" })["status"].take();
+        status["containerStatuses"][0]["state"]["terminated"] = json!({"exitCode": index, "finishedAt": stamp(-999)});
+        simulation.edit(&Resource::POD, &running.key(), &json!({"status": status}));
+    }
+}
+
+#[test]
+fn policies_decide_how_an_indexed_job_ends() {
+    let on_two =
+        |action: &str| json!({"rules": [{"action": action, "onExitCodes": {"operator": "In", "values": [2]}}]});
+    let success =
+        |rule: Value| json!({"completions": 4, "backoffLimitPerIndex": 0, "successPolicy": {"rules": [rule]}});
+    for (spec, expected) in [
+        (json!({"backoffLimitPerIndex": 2}), json!(["FailedIndexes", "1,2", 6])),
+        (
+            json!({"backoffLimitPerIndex": 2, "podFailurePolicy": on_two("FailIndex")}),
+            json!(["FailedIndexes", "1,2", 4]),
+        ),
+        (json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}), json!(["MaxFailedIndexesExceeded", "1,2", 2])),
+        (json!({"podFailurePolicy": on_two("FailJob")}), json!(["PodFailurePolicy", null, 2])),
+        (success(json!({"succeededIndexes": "0"})), json!(["SuccessPolicy", "1,2", 2])),
+        (success(json!({"succeededIndexes": "0,3", "succeededCount": 1})), json!(["SuccessPolicy", "1,2", 2])),
+        (success(json!({"succeededIndexes": "0,3"})), json!([null, "1,2", 2])),
+        (success(json!({"succeededCount": 2})), json!([null, "1,2", 2])),
+    ] {
+        let key = Key::new("a", "sum");
+        let indexed = job(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 4, "backoffLimit": 99}));
+        let mut simulation = Simulation::new([indexed]);
+        simulation.edit(&KIND, &key, &json!({"spec": spec}));
+        for _ in 0..5 {
+            end_pods(&mut simulation);
+            simulation.settle(&Jobs::new(&ControllersConfig::default()), &key);
+        }
+        let status = &simulation.get(&KIND, &key).unwrap()["status"];
+        assert_eq!(
+            json!([status["conditions"][1]["reason"], status["failedIndexes"], status["failed"]]),
+            expected,
+            "{spec}"
+        );
+    }
+}
+
+#[test]
+fn an_ignored_failure_is_replaced_without_being_counted() {
+    let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
+    let job = job(json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
+    let mut evicted = pod("p", "Failed");
+    evicted["status"]["conditions"] = json!([{"type": "DisruptionTarget", "status": "True"}]);
+    let plan = planned_at([job, evicted], at(10));
+    assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+0", "free p", "create a pod"]);
+}
+
+#[test]
+fn one_index_backs_off_while_the_others_start() {
+    let job = job(json!({"completionMode": "Indexed", "completions": 2, "backoffLimitPerIndex": 1}));
+    let mut failed = pod("p", "Failed");
+    failed["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
+    let plan = planned([job, failed]);
+    assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+0", "create 1"]);
+    assert_eq!(plan.wake_at, Some(at(5)));
 }

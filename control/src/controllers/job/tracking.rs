@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::failure_policy::Consequence;
 use super::indexes::{self, Indexes};
-use super::{FINALIZER, View};
+use super::{FINALIZER, View, retries, verdict};
 use crate::controllers::limits;
 use crate::controllers::object::Object;
 use crate::controllers::plan::Step;
@@ -17,24 +18,23 @@ use crate::controllers::pods;
 pub(super) struct Tally {
     pub succeeded: i64,
     pub failed: i64,
-    /// Succeeded completion indexes.
-    pub indexes: Indexes,
+    pub succeeded_indexes: Indexes,
+    pub failed_indexes: Indexes,
+    /// Uids of pods whose failure is not counted until their successor exists: see [`retries`].
+    held: BTreeSet<String>,
 }
 
-/// Whether the pod will never succeed. A terminating pod counts as failed, unless the Job only replaces pods that have
-/// ended.
-pub(super) fn has_failed(view: &View<'_>, pod: &Pod) -> bool {
-    match pods::phase(pod) {
-        "Failed" => true,
-        "Succeeded" => false,
-        _ => pod.is_terminating() && !view.only_replaces_failed(),
+impl Tally {
+    /// Whether the index still needs a pod.
+    pub(super) fn is_open(&self, view: &View<'_>, index: i64) -> bool {
+        index < view.completions() && !self.succeeded_indexes.contains(index) && !self.failed_indexes.contains(index)
     }
 }
 
 /// Moves pods without finalizer to the counters, and lists newly finished ones as uncounted.
 pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
     let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
-    let kept: BTreeSet<&str> = view.pods.iter().filter(|p| p.has_finalizer(FINALIZER)).map(|p| p.uid()).collect();
+    let kept: BTreeSet<&str> = view.tracked().map(|p| p.uid()).collect();
     let mut succeeded = status.succeeded.unwrap_or(0);
     let mut failed = status.failed.unwrap_or(0);
     for (uids, counter) in [(&mut uncounted.succeeded, &mut succeeded), (&mut uncounted.failed, &mut failed)] {
@@ -44,18 +44,15 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
         *counter += i32::try_from(before - uids.len()).unwrap_or(0);
     }
 
-    let mut known = Indexes::parse(status.completed_indexes.as_deref().unwrap_or_default());
-    track_finished(view, &mut uncounted, &mut known);
+    let mut tally = Tally::default();
     if view.is_indexed() {
-        succeeded = i32::try_from(known.len()).unwrap_or(i32::MAX);
-        status.completed_indexes = (known.len() > 0).then(|| known.to_string());
+        tally = count_indexes(view, status);
+        succeeded = i32::try_from(tally.succeeded_indexes.len()).unwrap_or(i32::MAX);
     }
+    track_finished(view, &mut uncounted, &tally);
     let waiting = |uids: &Option<Vec<String>>| uids.as_ref().map_or(0, |u| u.len() as i64);
-    let tally = Tally {
-        succeeded: i64::from(succeeded) + waiting(&uncounted.succeeded),
-        failed: i64::from(failed) + waiting(&uncounted.failed),
-        indexes: known,
-    };
+    tally.succeeded = i64::from(succeeded) + waiting(&uncounted.succeeded);
+    tally.failed = i64::from(failed) + waiting(&uncounted.failed);
     status.succeeded = (succeeded != 0).then_some(succeeded);
     status.failed = (failed != 0).then_some(failed);
     uncounted.succeeded = uncounted.succeeded.filter(|u| !u.is_empty());
@@ -64,46 +61,65 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
     tally
 }
 
-fn track_finished(view: &View<'_>, uncounted: &mut UncountedTerminatedPods, known: &mut Indexes) {
+/// Adds newly finished indexes to the status.
+fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
+    let mut tally = Tally {
+        succeeded_indexes: Indexes::parse(status.completed_indexes.as_deref(), view.completions()),
+        failed_indexes: Indexes::parse(status.failed_indexes.as_deref(), view.completions()),
+        ..Tally::default()
+    };
+    for pod in view.tracked() {
+        let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else { continue };
+        if pods::phase(pod) == "Succeeded" {
+            tally.succeeded_indexes.insert(index);
+        } else if retries::fails_index(view, pod) {
+            tally.failed_indexes.insert(index);
+        }
+    }
+    if verdict::recorded(status).is_none() && !view.job.is_terminating() {
+        let open = retries::latest(view).into_iter().filter(|(index, _)| tally.is_open(view, *index));
+        tally.held = open.map(|(_, pod)| pod.uid().to_owned()).collect();
+    }
+    status.completed_indexes = Some(tally.succeeded_indexes.to_string()).filter(|text| !text.is_empty());
+    status.failed_indexes = view.spec.backoff_limit_per_index.map(|_| tally.failed_indexes.to_string());
+    tally
+}
+
+fn track_finished(view: &View<'_>, uncounted: &mut UncountedTerminatedPods, tally: &Tally) {
     let succeeded = uncounted.succeeded.get_or_insert_with(Vec::new);
     let failed = uncounted.failed.get_or_insert_with(Vec::new);
-    for pod in view.pods.iter().filter(|p| p.has_finalizer(FINALIZER)) {
+    for pod in view.tracked().filter(|pod| needs_counting(view, pod) && !tally.held.contains(pod.uid())) {
         if succeeded.len() + failed.len() >= limits::PODS_PER_SYNC_MAX {
             break;
         }
-        let uid = pod.uid();
-        if succeeded.iter().chain(failed.iter()).any(|u| u == uid) {
-            continue;
-        }
-        if pods::phase(pod) == "Succeeded" {
-            match indexes::of(pod) {
-                _ if !view.is_indexed() => succeeded.push(uid.to_owned()),
-                Some(index) if index < i64::from(view.spec.completions.unwrap_or(0)) => known.insert(index),
-                Some(_) | None => {}
-            }
-        } else if has_failed(view, pod) {
-            failed.push(uid.to_owned());
+        if succeeded.iter().chain(failed.iter()).all(|uid| uid != pod.uid()) {
+            let list = if pods::phase(pod) == "Succeeded" { &mut *succeeded } else { &mut *failed };
+            list.push(pod.uid().to_owned());
         }
     }
 }
 
+/// Whether the pod has finished and adds to a counter. Succeeded indexes and ignored failures do not.
+pub(super) fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
+    match view.failure(pod) {
+        Some(consequence) => consequence != Consequence::Ignore,
+        None => pods::phase(pod) == "Succeeded" && !view.is_indexed(),
+    }
+}
+
 /// Removes the finalizer from all pods recorded in the status, which is written first.
-pub(super) fn release(view: &View<'_>, status: &JobStatus) -> Vec<Step> {
+pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec<Step> {
     let uncounted = status.uncounted_terminated_pods.as_ref();
     let is_uncounted = |uid: &str| {
         uncounted
             .is_some_and(|u| u.succeeded.iter().flatten().chain(u.failed.iter().flatten()).any(|listed| listed == uid))
     };
-    let is_done = |pod: &Pod| is_uncounted(pod.uid()) || (view.is_indexed() && pods::phase(pod) == "Succeeded");
-    view.pods
-        .iter()
-        .filter(|pod| pod.has_finalizer(FINALIZER) && is_done(pod))
-        .map(|pod| pods::remove_finalizer(pod, FINALIZER).into())
-        .collect()
+    let is_free = |pod: &Pod| pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid());
+    let done = view.tracked().filter(|pod| is_uncounted(pod.uid()) || is_free(pod));
+    done.map(|pod| pods::remove_finalizer(pod, FINALIZER).into()).collect()
 }
 
 /// Removes the finalizer from all pods of a finished Job.
 pub(super) fn release_all(view: &View<'_>) -> Vec<Step> {
-    let kept = view.pods.iter().filter(|pod| pod.has_finalizer(FINALIZER));
-    kept.map(|pod| pods::remove_finalizer(pod, FINALIZER).into()).collect()
+    view.tracked().map(|pod| pods::remove_finalizer(pod, FINALIZER).into()).collect()
 }

@@ -3,45 +3,73 @@
 //! The verdict is recorded first, as `SuccessCriteriaMet` or `FailureTarget`. The Job only becomes `Complete` or
 //! `Failed`, which is final, when no pod is running and all are counted.
 
-use k8s_openapi::api::batch::v1::JobStatus;
+use k8s_openapi::api::batch::v1::{JobStatus, SuccessPolicyRule};
 use k8s_openapi::jiff::Timestamp;
 
+use super::failure_policy::Consequence;
+use super::indexes::Indexes;
 use super::tracking::{self, Tally};
 use super::{View, condition, event, set_condition};
 use crate::controllers::object;
 use crate::controllers::plan::Step;
-use crate::controllers::pods;
+
+const FAILURES: [&str; 5] =
+    ["PodFailurePolicy", "BackoffLimitExceeded", "DeadlineExceeded", "MaxFailedIndexesExceeded", "FailedIndexes"];
 
 /// Decides whether the Job is over, and records the verdict as a condition. Returns its type, also if it was recorded
 /// before.
 pub(super) fn decide(view: &View<'_>, status: &mut JobStatus, tally: &Tally) -> Option<&'static str> {
-    if condition(status, "FailureTarget").is_some() {
-        return Some("FailureTarget");
+    if recorded(status).is_none() {
+        if let Some((reason, message)) = failure(view, status, tally) {
+            set_condition(status, "FailureTarget", "True", reason, &message, view.now);
+        } else if let Some((reason, message)) = success(view, tally).filter(|_| !view.is_suspended()) {
+            set_condition(status, "SuccessCriteriaMet", "True", reason, &message, view.now);
+        }
     }
-    if condition(status, "SuccessCriteriaMet").is_some() {
-        return Some("SuccessCriteriaMet");
-    }
-    if let Some((reason, message)) = failure(view, status, tally) {
-        set_condition(status, "FailureTarget", "True", reason, message, view.now);
-        return Some("FailureTarget");
-    }
-    if !view.is_suspended() && is_success(view, tally) {
-        let message = "Reached expected number of succeeded pods";
-        set_condition(status, "SuccessCriteriaMet", "True", "CompletionsReached", message, view.now);
-        return Some("SuccessCriteriaMet");
-    }
-    None
+    recorded(status)
 }
 
-fn failure(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<(&'static str, &'static str)> {
-    let limit = i64::from(view.spec.backoff_limit.unwrap_or(6));
-    if tally.failed > limit || too_many_restarts(view, limit) {
-        return Some(("BackoffLimitExceeded", "Job has reached the specified backoff limit"));
+/// The type of the condition that holds the verdict.
+pub(super) fn recorded(status: &JobStatus) -> Option<&'static str> {
+    ["FailureTarget", "SuccessCriteriaMet"].into_iter().find(|kind| condition(status, kind).is_some())
+}
+
+/// The reason, one of [`FAILURES`], and the message.
+fn failure(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<(&'static str, String)> {
+    for pod in view.tracked() {
+        if let Some(Consequence::FailJob { message }) = view.failure(pod) {
+            return Some(("PodFailurePolicy", message));
+        }
     }
-    if deadline(view, status).is_some_and(|at| at <= view.now) {
-        return Some(("DeadlineExceeded", "Job was active longer than specified deadline"));
+    let (limit, failed_indexes) = (i64::from(view.spec.backoff_limit.unwrap_or(6)), tally.failed_indexes.len());
+    let (reason, message) = if tally.failed > limit || too_many_restarts(view, limit) {
+        ("BackoffLimitExceeded", "Job has reached the specified backoff limit")
+    } else if deadline(view, status).is_some_and(|at| at <= view.now) {
+        ("DeadlineExceeded", "Job was active longer than specified deadline")
+    } else if view.spec.max_failed_indexes.is_some_and(|most| failed_indexes > most.into()) {
+        ("MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes")
+    } else if failed_indexes > 0 && failed_indexes + tally.succeeded >= view.completions() {
+        ("FailedIndexes", "Job has failed indexes")
+    } else {
+        return None;
+    };
+    Some((reason, message.to_owned()))
+}
+
+fn success(view: &View<'_>, tally: &Tally) -> Option<(&'static str, String)> {
+    let mut rules = view.spec.success_policy.iter().flat_map(|policy| &policy.rules);
+    if let Some(index) = rules.position(|rule| is_met(rule, &tally.succeeded_indexes, view.completions())) {
+        return Some(("SuccessPolicy", format!("Matched rules at index {index}")));
     }
-    None
+    is_complete(view, tally).then(|| ("CompletionsReached", "Reached expected number of succeeded pods".to_owned()))
+}
+
+/// Whether enough of the rule's indexes have succeeded. Without a count, all of them must.
+fn is_met(rule: &SuccessPolicyRule, succeeded: &Indexes, completions: i64) -> bool {
+    let wanted = rule.succeeded_indexes.as_deref().map(|text| Indexes::parse(Some(text), completions));
+    let wanted = wanted.as_ref().unwrap_or(succeeded);
+    let in_both = wanted.len() + succeeded.len() - wanted.union(succeeded).len();
+    in_both > 0 && in_both >= rule.succeeded_count.map_or(wanted.len(), i64::from)
 }
 
 /// With restartPolicy OnFailure, the agent restarts containers in place, and these restarts count as failures.
@@ -59,7 +87,7 @@ fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
     if limit == 0 { restarts > 0 } else { restarts >= limit }
 }
 
-fn is_success(view: &View<'_>, tally: &Tally) -> bool {
+fn is_complete(view: &View<'_>, tally: &Tally) -> bool {
     match view.spec.completions {
         Some(completions) => tally.succeeded >= i64::from(completions),
         // For a work queue, one success means that the queue is empty. The other pods may finish.
@@ -79,7 +107,7 @@ pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<S
     let is_idle = view.active().next().is_none() && view.terminating().next().is_none();
     let uncounted = status.uncounted_terminated_pods.as_ref();
     let is_counted = uncounted.is_none_or(|u| u.succeeded.is_none() && u.failed.is_none())
-        && view.pods.iter().all(|p| !is_uncounted(view, p));
+        && view.tracked().all(|p| !tracking::needs_counting(view, p));
     if !is_idle || !is_counted {
         return;
     }
@@ -87,7 +115,7 @@ pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<S
         let reason = target.reason.unwrap_or_default();
         let message = target.message.unwrap_or_default();
         set_condition(status, "Failed", "True", &reason, &message, view.now);
-        let reason = if reason == "DeadlineExceeded" { "DeadlineExceeded" } else { "BackoffLimitExceeded" };
+        let reason = FAILURES.into_iter().find(|known| *known == reason).unwrap_or("Failed");
         events.push(event(view.job, true, reason, message));
     } else if let Some(target) = condition(status, "SuccessCriteriaMet").cloned() {
         let reason = target.reason.unwrap_or_default();
@@ -96,11 +124,4 @@ pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<S
         status.completion_time = Some(object::time(view.now));
         events.push(event(view.job, false, "Completed", "Job completed"));
     }
-}
-
-/// Whether a finished pod is not in the status yet, because the list of uncounted pods was full.
-fn is_uncounted(view: &View<'_>, pod: &k8s_openapi::api::core::v1::Pod) -> bool {
-    use crate::controllers::object::Object;
-    let finished = pods::is_finished(pod) || tracking::has_failed(view, pod);
-    finished && pod.has_finalizer(super::FINALIZER) && !(view.is_indexed() && pods::phase(pod) == "Succeeded")
 }

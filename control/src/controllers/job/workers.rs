@@ -8,12 +8,27 @@ use k8s_openapi::api::core::v1::{EnvVar, Pod};
 use k8s_openapi::jiff::Timestamp;
 
 use super::indexes::{self, ANNOTATION, Indexes};
-use super::tracking::{self, Tally};
+use super::retries::{self, Failures};
+use super::tracking::Tally;
 use super::{FINALIZER, KIND, View, outcome_events};
 use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Plan, Step};
 use crate::controllers::pods;
 use crate::controllers::pods::names::Suffixes;
+
+/// The delay before a failed pod is replaced.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backoff {
+    pub first: Duration,
+    pub max: Duration,
+}
+
+impl Backoff {
+    fn after(self, failures: u32) -> Duration {
+        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
+        self.first.saturating_mul(1 << doublings.min(16)).min(self.max)
+    }
+}
 
 /// Stops the remaining pods of a finished Job, which count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
@@ -38,13 +53,7 @@ fn delete_uncounted(view: &View<'_>, unwanted: &[Arc<Pod>]) -> Plan {
 }
 
 /// Creates or deletes pods to match the desired number.
-pub(super) fn run(
-    view: &View<'_>,
-    status: &JobStatus,
-    tally: &Tally,
-    backoff: Duration,
-    backoff_max: Duration,
-) -> Plan {
+pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: Backoff) -> Plan {
     let mut active: Vec<Arc<Pod>> = view.active().cloned().collect();
     if view.is_indexed() {
         let (kept, surplus) = split_duplicates(view, active, tally);
@@ -67,11 +76,16 @@ pub(super) fn run(
         return Plan::nothing();
     }
     let mut plan = Plan::nothing();
-    if let Some(at) = retry_at(view, backoff, backoff_max).filter(|at| *at > view.now) {
+    let shared_backoff = retry_at(view, backoff).filter(|_| view.spec.backoff_limit_per_index.is_none());
+    if let Some(at) = shared_backoff.filter(|at| *at > view.now) {
         plan.wake(at);
         return plan;
     }
-    let steps = if view.is_indexed() { create_indexed(view, &active, tally, missing) } else { create(view, missing) };
+    let steps = if view.is_indexed() {
+        create_indexed(view, tally, missing, backoff, &mut plan)
+    } else {
+        create(view, missing)
+    };
     debug_assert!(status.start_time.is_some(), "a job has a start time before it creates pods");
     plan.batches.extend(pods::slow_start(steps));
     plan
@@ -88,10 +102,9 @@ fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
 
 /// Separates pods whose index is done, out of range or a duplicate.
 fn split_duplicates(view: &View<'_>, active: Vec<Arc<Pod>>, tally: &Tally) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
-    let completions = i64::from(view.spec.completions.unwrap_or(0));
     let mut seen = Indexes::default();
     active.into_iter().partition(|pod| match indexes::of(pod) {
-        Some(index) if index < completions && !tally.indexes.contains(index) && !seen.contains(index) => {
+        Some(index) if tally.is_open(view, index) && !seen.contains(index) => {
             seen.insert(index);
             true
         }
@@ -100,19 +113,18 @@ fn split_duplicates(view: &View<'_>, active: Vec<Arc<Pod>>, tally: &Tally) -> (V
 }
 
 /// The backoff doubles with each failure since the last success.
-fn retry_at(view: &View<'_>, first: Duration, max: Duration) -> Option<Timestamp> {
+fn retry_at(view: &View<'_>, backoff: Backoff) -> Option<Timestamp> {
     let last_success =
         view.pods.iter().filter(|p| pods::phase(p) == "Succeeded").map(|p| finished_at(p, view.now)).max();
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
-        .filter(|p| tracking::has_failed(view, p))
+        .filter(|p| view.failure(p).is_some())
         .map(|p| finished_at(p, view.now))
         .filter(|at| last_success.is_none_or(|success| *at > success))
         .collect();
     let last = failures.iter().max()?;
-    let doublings = u32::try_from(failures.len() - 1).unwrap_or(u32::MAX).min(16);
-    Some(*last + first.saturating_mul(1 << doublings).min(max))
+    Some(*last + backoff.after(u32::try_from(failures.len()).unwrap_or(u32::MAX)))
 }
 
 fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
@@ -122,6 +134,8 @@ fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
     let deleted = pod.metadata.deletion_timestamp.as_ref().map(|t| t.0);
     last.or(deleted)
         .or_else(|| pods::condition(pod, "Ready")?.last_transition_time.as_ref().map(|t| t.0))
+        // A pod that its node has rejected has neither. With the current time, its backoff would never end.
+        .or(pod.metadata.creation_timestamp.as_ref().map(|t| t.0))
         .unwrap_or(now)
         .min(now)
 }
@@ -149,14 +163,26 @@ fn create(view: &View<'_>, count: usize) -> Vec<Step> {
     names.iter().map(|name| pods::create(&new_pod(view, name), outcome_events(view.job))).collect()
 }
 
-fn create_indexed(view: &View<'_>, active: &[Arc<Pod>], tally: &Tally, count: usize) -> Vec<Step> {
-    let mut taken: Indexes = active.iter().filter_map(|p| indexes::of(p)).collect();
-    if view.only_replaces_failed() {
-        view.terminating().filter_map(|p| indexes::of(p)).for_each(|i| taken.insert(i));
-    }
-    let completions = i64::from(view.spec.completions.unwrap_or(0));
-    let free = (0..completions).filter(|i| !tally.indexes.contains(*i) && !taken.contains(*i));
-    free.take(count).map(|index| pods::create(&new_indexed_pod(view, index), outcome_events(view.job))).collect()
+/// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up instead.
+fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: Backoff, plan: &mut Plan) -> Vec<Step> {
+    let mut taken = tally.succeeded_indexes.union(&tally.failed_indexes);
+    let ending = view.terminating().filter(|_| view.only_replaces_failed());
+    view.active().chain(ending).filter_map(|p| indexes::of(p)).for_each(|index| taken.insert(index));
+    let latest = retries::latest(view);
+    let create = |index: i64| {
+        let failures = latest.get(&index).map(|pod| Failures::up_to(view, pod)).unwrap_or_default();
+        let due = latest.get(&index).map(|pod| finished_at(pod, view.now) + backoff.after(failures.total()));
+        if let Some(at) = due.filter(|at| *at > view.now) {
+            plan.wake(at);
+            return None;
+        }
+        let mut pod = new_indexed_pod(view, index);
+        if view.spec.backoff_limit_per_index.is_some() {
+            failures.annotate(&mut pod);
+        }
+        Some(pods::create(&pod, outcome_events(view.job)))
+    };
+    taken.missing(view.completions()).filter_map(create).take(count).collect()
 }
 
 fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
