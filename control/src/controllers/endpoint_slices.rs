@@ -2,6 +2,7 @@
 //!
 //! Unlike Endpoints, slices also list terminating pods, so that clients can drain them. A Service without pods has one
 //! empty slice for each address family. Slices are deleted with their Service by the garbage collector.
+//! Services without a selector get a [`mirror`] of their Endpoints.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,6 +22,8 @@ use super::pods::names::Suffixes;
 use super::resource::{Key, Resource};
 use super::{limits, pods};
 
+mod mirror;
+
 #[derive(Debug)]
 pub struct Slices;
 
@@ -28,6 +31,7 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 const US: &str = "endpointslice-controller.k8s.io";
+const MIRROR: &str = "endpointslicemirroring-controller.k8s.io";
 
 impl Controller for Slices {
     fn name(&self) -> &'static str {
@@ -37,10 +41,17 @@ impl Controller for Slices {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Service(change) => keys.push(change.object().key()),
+            Changed::Endpoints(change) => {
+                let key = change.object().key();
+                if cluster.services.get(&key).is_some_and(|service| selector(service).is_none()) {
+                    keys.push(key);
+                }
+            }
             Changed::Pod(change) => services_of(cluster, change, keys),
             Changed::EndpointSlice(change) => {
                 let slice = change.object();
-                let service = slice.label(SERVICE_NAME).filter(|_| slice.label(MANAGED_BY) == Some(US));
+                let service =
+                    slice.label(SERVICE_NAME).filter(|_| matches!(slice.label(MANAGED_BY), Some(US | MIRROR)));
                 keys.extend(service.map(|service| Key::new(slice.namespace(), service)));
             }
             _ => {}
@@ -49,25 +60,25 @@ impl Controller for Slices {
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
         let service = cluster.services.get(key).filter(|service| !service.is_terminating());
-        match service.filter(|service| selector(service).is_some()) {
-            Some(service) => Plan { batches: sync(cluster, service), wake_at: None },
-            None => Plan::nothing(),
-        }
+        let Some(service) = service else { return Plan::nothing() };
+        let mut batches = sync(cluster, service, US, endpoints(cluster, service));
+        batches.extend(sync(cluster, service, MIRROR, mirror::endpoints(cluster, service)));
+        Plan { batches, wake_at: None }
     }
 }
 
 /// Address family, and names, numbers and protocols of ports.
 type Group = (String, Vec<(Option<String>, i32, String)>);
 
-fn sync(cluster: &Cluster, service: &Service) -> Vec<Vec<Step>> {
-    let mut wanted = endpoints(cluster, service);
+/// Makes the slices of one manager list the wanted endpoints.
+fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMap<Group, Pending>) -> Vec<Vec<Step>> {
     let existing: Vec<&Arc<EndpointSlice>> = cluster
         .endpoint_slices
         .in_namespace(service.namespace())
-        .filter(|slice| slice.label(SERVICE_NAME) == Some(service.name()) && slice.label(MANAGED_BY) == Some(US))
+        .filter(|slice| slice.label(SERVICE_NAME) == Some(service.name()) && slice.label(MANAGED_BY) == Some(manager))
         .filter(|slice| !slice.is_terminating())
         .collect();
-    let labels = labels(service);
+    let labels = labels(service, manager);
     let (mut writes, mut surplus, mut kept) = (Vec::new(), Vec::new(), Vec::new());
     for slice in existing {
         let group = group_of(slice);
@@ -146,11 +157,11 @@ fn addresses(pod: &Pod) -> Vec<(String, String)> {
     if addresses.is_empty() {
         addresses.extend(&status.pod_ip);
     }
-    let family = |address: &&String| match address.parse().ok()? {
-        IpAddr::V4(_) => Some("IPv4".to_owned()),
-        IpAddr::V6(_) => Some("IPv6".to_owned()),
-    };
-    addresses.into_iter().filter_map(|address| Some((family(&address)?, address.clone()))).collect()
+    addresses.into_iter().filter_map(|address| Some((family(address)?, address.clone()))).collect()
+}
+
+fn family(address: &str) -> Option<String> {
+    Some(if address.parse::<IpAddr>().ok()?.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned())
 }
 
 fn endpoint(cluster: &Cluster, pod: &Pod, address: String, service: &str, publishes_all: bool) -> Endpoint {
@@ -192,11 +203,11 @@ fn group_of(slice: &EndpointSlice) -> Group {
 
 fn holds(slice: &EndpointSlice, endpoint: &Endpoint) -> bool {
     let uid = |endpoint: &Endpoint| endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
-    slice.endpoints.iter().flatten().any(|other| uid(other) == uid(endpoint))
+    slice.endpoints.iter().flatten().any(|other| other.addresses == endpoint.addresses && uid(other) == uid(endpoint))
 }
 
 /// The Service's own labels, and those by which clients find the slices.
-fn labels(service: &Service) -> BTreeMap<String, String> {
+fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
     let cluster_ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
@@ -204,7 +215,7 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
         labels.insert(HEADLESS.into(), String::new());
     }
     labels.insert(SERVICE_NAME.into(), service.name().to_owned());
-    labels.insert(MANAGED_BY.into(), US.into());
+    labels.insert(MANAGED_BY.into(), manager.into());
     labels
 }
 

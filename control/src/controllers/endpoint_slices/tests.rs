@@ -96,3 +96,20 @@ fn the_last_slice_becomes_empty_and_a_service_without_selector_has_none() {
     assert_eq!(slices(&simulation), [(0, vec![])]);
     assert!(slices(&settled([pod(1, true), service(&json!({"selector": null}))])).is_empty());
 }
+
+#[test]
+fn endpoints_are_mirrored_while_the_service_has_no_selector() {
+    let subsets = json!([{"addresses": [{"ip": "10.9.9.9"}], "ports": [{"port": 5432}]}]);
+    let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
+    let mut simulation = Simulation::new([service(&json!({})), pod(1, true), endpoints]);
+    let key = Key::new("a", "web");
+    for (selector, expected) in
+        [(json!(null), "10.9.9.9"), (json!({"app": "web"}), "10.0.0.2"), (json!(null), "10.9.9.9")]
+    {
+        simulation.edit(&Resource::SERVICE, &key, &json!({"spec": {"selector": selector}}));
+        simulation.settle(&Slices, &key);
+        let listed =
+            simulation.cluster.endpoint_slices.in_namespace("a").flat_map(|slice| slice.endpoints.iter().flatten());
+        assert_eq!(Vec::from_iter(listed.flat_map(|endpoint| &endpoint.addresses)), [expected]);
+    }
+}

@@ -1,0 +1,43 @@
+//! Mirrors hand-written Endpoints, such as those of an external database. Nodes only read slices.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, Service};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
+
+use super::{Group, Pending, family, selector};
+use crate::controllers::informers::Cluster;
+use crate::controllers::object::Object;
+
+const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+
+/// Empty if the Service has a selector.
+pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
+    let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
+    let source = cluster.endpoints.get(&service.key());
+    let source = source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
+    for subset in source.iter().flat_map(|source| source.subsets.iter().flatten()) {
+        let ports: Vec<_> = subset.ports.iter().flatten().map(port).collect();
+        for (addresses, is_ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
+            for address in addresses.iter().flatten() {
+                let Some(family) = family(&address.ip) else { continue };
+                groups.entry((family, ports.clone())).or_default().endpoints.push(endpoint(address, is_ready));
+            }
+        }
+    }
+    groups
+}
+
+fn port(port: &EndpointPort) -> (Option<String>, i32, String) {
+    (
+        port.name.clone().filter(|name| !name.is_empty()),
+        port.port,
+        port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+    )
+}
+
+fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
+    let EndpointAddress { ip, hostname, node_name, target_ref } = address.clone();
+    let conditions = Some(EndpointConditions { ready: Some(is_ready), ..EndpointConditions::default() });
+    Endpoint { addresses: vec![ip], conditions, hostname, node_name, target_ref, ..Endpoint::default() }
+}
