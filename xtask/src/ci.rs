@@ -28,7 +28,7 @@ pub fn run_all() -> Result<(), Failure> {
 }
 
 /// Suites that measure time, or check that the whole machine is as it was. They run without company.
-const ALONE: &[&str] = &["bench", "failover", "pods", "rolling_restart"];
+const ALONE: &[&str] = &["bench", "failover", "pods", "rolling_restart", "storm"];
 
 /// Runs all tests. Most suites wait for one program at a time, so one per core runs at once.
 pub fn tests(rest: &[String]) -> Result<(), Failure> {
