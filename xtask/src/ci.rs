@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::process::{Failure, cargo, on_path, path_with_tools, run, step, timed};
-use crate::{dist, programs, setup, suites, vm};
+use crate::{clients, dist, programs, setup, suites, vm};
 
 /// The version that deny.toml is written for.
 const CARGO_DENY_VERSION: &str = "^0.20";
@@ -22,6 +22,7 @@ pub fn run_all() -> Result<(), Failure> {
     timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;
     tests(&[])?;
+    clients::test()?;
     step("packages");
     dist::test()?;
     vm::test_where_possible()
@@ -38,8 +39,10 @@ pub fn tests(rest: &[String]) -> Result<(), Failure> {
     }
     step("building the tests");
     let programs = programs::build()?;
-    let (suites, libraries): (Vec<_>, Vec<_>) =
-        programs.iter().filter(|program| program.is_test).partition(|program| program.package.as_os_str().is_empty());
+    let (suites, libraries): (Vec<_>, Vec<_>) = programs
+        .iter()
+        .filter(|program| program.is_test && program.name != clients::SUITE)
+        .partition(|program| program.package.as_os_str().is_empty());
     let (alone, together): (Vec<_>, Vec<_>) = suites.into_iter().partition(|suite| ALONE.contains(&&*suite.name));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // The tests of a library already use every core.

@@ -6,6 +6,7 @@
 
 mod bench;
 mod ci;
+mod clients;
 mod dist;
 #[cfg(test)]
 mod documents;
@@ -30,8 +31,9 @@ cargo xtask <command>
 
   demo     set up what is missing, build, and show a command's way through a three-server cluster
   test     set up what is missing, and run every test; arguments go to `cargo test`
+  clients  test with Helm, client-go, controller-runtime and the JavaScript client (needs Go and Node.js)
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
-  ci       what CI runs: format, lints, documentation, licences, tests, vm-test
+  ci       what CI runs: format, lints, documentation, licences, tests, clients, packages, vm-test
   bench    run the criterion benchmarks and a short `kontiki bench`, and compare with the last run on this machine;
            with arguments, run only `cargo bench` with them
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
@@ -48,6 +50,7 @@ fn main() -> ExitCode {
     let result = match command.as_str() {
         "demo" => demo(&rest),
         "test" => test(&rest),
+        "clients" => clients::test(),
         "vm-test" => vm::test(&rest),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
