@@ -82,3 +82,20 @@ fn the_proxy_finds_the_other_servers_and_leaves_a_frozen_one() {
     dev.kill("server-1");
     dev.stop();
 }
+
+/// A frozen server looks like one that has lost power: its connections stay open.
+#[test]
+fn an_agent_leaves_a_frozen_server_and_starts_new_pods() {
+    let mut dev = Dev::start(3, 1);
+    let kubectl = dev.kubectl();
+    // The agent uses one of the three.
+    for (frozen, context) in [("server-1", "kontiki-3"), ("server-2", "kontiki-4"), ("server-3", "kontiki-2")] {
+        signal(dev.pid(frozen), Signal::STOP);
+        kubectl.run(&["config", "use-context", context]);
+        kubectl.run(&["run", frozen, "--image=busybox", "--image-pull-policy=Never", "--", "sleep", "999"]);
+        // Without failover, the agent's watch would stay silent for a minute.
+        kubectl.run(&["wait", "--for=condition=Ready", "pod", frozen, "--timeout=30s"]);
+        signal(dev.pid(frozen), Signal::CONT);
+    }
+    dev.stop();
+}

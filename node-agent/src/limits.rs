@@ -43,6 +43,8 @@ pub const EVENT_SERIES_MAX: usize = 4096;
 
 /// A server that sends no response headers within this time is skipped for the next one.
 pub const API_RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The same for the first attempt to renew the node lease, so that the second is in time for the cluster's grace period.
+pub const LEASE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 pub const API_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const API_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const API_RETRY_MAX: Duration = Duration::from_secs(5);

@@ -9,13 +9,14 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams, PostParams, Request};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::api_backoff::retry;
 use super::config::AgentConfig;
-use crate::limits::API_RETRY_FIRST;
+use crate::io::failover::FailOverAfter;
+use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT};
 use crate::runtime::{Runtime, lease};
 
 const NAMESPACE: &str = "kube-node-lease";
@@ -40,31 +41,36 @@ impl NodeLease {
             renew_interval: config.lease_renew_interval,
             duration: config.lease_duration,
         };
-        retry("renew the node lease", || lease.renew()).await;
+        retry("renew the node lease", || lease.renew(API_RESPONSE_TIMEOUT)).await;
         lease
     }
 
     /// Renews the lease periodically. Never returns.
     pub async fn keep(&self) {
-        let mut wait = self.renew_interval;
+        let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
         loop {
             tokio::time::sleep(wait).await;
-            wait = match self.renew().await {
-                Ok(()) => self.renew_interval,
+            (wait, timeout) = match self.renew(timeout).await {
+                Ok(()) => (self.renew_interval, LEASE_RESPONSE_TIMEOUT),
                 Err(error) => {
                     tracing::warn!(%error, "cannot renew the node lease");
-                    (wait / 8).clamp(API_RETRY_FIRST * 4, self.renew_interval)
+                    // All servers may just be slow, so retries wait longer for them.
+                    ((wait / 8).max(API_RETRY_FIRST * 4).min(self.renew_interval), API_RESPONSE_TIMEOUT)
                 }
             };
         }
     }
 
-    async fn renew(&self) -> Result<(), kube::Error> {
+    async fn renew(&self, timeout: Duration) -> Result<(), kube::Error> {
         // The cluster's clock starts later, when it sees the renewal.
         let until = lease::now() + self.duration;
         let name = self.node.name_any();
         let lease = self.object(&name);
-        match self.leases.patch(&name, &PatchParams::default(), &Patch::Merge(&lease)).await {
+        let patch =
+            Request::new(self.leases.resource_url()).patch(&name, &PatchParams::default(), &Patch::Merge(&lease));
+        let mut patch = patch.map_err(kube::Error::BuildRequest)?;
+        patch.extensions_mut().insert(FailOverAfter(timeout));
+        match self.leases.clone().into_client().request_text(patch).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
                 self.leases.create(&PostParams::default(), &lease).await.map(drop)

@@ -4,20 +4,33 @@
 //! becomes current. A request that the server may have processed is retried only if it is a read. For a write the
 //! caller gets the error and decides whether a retry is safe. New servers and credentials apply from the next request;
 //! requests in flight, such as watches, keep their connection.
+//!
+//! A server that has lost power closes no connections. A timeout therefore ends all watches, so that they resume on the
+//! next server.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryFutureExt as _};
 use http::{Method, Request, Response, StatusCode, request::Parts};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use kube::client::Body;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::agent::ClusterAccess;
 use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
 
+/// A request extension that shortens the timeout, provided that there is another server to try.
+#[derive(Clone, Copy, Debug)]
+pub struct FailOverAfter(pub Duration);
+
+type ResponseBody = UnsyncBoxBody<Bytes, kube::Error>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
@@ -29,6 +42,8 @@ struct State {
     access: watch::Receiver<ClusterAccess>,
     servers: Arc<[kube::Client]>,
     current: usize,
+    /// Ends the open watches.
+    watches: CancellationToken,
 }
 
 /// Creates a client for the servers of `access`.
@@ -37,7 +52,7 @@ struct State {
 /// If there are none.
 pub fn client(mut access: watch::Receiver<ClusterAccess>) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
-    let state = Arc::new(Mutex::new(State { access, servers, current: 0 }));
+    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches: CancellationToken::new() }));
     Ok(kube::Client::new(Failover { state }, "default"))
 }
 
@@ -53,9 +68,9 @@ fn clients(access: &ClusterAccess) -> Result<Arc<[kube::Client]>, kube::Error> {
 }
 
 impl tower::Service<Request<Body>> for Failover {
-    type Response = Response<Body>;
+    type Response = Response<ResponseBody>;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Response<Body>, BoxError>>;
+    type Future = BoxFuture<'static, Result<Response<ResponseBody>, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -72,14 +87,19 @@ impl tower::Service<Request<Body>> for Failover {
 }
 
 impl Failover {
-    async fn send(&self, parts: Parts, body: Bytes) -> Result<Response<Body>, BoxError> {
+    async fn send(&self, parts: Parts, body: Bytes) -> Result<Response<ResponseBody>, BoxError> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let mut last = None;
         let servers = self.servers();
+        let is_watch = parts.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
+        let shortened = parts.extensions.get::<FailOverAfter>().filter(|_| servers.len() > 1);
+        let timeout = shortened.map_or(API_RESPONSE_TIMEOUT, |after| after.0);
         for _ in 0..servers.len() {
+            let end = is_watch.then(|| self.state.lock().watches.clone());
             let at = self.state.lock().current % servers.len();
             let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-            match tokio::time::timeout(API_RESPONSE_TIMEOUT, servers[at].send(request)).await {
+            let sending = servers[at].send(request).map_ok(|response| response.map(|body| until(end, body)));
+            match tokio::time::timeout(timeout, sending).await {
                 Ok(Ok(response)) if !is_unavailable(response.status()) => return Ok(response),
                 Ok(Ok(response)) => {
                     self.fail_over(at);
@@ -97,7 +117,8 @@ impl Failover {
                 }
                 Err(_) => {
                     self.fail_over(at);
-                    let error: BoxError = format!("no response within {API_RESPONSE_TIMEOUT:?}").into();
+                    std::mem::take(&mut self.state.lock().watches).cancel();
+                    let error: BoxError = format!("no response within {timeout:?}").into();
                     if !is_read {
                         return Err(error);
                     }
@@ -129,6 +150,13 @@ impl Failover {
         if state.current % count == at {
             state.current = (at + 1) % count;
         }
+    }
+}
+
+fn until(end: Option<CancellationToken>, body: Body) -> ResponseBody {
+    match end {
+        Some(end) => StreamBody::new(BodyStream::new(body).take_until(end.cancelled_owned())).boxed_unsync(),
+        None => body.boxed_unsync(),
     }
 }
 
