@@ -40,23 +40,16 @@ fn machines_join_with_the_printed_commands() {
     let machines = ["first", "second", "third"].map(|name| Machine::boot(&mut network, dir.path(), name));
     let [first, second, third] = &machines;
 
-    first.spawn("server", "kontiki server");
-    let lines = wait_for("the first server to print the commands", TIMEOUT, || {
-        let printed = first.printed("server");
-        let lines = printed.lines().map(str::trim).filter(|line| line.starts_with("kontiki ")).map(str::to_owned);
-        Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
-    });
+    let lines = first.create_cluster();
     second.spawn("server", &lines[0]);
-    // The machines share the disk of this one, which may be almost full.
-    let agent = format!("{} --eviction-hard 'memory.available<100Mi'", lines[1]);
-    third.spawn("agent", &agent);
+    third.spawn_agent(&lines[1]);
     await_output(first, &format!("{KUBECTL} get nodes --no-headers"), |out| {
         out.contains("third") && out.contains(" Ready")
     });
     await_output(second, &format!("{ETCDCTL} member list"), |out| out.matches(", started, ").count() == 2);
     await_output(second, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
     a_pod_runs(first, third, &image);
-    second.spawn("agent", &agent);
+    second.spawn_agent(&lines[1]);
     pods_of_both_agents_reach_each_other(first, [second, third], &image);
     unauthenticated_clients_are_rejected(first);
     secrets_are_private_and_not_logged(&machines, &lines);
@@ -162,7 +155,7 @@ fn a_restart_needs_no_token(server: &Machine, agent: &Machine) {
     server.stop("server");
     agent.stop("agent");
     server.spawn("server", "kontiki server");
-    agent.spawn("agent", "kontiki node-agent");
+    agent.spawn_agent("kontiki node-agent");
     await_output(server, &format!("{ETCDCTL} endpoint health"), |out| out.contains("is healthy"));
     await_output(server, &format!("{KUBECTL} get nodes"), |out| out.contains(" Ready"));
     // The agent has discovered the second server.

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use super::dev::TIMEOUT;
 use super::{KONTIKI, Process, text, wait_for};
 
+use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
 
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned processes.
@@ -15,6 +17,9 @@ const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount
 
 pub struct Machine {
     pub address: String,
+    pub link: Link,
+    /// Parent cgroup of its pods. All machines share the cgroups of this one.
+    cgroup: String,
     dir: PathBuf,
     /// Process ID of its init in this namespace; all other processes die with it.
     init: u32,
@@ -45,7 +50,14 @@ impl Machine {
         wait_for(&format!("{name} to boot"), Duration::from_secs(20), || dir.join("up").exists().then_some(()));
         let children = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", power.pid())).unwrap();
         let init = children.trim().parse().unwrap();
-        Self { address: link.address.to_string(), dir, init, _power: power }
+        Self {
+            address: link.address.to_string(),
+            link,
+            cgroup: format!("kontiki-test-{init}"),
+            dir,
+            init,
+            _power: power,
+        }
     }
 
     /// A shell command on this machine, with `kontiki` on its PATH.
@@ -88,6 +100,29 @@ impl Machine {
         self.succeed(&line);
     }
 
+    /// Starts the first server, and returns the commands that it prints: for servers, and for agents.
+    pub fn create_cluster(&self) -> Vec<String> {
+        self.spawn("server", "kontiki server");
+        wait_for("the first server to print the commands", TIMEOUT, || {
+            let printed = self.printed("server");
+            let lines = printed.lines().map(str::trim).filter(|line| line.starts_with("kontiki ")).map(str::to_owned);
+            Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
+        })
+    }
+
+    /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be almost full.
+    pub fn spawn_agent(&self, line: &str) {
+        self.spawn(
+            "agent",
+            &format!("{line} --cgroup-parent {} --eviction-hard 'memory.available<100Mi'", self.cgroup),
+        );
+    }
+
+    /// Sends a signal, such as `STOP`, to a command of [`Machine::spawn`].
+    pub fn signal(&self, name: &str, signal: &str) {
+        self.succeed(&format!("kill -{signal} $(cat '{}')", self.pid(name)));
+    }
+
     /// Stops a command of [`Machine::spawn`] with SIGTERM, and waits for it.
     pub fn stop(&self, name: &str) {
         let line =
@@ -111,7 +146,9 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         // Pods have cgroups outside the machine's namespaces.
-        let _ = self.run("test -e /var/lib/kontiki/node-agent && kontiki node-agent --only-remove-pods");
+        let (agent, cgroup) = (self.pid("agent"), &self.cgroup);
+        let remove = format!("kontiki node-agent --only-remove-pods --cgroup-parent {cgroup}");
+        let _ = self.run(&format!("test -e '{agent}' || exit; kill -KILL $(cat '{agent}'); {remove}"));
         if std::thread::panicking() {
             for file in std::fs::read_dir(&self.dir).into_iter().flatten().filter_map(Result::ok) {
                 if file.path().extension().is_some_and(|kind| kind == "err" || kind == "log") {
