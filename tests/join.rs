@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use support::dev::{TIMEOUT, busybox_image};
 use support::machines::{Machine, Network};
 use support::pki::Authority;
-use support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
+use support::{KONTIKI, Process, client, free_ports, poll, succeed, text, wait_for};
 
 const KUBECTL: &str = "KUBECONFIG=/var/lib/kontiki/server/admin.kubeconfig kubectl";
 const ETCDCTL: &str = ". /var/lib/kontiki/server/etcdctl.env && etcdctl";
@@ -59,12 +59,12 @@ fn machines_join_with_the_printed_commands() {
 #[track_caller]
 fn await_output(machine: &Machine, line: &str, is_right: impl Fn(&str) -> bool) {
     let mut last = String::new();
-    let begun = Instant::now();
-    while !is_right(&last) {
-        assert!(begun.elapsed() < TIMEOUT, "{line}: {last}");
+    let reached = poll(TIMEOUT, || {
         let output = machine.run(line);
         last = text(&output.stdout) + &text(&output.stderr);
-    }
+        is_right(&last).then_some(())
+    });
+    assert!(reached.is_some(), "{line}: {last}");
 }
 
 fn a_pod_runs(server: &Machine, agent: &Machine, image: &Path) {

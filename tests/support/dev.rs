@@ -12,7 +12,7 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
-use super::{KONTIKI, Process, client, succeed, text, wait_for};
+use super::{KONTIKI, Process, client, poll, succeed, text, wait_for};
 
 /// Deadline for everything that a user would wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -230,15 +230,15 @@ impl Kubectl<'_> {
     #[track_caller]
     pub fn await_field(&self, object: &str, path: &str, expected: &str) {
         let mut last = String::new();
-        let deadline = std::time::Instant::now() + TIMEOUT;
-        while last != expected {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "{object} {path} is {last:?}, not {expected:?}\n{}",
-                self.run(&["describe", object])
-            );
+        let reached = poll(TIMEOUT, || {
             last = self.field(object, path);
-        }
+            (last == expected).then_some(())
+        });
+        assert!(
+            reached.is_some(),
+            "{object} {path} is {last:?}, not {expected:?}\n{}",
+            self.run(&["describe", object])
+        );
     }
 }
 

@@ -73,14 +73,22 @@ impl Drop for Process {
 
 /// Polls until `answer` returns a value. Fails the test after `limit`.
 #[track_caller]
-pub fn wait_for<T>(what: &str, limit: Duration, mut answer: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, limit: Duration, answer: impl FnMut() -> Option<T>) -> T {
+    let Some(answer) = poll(limit, answer) else { panic!("waited {limit:?} for {what}") };
+    answer
+}
+
+/// Like [`wait_for`], but returns `None` after `limit`.
+pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
-        if let Some(answer) = answer() {
+        let start = Instant::now();
+        let answer = answer();
+        if answer.is_some() || Instant::now() >= deadline {
             return answer;
         }
-        assert!(Instant::now() < deadline, "waited {limit:?} for {what}");
-        std::thread::sleep(Duration::from_millis(5));
+        // Running kubectl back to back would take a core away from the cluster under test.
+        std::thread::sleep((2 * start.elapsed()).clamp(Duration::from_millis(5), Duration::from_millis(200)));
     }
 }
 
