@@ -157,6 +157,7 @@ pub struct Heartbeat {
 }
 
 #[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
 pub struct Cluster {
     pub pods: ObjectCache<Pod>,
     pub nodes: ObjectCache<Node>,

@@ -1,4 +1,7 @@
 //! Runs a controller against a simulated API until it has nothing left to do.
+//!
+//! Each run is repeated twice: with a crash after every write, and with an old leader that repeats every plan from a stale
+//! cache. All three must end with the same number of objects.
 
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
@@ -6,16 +9,26 @@ use serde_json::{Value, json};
 use super::controller::Controller;
 use super::informers::fixture::now;
 use super::informers::{Cluster, with_kinds};
-use super::plan::{Action, Attempt};
+use super::plan::{Action, Attempt, Plan};
 use super::resource::{Key, Resource, Target};
 
 /// A cluster whose pods behave as told.
+#[derive(Clone)]
 pub struct Simulation {
     pub cluster: Cluster,
     /// Sets the status of a new pod.
     pub start: fn(&mut Value),
     pub now: Timestamp,
     version: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    None,
+    /// Only the first write of each plan happens.
+    Crash,
+    /// Each plan runs again after the next one.
+    StaleLeader,
 }
 
 /// Starts the pod at once.
@@ -56,14 +69,66 @@ impl Simulation {
 
     /// One line for each write, except for those of the status. Deleted pods vanish at once.
     pub fn settle(&mut self, controller: &dyn Controller, key: &Key) -> Vec<String> {
-        let mut lines = Vec::new();
-        for _ in 0..100 {
+        let start = self.clone();
+        let lines = self.run(controller, key, Fault::None);
+        for fault in [Fault::Crash, Fault::StaleLeader] {
+            let mut faulty = start.clone();
+            let writes = faulty.run(controller, key, fault);
+            assert_eq!(faulty.census(), self.census(), "with {fault:?}: {writes:#?}");
+        }
+        lines
+    }
+
+    /// How many objects exist of the kinds that controllers create.
+    fn census(&self) -> [usize; 7] {
+        let Cluster { pods, replica_sets, revisions, jobs, claims, volumes, endpoint_slices, .. } = &self.cluster;
+        [
+            pods.len(),
+            replica_sets.len(),
+            revisions.len(),
+            jobs.len(),
+            claims.len(),
+            volumes.len(),
+            endpoint_slices.len(),
+        ]
+    }
+
+    /// Whether the conditions of a write hold.
+    fn accepts(&self, action: &Action) -> bool {
+        let has = |target: &Target, field: &str, value: &Value| {
+            self.get(&target.resource, &target.key)
+                .is_some_and(|now| value.is_null() || now["metadata"][field] == *value)
+        };
+        match action {
+            Action::Create { resource, namespace, object } => {
+                self.get(resource, &Key::new(namespace, object["metadata"]["name"].as_str().unwrap())).is_none()
+            }
+            Action::Patch { target, patch, .. } => {
+                has(target, "resourceVersion", &patch["metadata"]["resourceVersion"])
+            }
+            Action::Delete { target, uid, .. } => has(target, "uid", &json!(uid)),
+            _ => true,
+        }
+    }
+
+    fn run(&mut self, controller: &dyn Controller, key: &Key, fault: Fault) -> Vec<String> {
+        let (mut lines, mut stale) = (Vec::new(), Plan::nothing());
+        for _ in 0..300 {
             let plan = controller.reconcile(&self.cluster, key, &Attempt::default(), self.now);
             if plan.actions().all(|action| matches!(action, Action::Event(_))) {
                 return lines;
             }
-            for action in plan.actions() {
+            let writes = plan.actions().filter(|action| !matches!(action, Action::Event(_)));
+            for action in writes.take(if fault == Fault::Crash { 1 } else { usize::MAX }) {
                 lines.extend(self.apply(action));
+            }
+            if fault == Fault::StaleLeader {
+                for action in std::mem::replace(&mut stale, plan).actions() {
+                    if !self.accepts(action) {
+                        break;
+                    }
+                    lines.extend(self.apply(action));
+                }
             }
         }
         panic!("does not settle: {lines:#?}");

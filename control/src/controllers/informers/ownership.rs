@@ -49,6 +49,7 @@ impl Vertex {
 }
 
 #[derive(Debug, Default)]
+#[cfg_attr(test, derive(Clone))]
 pub struct OwnerGraph {
     vertices: HashMap<String, Vertex>,
     dependents: HashMap<String, BTreeSet<String>>,
