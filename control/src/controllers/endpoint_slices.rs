@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::controller::Controller;
 use super::endpoints::{resolve, selector, services_of};
+use super::informers::cache::Change;
 use super::informers::{Changed, Cluster};
 use super::object::{self, Object, selects};
 use super::plan::{Action, Attempt, Plan, Step};
@@ -30,6 +31,7 @@ pub struct Slices;
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const HEADLESS: &str = "service.kubernetes.io/headless";
+const ZONE: &str = "topology.kubernetes.io/zone";
 const US: &str = "endpointslice-controller.k8s.io";
 const MIRROR: &str = "endpointslicemirroring-controller.k8s.io";
 
@@ -46,6 +48,9 @@ impl Controller for Slices {
                 if cluster.services.get(&key).is_some_and(|service| selector(service).is_none()) {
                     keys.push(key);
                 }
+            }
+            Changed::Node(Change { old: Some(old), new: Some(new) }) if old.label(ZONE) != new.label(ZONE) => {
+                keys.extend(cluster.services.iter().map(|service| service.key()));
             }
             Changed::Pod(change) => services_of(cluster, change, keys),
             Changed::EndpointSlice(change) => {
@@ -173,7 +178,7 @@ fn endpoint(cluster: &Cluster, pod: &Pod, address: String, service: &str, publis
     let node = pods::node_name(pod);
     let zone = node.and_then(|node| {
         let node = cluster.nodes.get(&Key::cluster(node))?;
-        node.label("topology.kubernetes.io/zone").map(str::to_owned)
+        node.label(ZONE).map(str::to_owned)
     });
     let spec = pod.spec.as_ref();
     let hostname = spec.filter(|spec| spec.subdomain.as_deref() == Some(service));

@@ -20,12 +20,14 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
     ("storagemigration.k8s.io", "storageversionmigrations", "nothing is migrated"),
 ];
 
-/// Fields of Services, and what is missing.
-pub const UNSERVED_SERVICE_FIELDS: &[(&str, &str)] = &[
-    ("healthCheckNodePort", "nothing answers on it"),
-    ("loadBalancerIP", "load balancers have the addresses of nodes"),
-    ("loadBalancerSourceRanges", "clients are not filtered"),
-    ("trafficDistribution", "near endpoints are not preferred"),
+/// Kind, path of the field, and what is missing. Pods have their own list.
+const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
+    ("CronJob", "spec.jobTemplate.spec.scheduling", "each pod is scheduled by itself"),
+    ("Job", "spec.scheduling", "each pod is scheduled by itself"),
+    ("Node", "spec.podPreemptionPolicy", "the scheduler does not read it"),
+    ("Service", "spec.healthCheckNodePort", "nothing answers on it"),
+    ("Service", "spec.loadBalancerIP", "load balancers have the addresses of nodes"),
+    ("Service", "spec.loadBalancerSourceRanges", "clients are not filtered"),
 ];
 
 #[derive(Debug)]
@@ -44,17 +46,21 @@ impl Plugin for Unserved {
         {
             write.warnings.add(format!("{} {:?} has no effect yet: {missing}", write.kind.kind, write.name));
         }
-        if write.operation == Operation::Create && (&*write.kind.group, &*write.kind.resource) == ("", "services") {
-            let is_set = |field: &&(&str, &str)| {
-                let value = &object["spec"][field.0];
-                !value.is_null() && *value != 0 && *value != "" && value.as_array().is_none_or(|list| !list.is_empty())
-            };
-            for (field, missing) in UNSERVED_SERVICE_FIELDS.iter().filter(is_set) {
-                write.warnings.add(format!("spec.{field} has no effect yet: {missing}"));
+        for (_, path, missing) in UNSERVED_FIELDS.iter().filter(|(kind, ..)| *kind == write.kind.kind) {
+            if write.kind.strategy.custom().is_none()
+                && has(object, path)
+                && !write.old.is_some_and(|old| has(old, path))
+            {
+                write.warnings.add(format!("{path} has no effect yet: {missing}"));
             }
         }
         Ok(())
     }
+}
+
+fn has(object: &Value, path: &str) -> bool {
+    let value = path.split('.').fold(object, |parent, field| &parent[field]);
+    !value.is_null() && *value != 0 && *value != "" && value.as_array().is_none_or(|list| !list.is_empty())
 }
 
 #[cfg(test)]
@@ -77,8 +83,8 @@ mod tests {
             let row = format!("| `{}` | {missing} |", kind(group, resource).kind);
             assert!(DOCUMENT.contains(&row), "docs/kubernetes.md lacks the row {row}");
         }
-        for (field, missing) in UNSERVED_SERVICE_FIELDS {
-            let row = format!("| `{field}` | {missing} |");
+        for (kind, field, missing) in UNSERVED_FIELDS {
+            let row = format!("| `{kind}` | `{field}` | {missing} |");
             assert!(DOCUMENT.contains(&row), "docs/kubernetes.md lacks the row {row}");
         }
     }

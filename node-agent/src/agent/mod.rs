@@ -230,7 +230,7 @@ impl Agent {
             None
         });
         let dns = listener.as_ref().and_then(|listener| listener.backends().ok());
-        (listener, NodeView { name: self.config.node_name.clone(), dns })
+        (listener, NodeView { name: self.config.node_name.clone(), zone: None, dns })
     }
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.

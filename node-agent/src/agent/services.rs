@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _};
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt as _};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 
@@ -92,6 +92,8 @@ impl Services {
     /// Follows the API and updates `router`. Never returns.
     pub async fn follow(&self, client: Client, mut router: Router, mut host_ports: mpsc::Receiver<Routes>) {
         let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
+        let node = watcher::watch_object(Api::<Node>::all(client.clone()), &router.node.name).default_backoff();
+        let mut node = std::pin::pin!(node.filter_map(async |node| node.ok().flatten()));
         let services = watcher(Api::<Service>::all(client.clone()), config()).backoff(ApiBackoff::default());
         let slices = watcher(Api::<EndpointSlice>::all(client), config()).backoff(ApiBackoff::default());
         let services = services.map(|event| event.map(|event| Change::Service(Box::new(event))));
@@ -104,14 +106,22 @@ impl Services {
                     false => tokio::time::sleep(SERVICE_RULES_RETRY).await,
                 }
             };
+            let zone = router.node.zone.clone();
             let (changes, host_ports) = tokio::select! {
                 Some(events) = events.next() => (events, Vec::new()),
                 Some(routes) = host_ports.recv() => (Vec::new(), routes),
+                Some(node) = node.next() => {
+                    router.node.zone = node.labels().get("topology.kubernetes.io/zone").cloned();
+                    (Vec::new(), Vec::new())
+                }
                 () = retry => (Vec::new(), Vec::new()),
             };
             let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on services");
             let changes = changes.into_iter().filter_map(|event| event.inspect_err(log).ok()).collect();
-            let changed = self.apply(changes);
+            let mut changed = self.apply(changes);
+            if zone != router.node.zone {
+                self.read(|objects| changed.extend(objects.iter().map(|(name, _)| name.clone())));
+            }
             let listed = *self.listed.borrow();
             let mut routes = self.read(|objects| router.routes(objects, changed));
             routes.extend(host_ports);

@@ -14,6 +14,7 @@ const AFFINITY_DEFAULT_S: i32 = 10_800;
 #[derive(Debug, Clone, Default)]
 pub struct NodeView {
     pub name: String,
+    pub zone: Option<String>,
     /// This node's DNS server, over UDP and TCP.
     pub dns: Option<(Backend, Backend)>,
 }
@@ -60,7 +61,7 @@ pub fn routes<'a>(
         let Ok(number) = u16::try_from(port.port) else { continue };
         let endpoints = match node.dns {
             Some(dns) if is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
-            _ => Endpoints::of(name, port, protocol, slices.clone(), &node.name),
+            _ => Endpoints::of(name, port, protocol, slices.clone(), node).nearest(spec),
         };
         let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
         let affinity_s = affinity_s(spec);
@@ -89,7 +90,7 @@ pub fn ready_backends<'a>(
     port: &ServicePort,
     slices: impl Iterator<Item = &'a EndpointSlice>,
 ) -> BTreeSet<Backend> {
-    Endpoints::of(name, port, Protocol::parse(port.protocol.as_deref()), slices, "").all
+    Endpoints::of(name, port, Protocol::parse(port.protocol.as_deref()), slices, &NodeView::default()).all
 }
 
 /// Whether the Service keeps clients at their endpoint.
@@ -130,13 +131,14 @@ fn own_dns((udp, tcp): (Backend, Backend), protocol: Protocol, port: i32) -> End
         _ => tcp,
     };
     let own = BTreeSet::from_iter((port == DNS_PORT).then_some(backend));
-    Endpoints { all: own.clone(), local: own }
+    Endpoints { all: own.clone(), local: own, ..Endpoints::default() }
 }
 
 /// The endpoints that get connections.
 #[derive(Default)]
 struct Endpoints {
     all: BTreeSet<Backend>,
+    in_zone: BTreeSet<Backend>,
     local: BTreeSet<Backend>,
 }
 
@@ -146,7 +148,7 @@ impl Endpoints {
         port: &ServicePort,
         protocol: Protocol,
         slices: impl Iterator<Item = &'a EndpointSlice>,
-        node: &str,
+        node: &NodeView,
     ) -> Self {
         let (mut ready, mut ending) = (Self::default(), Self::default());
         let wanted = port.name.as_deref().unwrap_or_default();
@@ -165,7 +167,10 @@ impl Endpoints {
                     State::Unready => continue,
                 };
                 group.all.insert(backend);
-                if endpoint.node_name.as_deref() == Some(node) {
+                if node.zone.is_some() && endpoint.zone == node.zone {
+                    group.in_zone.insert(backend);
+                }
+                if endpoint.node_name.as_ref() == Some(&node.name) {
                     group.local.insert(backend);
                 }
             }
@@ -173,7 +178,20 @@ impl Endpoints {
         // While all endpoints end, those that still serve are better than none.
         let local = if ready.local.is_empty() { ending.local } else { ready.local };
         let all = if ready.all.is_empty() { ending.all } else { ready.all };
-        Self { all, local }
+        Self { all, in_zone: ready.in_zone, local }
+    }
+
+    /// Applies `trafficDistribution`. Endpoints further away are used when there are no near ones.
+    fn nearest(self, spec: &ServiceSpec) -> Self {
+        let preferred = match spec.traffic_distribution.as_deref() {
+            Some("PreferSameNode") => vec![&self.local, &self.in_zone],
+            Some("PreferSameZone" | "PreferClose") => vec![&self.in_zone],
+            _ => Vec::new(),
+        };
+        match preferred.into_iter().map(|near| near & &self.all).find(|near| !near.is_empty()) {
+            Some(all) => Self { all, ..self },
+            None => self,
+        }
     }
 
     fn route(&self, is_local: bool) -> Route {

@@ -49,7 +49,7 @@ impl Cluster {
                 serde_json::from_value(slice).unwrap()
             })
             .collect();
-        let node = NodeView { name: "n".into(), dns: None };
+        let node = NodeView { name: "n".into(), zone: None, dns: None };
         let routes = routes(&name, &service, slices.iter(), &node);
         self.table.update([(name, routes)])
     }

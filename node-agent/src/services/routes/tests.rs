@@ -11,7 +11,7 @@ fn shown((namespace, name): (&str, &str), service: Value, slices: &[Value]) -> S
     let slices: Vec<EndpointSlice> =
         slices.iter().map(|slice| serde_json::from_value(slice.clone()).unwrap()).collect();
     let dns = |port| Backend { address: Ipv4Addr::new(10, 1, 0, 1), port };
-    let node = NodeView { name: "a".to_owned(), dns: Some((dns(53), dns(5353))) };
+    let node = NodeView { name: "a".to_owned(), zone: Some("east".to_owned()), dns: Some((dns(53), dns(5353))) };
     let routes = routes(&name, &serde_json::from_value(service).unwrap(), slices.iter(), &node);
     let line = |(frontend, route): (&Frontend, &Route)| {
         let Frontend { origin, address, protocol, port } = frontend;
@@ -131,4 +131,23 @@ fn the_node_answers_for_cluster_dns_unless_pods_do() {
         Inside 10.96.0.10:53 Tcp -> []
         Inside 10.96.0.10:53 Udp -> []"#]]
     .assert_eq(&shown(name, other, &[]));
+}
+
+#[test]
+fn traffic_distribution_prefers_the_nearest_ready_endpoints() {
+    for (preference, ready, expected) in [
+        ("PreferSameNode", "abc", "10.1.0.2:8080"),
+        ("PreferSameNode", "bc", "10.2.0.2:8080"),
+        ("PreferSameZone", "abc", "10.1.0.2:8080 10.2.0.2:8080"),
+        ("PreferClose", "c", "10.3.0.2:8080"),
+    ] {
+        let endpoints = [("10.1.0.2", "a"), ("10.2.0.2", "b"), ("10.3.0.2", "c")];
+        let mut slice =
+            slice(&endpoints.map(|(address, node)| (address, node, json!({"ready": ready.contains(node)}))));
+        for (index, zone) in ["east", "east", "west"].into_iter().enumerate() {
+            slice["endpoints"][index]["zone"] = zone.into();
+        }
+        let service = json!({"spec": spec(json!({"trafficDistribution": preference}))});
+        assert_eq!(shown(NAME, service, &[slice]), format!("Inside 10.96.0.7:80 Tcp -> [{expected}]"));
+    }
 }
