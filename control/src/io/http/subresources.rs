@@ -8,7 +8,7 @@ use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::verbs::{Target, check_type_of, group_version, meta};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::objects::{Patch, response_format, write_options};
 use super::{Call, HandlerResult, HttpServer, body, respond};
@@ -79,6 +79,12 @@ impl HttpServer {
         let fields = request.as_object_mut().ok_or_else(|| ApiError::bad_request("the body must be an object"))?;
         fields.insert("kind".to_owned(), served.kind.as_str().into());
         fields.insert("apiVersion".to_owned(), group_version(&served.group, &served.version).into());
+        if operation != Operation::Connect
+            && let Value::Object(metadata) = fields.entry("metadata").or_insert(json!({}))
+        {
+            metadata.entry("name").or_insert(key.name.into());
+            metadata.insert("namespace".to_owned(), key.namespace.into());
+        }
         let options = match operation {
             // The query is for the container or the proxied server, so `dryRun` means nothing here.
             Operation::Connect => call.write_options(subresource),
