@@ -5,6 +5,7 @@
 
 mod support;
 
+use serde_json::json;
 use support::dev::{Dev, Kubectl, TIMEOUT};
 use support::wait_for;
 
@@ -18,6 +19,8 @@ fn pods_reach_services_by_name() {
     the_api_server(&kubectl);
     without_endpoints(&kubectl);
     from_the_node(&kubectl);
+    with_manual_endpoints(&kubectl);
+    in_the_same_zone(&kubectl);
     behind_a_policy(&kubectl);
     dev.stop();
 }
@@ -85,6 +88,36 @@ fn from_the_node(kubectl: &Kubectl) {
         let output = support::succeed(std::process::Command::new("/bin/busybox").args(["wget", "-q", "-O", "-", &url]));
         assert_eq!(support::text(&output.stdout), "hello\n", "{url}");
     }
+}
+
+fn with_manual_endpoints(kubectl: &Kubectl) {
+    let subsets =
+        json!([{"addresses": [{"ip": kubectl.field("pod/web-0", ".status.podIP")}], "ports": [{"port": 8080}]}]);
+    let endpoints =
+        json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "manual"}, "subsets": subsets});
+    kubectl.file("apply", "apiVersion: v1\nkind: Service\nmetadata: {name: manual}\nspec: {ports: [{port: 80}]}");
+    // Endpoints are deprecated, so there is a warning.
+    support::succeed(kubectl.command(&["create", "-f"]).arg(kubectl.manifest(&endpoints.to_string()).path()));
+    let line = "until wget -q -O - http://manual 2>/dev/null; do sleep 0.1; done";
+    assert_eq!(output(kubectl, "manual-client", "node-2", line), "hello\n");
+}
+
+/// Only the endpoint in the client's zone accepts connections.
+fn in_the_same_zone(kubectl: &Kubectl) {
+    let spec = "{trafficDistribution: PreferSameZone, ports: [{port: 80}]}";
+    kubectl.file("apply", &format!("apiVersion: v1\nkind: Service\nmetadata: {{name: near}}\nspec: {spec}"));
+    for (zone, port) in [("east", 8080), ("west", 1)] {
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "metadata": {"name": zone, "labels": {"kubernetes.io/service-name": "near"}},
+            "endpoints": [{"addresses": [kubectl.field("pod/web-0", ".status.podIP")], "zone": zone}],
+            "ports": [{"port": port}],
+        });
+        kubectl.file("apply", &slice.to_string());
+    }
+    kubectl.run(&["label", "node", "node-2", "topology.kubernetes.io/zone=east"]);
+    let line = "until (for i in $(seq 30); do wget -q -O /dev/null http://near || exit; done); do sleep 0.1; done";
+    output(kubectl, "near-client", "node-2", line);
 }
 
 fn behind_a_policy(kubectl: &Kubectl) {
