@@ -44,7 +44,8 @@ pub fn run_all(programs: &[&Program], lanes: usize, arguments: &[&str], variable
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let lane = || {
         while let Some(program) = programs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if !program.run(arguments, variables) {
+            let command = if lanes > 1 { isolated(&program.path) } else { Command::new(&program.path) };
+            if !program.run(command, arguments, variables) {
                 failed.lock().expect("no lane panics").push(program.title());
             }
         }
@@ -59,9 +60,8 @@ impl Program {
     }
 
     /// Runs it as `cargo test` does. Several may run at once, so the output is printed at the end, and only after a failure.
-    fn run(&self, arguments: &[&str], variables: &[(&str, PathBuf)]) -> bool {
+    fn run(&self, mut command: Command, arguments: &[&str], variables: &[(&str, PathBuf)]) -> bool {
         let folder = workspace().join(&self.package);
-        let mut command = Command::new(&self.path);
         command.args(arguments).current_dir(&folder).env("CARGO_MANIFEST_DIR", &folder).stdin(Stdio::null());
         command.env("PATH", crate::process::path_with_tools()).envs(variables.iter().cloned());
         let title = self.title();
@@ -86,6 +86,21 @@ impl Program {
             }
         }
     }
+}
+
+/// Runs a program in its own network namespace, where this user may create one. Suites that run side by side then never
+/// compete for a port or a Service address.
+fn isolated(program: &Path) -> Command {
+    // The machine's own connections to Services need a route, although they never take it.
+    const SETUP: &str = "ip link set lo up && ip link add eth0 up type veth peer name wall && ip link set wall up \
+        && ip address add 192.0.2.1/24 dev eth0 && ip route add 10.96.0.0/16 dev eth0 && exec \"$0\" \"$@\"";
+    let unshare = |program: &Path| {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", SETUP]).arg(program);
+        command
+    };
+    let is_possible = unshare(Path::new("true")).output().is_ok_and(|output| output.status.success());
+    if is_possible { unshare(program) } else { Command::new(program) }
 }
 
 /// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names contain no escapes.
