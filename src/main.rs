@@ -32,7 +32,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 /// A write costs a few dozen small allocations on each member. mimalloc saves a tenth of the CPU time over the C
-/// library's allocator, and another tenth with huge pages, at the price of 15 MB in an idle member.
+/// library's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
