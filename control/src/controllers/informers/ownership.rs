@@ -51,7 +51,8 @@ impl Vertex {
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
 pub struct OwnerGraph {
-    vertices: HashMap<String, Vertex>,
+    /// Boxed, because up to half of the slots of a hash table are empty.
+    vertices: HashMap<String, Box<Vertex>>,
     dependents: HashMap<String, BTreeSet<String>>,
     namespaces: HashMap<String, BTreeSet<String>>,
     /// Kinds with a watch, by apiVersion and kind.
@@ -82,16 +83,16 @@ impl OwnerGraph {
 
     #[must_use]
     pub fn get(&self, uid: &str) -> Option<&Vertex> {
-        self.vertices.get(uid)
+        self.vertices.get(uid).map(Box::as_ref)
     }
 
     /// Objects with an owner reference to this uid.
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Vertex> {
-        self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.vertices.get(d))
+        self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.get(d))
     }
 
     pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Vertex> {
-        self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.vertices.get(uid))
+        self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.get(uid))
     }
 
     /// Whether a deletion of this uid was observed recently.
@@ -119,7 +120,7 @@ impl OwnerGraph {
             self.dependents.entry(owner.uid.clone()).or_default().insert(vertex.uid.clone());
         }
         self.namespaces.entry(vertex.target.key.namespace.clone()).or_default().insert(vertex.uid.clone());
-        self.vertices.insert(vertex.uid.clone(), vertex);
+        self.vertices.insert(vertex.uid.clone(), Box::new(vertex));
     }
 
     fn remove(&mut self, uid: &str) {

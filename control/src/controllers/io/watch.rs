@@ -84,8 +84,9 @@ pub fn watch_metadata(
     pump(watcher::watcher(api, watcher::Config::default()), read, subscribers)
 }
 
+/// No controller reads the rest, and `kubectl apply` puts a copy of the whole object into an annotation.
 fn to_partial(object: PartialObjectMeta<Untyped>) -> Partial {
-    Partial { metadata: ObjectMeta { managed_fields: None, ..object.metadata } }
+    Partial { metadata: ObjectMeta { managed_fields: None, annotations: None, labels: None, ..object.metadata } }
 }
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;

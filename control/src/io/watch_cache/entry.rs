@@ -44,7 +44,8 @@ impl Entry {
             revision,
             labels: labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect(),
             fields: kind.strategy.selectable_fields(object),
-            json: serde_json::to_vec(object).expect("JSON values serialize").into(),
+            // A copy, because the buffer is up to twice as large as its content.
+            json: Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize")),
         }
     }
 
