@@ -92,6 +92,8 @@ fn an_agent_leaves_a_frozen_server_and_starts_new_pods() {
     for (frozen, context) in [("server-1", "kontiki-3"), ("server-2", "kontiki-4"), ("server-3", "kontiki-2")] {
         signal(dev.pid(frozen), Signal::STOP);
         kubectl.run(&["config", "use-context", context]);
+        // A write that is forwarded to a frozen leader can only time out. Reads succeed once there is a new one.
+        kubectl.run(&["get", "namespace", "default"]);
         kubectl.run(&["run", frozen, "--image=busybox", "--image-pull-policy=Never", "--", "sleep", "999"]);
         // Without failover, the agent's watch would stay silent for a minute.
         kubectl.run(&["wait", "--for=condition=Ready", "pod", frozen, "--timeout=30s"]);
