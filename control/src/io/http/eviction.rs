@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::objects::write_options;
 use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::io::api::{ObjectKey, WriteOptions};
+use crate::limits;
 
 impl HttpServer {
     pub(super) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
@@ -22,25 +23,29 @@ impl HttpServer {
         let write = self.admit_request(call, Operation::Create, key, "eviction", &mut eviction).await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
         options.dry_run |= write.dry_run;
-        let pod = self.inner.api.get(key, false).await?;
         let cache = self.inner.api.cache(catalog::kind("policy", "poddisruptionbudgets"));
-        cache.wait_for_latest().await?;
-        let budgets: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
-        let mut guard = None;
-        match eviction::decide(&pod, &budgets)? {
-            Eviction::Free => {}
-            Eviction::IfUnchanged { budget } => {
-                guard = budget.filter(|_| options.resource_version.is_none()).map(|budget| meta(budget, "name"));
-                options.resource_version.get_or_insert_with(|| meta(&pod, "resourceVersion").to_owned());
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let pod = self.inner.api.get(key, false).await?;
+            cache.wait_for_latest().await?;
+            let budgets: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
+            let mut attempt = options.clone();
+            match eviction::decide(&pod, &budgets)? {
+                Eviction::Free => {}
+                Eviction::IfUnchanged { .. } => {
+                    attempt.resource_version.get_or_insert_with(|| meta(&pod, "resourceVersion").to_owned());
+                }
+                Eviction::Budgeted(budget) => self.spend(call, meta(budget, "name"), key, options.dry_run).await?,
             }
-            Eviction::Budgeted(budget) => self.spend(call, meta(budget, "name"), key, options.dry_run).await?,
+            // A conflict with the client's own preconditions is final.
+            let may_retry = attempt.resource_version != options.resource_version
+                && options.uid.as_deref().is_none_or(|uid| uid == meta(&pod, "uid"));
+            match self.delete_evicted(&write, key, attempt).await {
+                // The pod may have become healthy, so that its budget counts now.
+                Err(error) if error.code == 409 && may_retry => {}
+                deleted => return deleted.map(|()| respond::json(StatusCode::CREATED, &respond::success(201))),
+            }
         }
-        match self.delete_evicted(&write, key, options).await {
-            // The pod may have become healthy, so that its budget counts again.
-            Err(error) if error.code == 409 && guard.is_some() => Err(eviction::try_again(guard.unwrap_or_default())),
-            Err(error) => Err(error),
-            Ok(()) => Ok(respond::json(StatusCode::CREATED, &respond::success(201))),
-        }
+        Err(ApiError::too_many_requests(1))
     }
 
     async fn spend(&self, call: &Call, budget: &str, pod: ObjectKey<'_>, dry_run: bool) -> Result<(), ApiError> {
