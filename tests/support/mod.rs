@@ -1,7 +1,5 @@
 //! Shared by the suites: child processes that are killed on drop, free ports, polling with a deadline.
 
-#![allow(dead_code, reason = "no suite uses everything")]
-
 pub mod dev;
 pub mod load;
 pub mod machines;

@@ -1,4 +1,4 @@
-//! `cargo xtask clients`: builds the clients that need Go or Node.js, and runs `tests/clients.rs` with them.
+//! `cargo xtask clients`: builds the clients that need Go or Node.js, and runs `tests/kubernetes/clients.rs` with them.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::{programs, setup};
 
 pub const SUITE: &str = "clients";
 
-/// Programs and their packages. `tests/clients/go/go.mod` has the versions.
+/// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
 const GO_PROGRAMS: [(&str, &str); 4] = [
     ("everyday", "./everyday"),
     ("operator", "./operator"),
@@ -46,7 +46,7 @@ fn build_go(home: &Path) -> Result<(), Failure> {
     GO_PROGRAMS.iter().try_for_each(|(name, package)| {
         let mut go = Command::new("go");
         // The operator runs in an image without a C library. Skipping optimisation shortens the build.
-        go.current_dir(workspace().join("tests/clients/go")).env("CGO_ENABLED", "0");
+        go.current_dir(workspace().join("tests/kubernetes/clients/go")).env("CGO_ENABLED", "0");
         go.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]);
         run(go.arg("-o").arg(home.join(name)).arg(package))
     })

@@ -1,6 +1,6 @@
-//! `cargo xtask oracle` records what upstream's API server answers to the cases of `tests/api_conformance.rs`.
+//! `cargo xtask oracle` records what upstream's API server answers to the cases of `tests/kubernetes/api_conformance.rs`.
 //!
-//! Only this step needs Kubernetes. `tests/api_conformance/README.md` says how to build and start its API server.
+//! Only this step needs Kubernetes. `tests/kubernetes/api_conformance/README.md` says how to build and start its API server.
 
 use std::process::Command;
 
@@ -12,9 +12,9 @@ pub fn record(rest: &[String]) -> Result<(), Failure> {
     };
     let kubeconfig = std::path::absolute(kubeconfig).map_err(|error| Failure::new(format!("{kubeconfig}: {error}")))?;
     step("generating requests");
-    run(Command::new("python3").arg(workspace().join("tests/api_conformance/generate.py")))?;
+    run(Command::new("python3").arg(workspace().join("tests/kubernetes/api_conformance/generate.py")))?;
     step("recording answers");
     run(cargo("test")
-        .args(["--package", "kontiki", "--test", "api_conformance"])
+        .args(["--package", "kontiki", "--test", "e2e", "api_conformance::"])
         .env("KONTIKI_RECORD_FROM", kubeconfig))
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::process::{Failure, cache, create_dir, entries, registry_source, run, step, write};
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
-/// Its test programs, and the environment variables through which `tests/etcd_client_suite.rs` finds them.
+/// Its test programs, and the environment variables through which `tests/store/etcd_client_suite.rs` finds them.
 const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] =
     [("client", "KONTIKI_ETCD_CLIENT_TESTS"), ("namespace", "KONTIKI_ETCD_CLIENT_NAMESPACE_TESTS")];
 

@@ -1,4 +1,4 @@
-//! Checks `/metrics` after known requests. `tests/gateway.rs` of the program checks that all families exist.
+//! Checks `/metrics` after known requests. `tests/store/gateway.rs` of the program checks that all families exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,0 +1,12 @@
+//! The control plane inside the test's process, without node agents.
+
+#![allow(clippy::disallowed_methods, reason = "tests do I/O")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod controllers;
+mod credentials;
+mod custom_resources;
+mod kubectl;
+mod support;
+mod trust;
+mod webhooks;

@@ -1,0 +1,106 @@
+//! Compares the API server with upstream's kube-apiserver 1.37, whose answers are recorded in `api_conformance/`.
+//!
+//! `generated/` holds sequences for every kind, `written/` those made by hand. `known_differences.txt` lists the cases that
+//! still differ, with a reason for each. A new difference fails the test, and so does an entry that is no longer needed:
+//! `KONTIKI_UPDATE_DIFFERENCES=1 cargo xtask test api_conformance` rewrites the list. `KONTIKI_CASES=pods` runs only the files
+//! whose names contain `pods`, and prints all differences. `cargo xtask oracle` records upstream's answers. Files without any
+//! are skipped.
+
+mod answer;
+mod differences;
+mod session;
+mod transcript;
+
+use std::path::{Path, PathBuf};
+
+use crate::support::store::StoreCluster;
+use differences::{Difference, Known};
+use futures::StreamExt;
+use kontiki_control::io::etcd::Storage;
+use kontiki_control::server::{ControlConfig, ControlPlane};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use session::Session;
+use transcript::Transcript;
+
+const DIRECTORY: &str = "tests/kubernetes/api_conformance";
+/// Files are independent of each other.
+const CONCURRENT_FILES: usize = 8;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_match_those_of_kubernetes() {
+    let files = transcripts();
+    if let Some(upstream) = std::env::var_os("KONTIKI_RECORD_FROM") {
+        let client = client(&std::fs::read_to_string(upstream).unwrap()).await;
+        for (path, transcript, answers) in answers(&client, files).await {
+            std::fs::write(path, transcript.with_answers(&answers)).unwrap();
+        }
+        return;
+    }
+    let files: Vec<PathBuf> = files.into_iter().filter(|path| Transcript::read(path).is_recorded()).collect();
+    if files.is_empty() {
+        println!("no answers of upstream are recorded: see api_conformance/README.md");
+        return;
+    }
+    let store = StoreCluster::start(1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path());
+    // Upstream's answers were recorded without controllers too: objects change only by requests.
+    config.run_controllers = false;
+    config.ranges.pods = None;
+    let (_leader, leadership) = tokio::sync::watch::channel(true);
+    let running =
+        ControlPlane::start(config, Storage::connect(&[store.client_url(0)]).unwrap(), leadership).await.unwrap();
+    let url = format!("https://{}", running.address());
+    let client = client(&running.admin_kubeconfig(&[url]).unwrap()).await;
+
+    let mut found = Vec::new();
+    for (_, transcript, answers) in answers(&client, files).await {
+        found.extend(differences::between(&transcript, &answers));
+    }
+    running.shutdown().await;
+    check(&found);
+}
+
+fn check(found: &[Difference]) {
+    let known = Known::read(&Path::new(DIRECTORY).join("known_differences.txt"));
+    if let Some(report) = std::env::var_os("KONTIKI_DIFFERENCES") {
+        std::fs::write(report, found.iter().map(ToString::to_string).collect::<String>()).unwrap();
+    }
+    if std::env::var_os("KONTIKI_UPDATE_DIFFERENCES").is_some() {
+        return known.rewrite(found);
+    }
+    if filter().is_some() {
+        found.iter().for_each(|difference| println!("{difference}"));
+    }
+    known.check(found, filter().as_deref());
+}
+
+fn filter() -> Option<String> {
+    std::env::var("KONTIKI_CASES").ok()
+}
+
+fn transcripts() -> Vec<PathBuf> {
+    let folders = ["generated", "written"].map(|name| Path::new(DIRECTORY).join(name));
+    let files = folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
+    let filter = filter().unwrap_or_default();
+    let mut files: Vec<PathBuf> = files.filter(|path| path.to_str().unwrap().contains(&filter)).collect();
+    files.sort();
+    assert!(!files.is_empty(), "no file name contains {filter}");
+    files
+}
+
+/// Sends all files to a server. The order of the results is that of the files.
+async fn answers(client: &kube::Client, files: Vec<PathBuf>) -> Vec<(PathBuf, Transcript, Vec<String>)> {
+    let sessions = files.into_iter().map(|path| async {
+        let transcript = Transcript::read(&path);
+        let answers = Session::new(client).run(&transcript).await;
+        (path, transcript, answers)
+    });
+    futures::stream::iter(sessions).buffered(CONCURRENT_FILES).collect().await
+}
+
+async fn client(kubeconfig: &str) -> kube::Client {
+    let kubeconfig = Kubeconfig::from_yaml(kubeconfig).unwrap();
+    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await.unwrap();
+    kube::Client::try_from(config).unwrap()
+}

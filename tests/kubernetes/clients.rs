@@ -1,0 +1,99 @@
+//! Helm 3 and 4, client-go, controller-runtime and the JavaScript client. `cargo xtask clients` builds and runs them.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{succeed, text, wait_for};
+
+/// Where the clients are installed.
+fn clients() -> PathBuf {
+    std::env::var_os("KONTIKI_CLIENTS").expect("KONTIKI_CLIENTS is not set; run `cargo xtask clients`").into()
+}
+
+mod go {
+    use super::*;
+
+    /// Runs Helm in the cluster's directory. Any warning fails the test.
+    #[track_caller]
+    fn helm(dev: &Dev, program: &str, arguments: &[&str]) -> String {
+        let mut command = Command::new(clients().join(program));
+        command.current_dir(dev.dir.path()).env("HOME", dev.dir.path()).env("KUBECONFIG", dev.kubeconfig());
+        let output = succeed(command.args(arguments));
+        assert_eq!(text(&output.stderr), "", "{program} {arguments:?}");
+        text(&output.stdout)
+    }
+
+    #[test]
+    fn helm_installs_tests_upgrades_rolls_back_and_removes_its_own_chart() {
+        let mut dev = Dev::start(1, 1);
+        let kubectl = dev.kubectl();
+        for name in ["helm3", "helm4"] {
+            let run = |arguments: &[&str]| helm(&dev, name, arguments);
+            run(&["create", name]);
+            // The chart expects nginx, and has no value for a command.
+            let template = dev.dir.path().join(name).join("templates/deployment.yaml");
+            let serve =
+                "command: [sh, -c, 'echo hi > index.html; httpd; trap exit TERM; sleep 999 & wait']\n          ports:";
+            std::fs::write(&template, std::fs::read_to_string(&template).unwrap().replace("ports:", serve)).unwrap();
+            let values = "--set=image.repository=busybox,image.tag=latest,readinessProbe.periodSeconds=1";
+            run(&["install", name, name, values, "--wait", "--timeout=60s"]);
+            run(&["upgrade", name, name, "--reuse-values", "--set=replicaCount=2", "--wait", "--timeout=60s"]);
+            let deployment = format!("deployment/{name}");
+            kubectl.await_field(&deployment, ".status.readyReplicas", "2");
+            assert!(run(&["test", name, "--timeout=60s"]).contains("Succeeded"));
+            run(&["rollback", name]);
+            assert_eq!(kubectl.field(&deployment, ".spec.replicas"), "1");
+            run(&["uninstall", name, "--wait", "--timeout=60s"]);
+            assert!(kubectl.refused(&["get", &deployment]).contains("NotFound"));
+        }
+        dev.stop();
+    }
+
+    #[test]
+    fn an_operator_with_a_webhook_runs_in_a_pod() {
+        let mut dev = Dev::start(1, 1);
+        let kubectl = dev.kubectl();
+        let chart = std::path::absolute("tests/kubernetes/clients/chart").unwrap();
+        let program = format!("--set=program={}", clients().join("operator").display());
+        helm(&dev, "helm4", &["install", "sites", chart.to_str().unwrap(), &program, "--wait", "--timeout=60s"]);
+        let await_page = |title: &str| {
+            let get = ["get", "configmap/home", "--ignore-not-found", "-o", "jsonpath={.data.title}"];
+            wait_for(&format!("the title {title:?}"), TIMEOUT, || (kubectl.run(&get) == title).then_some(()));
+        };
+        kubectl.file("apply", "apiVersion: example.com/v1\nkind: Site\nmetadata: {name: home}");
+        await_page("by kubernetes-admin");
+        let refused = kubectl.refused(&["patch", "site/home", "--type=merge", "-p", "spec: {title: rude}"]);
+        assert!(refused.contains("be polite"), "{refused}");
+        kubectl.run(&["patch", "site/home", "--type=merge", "-p", "spec: {title: welcome}"]);
+        kubectl.await_field("site/home", ".status.observedGeneration", "2");
+        kubectl.run(&["delete", "configmap/home"]);
+        await_page("welcome");
+        kubectl.run(&["delete", "site/home", "--timeout=60s"]);
+        await_page("");
+        dev.stop();
+    }
+
+    #[test]
+    fn client_go_uses_a_cluster() {
+        let mut dev = Dev::start(1, 1);
+        let output = succeed(Command::new(clients().join("everyday")).arg(dev.kubeconfig()));
+        assert_eq!(text(&output.stdout), "finished\n");
+        dev.stop();
+    }
+}
+
+mod javascript {
+    use super::*;
+
+    #[test]
+    fn the_official_client_uses_a_cluster() {
+        let mut dev = Dev::start(1, 1);
+        // Only an evaluated script finds its modules in the working directory.
+        let mut node = Command::new("timeout");
+        node.args(["120", "node", "--input-type=module", "--eval", include_str!("clients/everyday.mjs")]);
+        let output = succeed(node.current_dir(clients()).env("KUBECONFIG", dev.kubeconfig()));
+        assert_eq!(text(&output.stdout), "finished\n");
+        dev.stop();
+    }
+}

@@ -1,0 +1,102 @@
+//! An application that clients outside of the cluster open by its Ingress, as most charts have one.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{client, text, wait_for};
+
+const HOST: &str = "shop.example.com";
+
+#[test]
+fn a_charts_ingress_leads_to_its_application() {
+    let mut dev = Dev::start(1, 2);
+    let kubectl = dev.kubectl();
+    let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+    let (certificate, key) = (dev.dir.path().join("tls.crt"), dev.dir.path().join("tls.key"));
+    std::fs::write(&certificate, made.cert.pem()).unwrap();
+    std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    let secret = ["create", "secret", "tls", "shop-tls", "--cert", certificate.to_str().unwrap(), "--key"];
+    kubectl.run(&[&secret[..], &[key.to_str().unwrap()]].concat());
+    kubectl.file("apply", SHOP);
+
+    kubectl.await_field("ingress/shop", ".status.loadBalancer.ingress[*].ip", "127.0.0.1");
+    let row = kubectl.run(&["get", "ingress", "shop", "--no-headers"]);
+    let row: Vec<&str> = row.split_whitespace().take(5).collect();
+    assert_eq!(row, ["shop", "kontiki", HOST, "127.0.0.1", "80,"]);
+    let [http, https] = ["http", "https"].map(|scheme| dev.ready["ingress"][scheme].as_str().unwrap().to_owned());
+    for url in [&http, &https] {
+        // The pods may still be starting.
+        let answer = wait_for("the application", TIMEOUT, || get(url, "/", &certificate).filter(|text| text != "503"));
+        assert_eq!(answer, "web\n200", "{url}");
+        assert_eq!(get(url, "/api/", &certificate).unwrap(), "api\n200", "{url}");
+    }
+
+    // Others may use the port when nobody needs it here.
+    kubectl.run(&["delete", "ingress", "shop"]);
+    wait_for("the port to be closed", TIMEOUT, || get(&http, "/", &certificate).is_none().then_some(()));
+    dev.stop();
+}
+
+/// The body and status of a response, or only the status if it is an error. `None` if the connection fails.
+fn get(url: &str, path: &str, authority: &Path) -> Option<String> {
+    let (scheme, address) = url.split_once("://").unwrap();
+    let port = address.split_once(':').unwrap().1;
+    let output = Command::new(client("curl"))
+        .args(["--silent", "--show-error", "--max-time", "30", "--write-out", "%{http_code}"])
+        .args(["--resolve", &format!("{HOST}:{port}:127.0.0.1")])
+        .arg("--cacert")
+        .arg(authority)
+        .arg(format!("{scheme}://{HOST}:{port}{path}"))
+        .output()
+        .unwrap();
+    let answer = text(&output.stdout);
+    match output.status.code() {
+        Some(0) if answer.ends_with("200") => Some(answer),
+        Some(0) => Some(answer[answer.len() - 3..].to_owned()),
+        // Refused, or closed without an answer.
+        Some(7 | 52 | 56) => None,
+        other => panic!("curl {url}{path} exits with {other:?}: {}", text(&output.stderr)),
+    }
+}
+
+const SHOP: &str = r#"apiVersion: apps/v1
+kind: Deployment
+metadata: {name: shop, labels: {app.kubernetes.io/name: shop}}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app.kubernetes.io/name: shop}}
+  template:
+    metadata: {labels: {app.kubernetes.io/name: shop}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      containers:
+      - name: web
+        image: busybox
+        command: [sh, -c, "echo web > /tmp/index.html; exec httpd -f -p 8080 -h /tmp"]
+        ports: [{name: http, containerPort: 8080}]
+        readinessProbe: {httpGet: {path: /, port: http}}
+      - name: api
+        image: busybox
+        command: [sh, -c, "mkdir /tmp/api; echo api > /tmp/api/index.html; exec httpd -f -p 9090 -h /tmp"]
+        ports: [{name: api, containerPort: 9090}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: shop}
+spec:
+  selector: {app.kubernetes.io/name: shop}
+  ports: [{name: http, port: 80, targetPort: http}, {name: api, port: 81, targetPort: api}]
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop}
+spec:
+  tls: [{hosts: [shop.example.com], secretName: shop-tls}]
+  rules:
+  - host: shop.example.com
+    http:
+      paths:
+      - {path: /, pathType: ImplementationSpecific, backend: {service: {name: shop, port: {name: http}}}}
+      - {path: /api, pathType: Prefix, backend: {service: {name: shop, port: {number: 81}}}}
+"#;

@@ -1,0 +1,17 @@
+//! Clusters of servers and node agents, as Kubernetes' clients see them.
+
+mod api_conformance;
+mod clients;
+mod control_on_etcd;
+mod dead_nodes;
+mod failover;
+mod ingress;
+mod join;
+mod kubectl;
+mod pods;
+mod server_flags;
+mod services;
+mod several_servers;
+mod storm;
+mod streaming;
+mod volumes;

@@ -1,0 +1,230 @@
+//! exec, attach, cp, port-forward, proxies and `run -it` of every installed kubectl against a whole cluster.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::{Child, Command, Output, Stdio};
+
+use crate::support::dev::{Dev, Kubectl};
+use crate::support::text;
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::{Winsize, tcsetwinsize};
+
+#[test]
+fn every_kubectl_reaches_running_containers() {
+    let mut dev = Dev::start(1, 1);
+    for (n, kubectl) in dev.every_kubectl().into_iter().enumerate() {
+        println!("{}", kubectl.program.display());
+        let pod = format!("server-{n}");
+        kubectl.file("apply", &server(&pod));
+        kubectl.await_field(&format!("pod/{pod}"), ".status.phase", "Running");
+        exit_codes_and_output(&kubectl, &pod);
+        standard_input(&kubectl, &pod);
+        a_terminal(&kubectl, &pod);
+        errors(&kubectl, &pod);
+        copies(&kubectl, &pod);
+        attach(&kubectl, &pod);
+        port_forward(&kubectl, &pod);
+        proxies(&kubectl, &pod);
+        run_interactively(&kubectl, n);
+        // Older ones use an API that Kubernetes has removed.
+        if kubectl.minor() >= 25 {
+            debug(&kubectl, &pod);
+        }
+        kubectl.run(&["delete", "pod", &pod, "--now"]);
+    }
+    dev.stop();
+}
+
+/// A pod with a web server, and a container that answers its standard input.
+fn server(name: &str) -> String {
+    format!(
+        r#"apiVersion: v1
+kind: Pod
+metadata: {{name: {name}}}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: web
+    image: busybox
+    command: [sh, -c, "mkdir /www; echo '<a href=\"/x\">hello</a>' > /www/index.html; head -c 3000000 /dev/urandom > /www/large; exec httpd -f -p 8080 -h /www"]
+    ports: [{{containerPort: 8080}}]
+  - name: echo
+    image: busybox
+    stdin: true
+    command: [sh, -c, "while read -r line; do echo \"got $line\"; done; sleep 1000"]
+"#
+    )
+}
+
+/// Runs a command with this standard input.
+fn with_input(command: &mut Command, input: &[u8]) -> Output {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || stdin.write_all(input).unwrap());
+        child.wait_with_output().unwrap()
+    })
+}
+
+fn exit_codes_and_output(kubectl: &Kubectl, pod: &str) {
+    let command = ["exec", pod, "-c", "web", "--", "sh", "-c", "echo out; echo err >&2; exit 3"];
+    let output = kubectl.command(&command).output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{}", text(&output.stderr));
+    assert_eq!(text(&output.stdout), "out\n");
+    assert_eq!(text(&output.stderr), "err\ncommand terminated with exit code 3\n");
+    assert_eq!(kubectl.run(&["exec", pod, "-c", "web", "--", "hostname"]), format!("{pod}\n"));
+}
+
+fn standard_input(kubectl: &Kubectl, pod: &str) {
+    let input: Vec<u8> = (0..2_000_000_u32).map(|n| (n * 7 / 3) as u8).collect();
+    let output = with_input(&mut kubectl.command(&["exec", "-i", pod, "-c", "web", "--", "cat"]), &input);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(output.stdout == input, "{} of {} bytes came back", output.stdout.len(), input.len());
+}
+
+/// A kubectl whose terminal has 45 rows and 123 columns.
+fn in_terminal(command: &mut Command) -> (Child, File) {
+    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&master).unwrap();
+    unlockpt(&master).unwrap();
+    tcsetwinsize(&master, Winsize { ws_row: 45, ws_col: 123, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
+    let name = ptsname(&master, Vec::new()).unwrap().into_string().unwrap();
+    let slave = || File::options().read(true).write(true).open(&name).unwrap();
+    let child = command.stdin(slave()).stdout(slave()).stderr(slave()).spawn().unwrap();
+    (child, File::from(master))
+}
+
+fn a_terminal(kubectl: &Kubectl, pod: &str) {
+    // Kubectl sends the size while the command starts.
+    let script = "while ! size=$(stty size 2>&1) || test \"${size#stty}\" != \"$size\"; do usleep 10000; done; echo $size; \
+                  read -r line; test -t 0 && test -t 2 && echo $line; exit 4";
+    let mut command = kubectl.command(&["exec", "-it", pod, "-c", "web", "--", "sh", "-c", script]);
+    let (mut child, mut terminal) = in_terminal(&mut command);
+    drop(command);
+    let (mut seen, mut has_typed) = (String::new(), false);
+    let mut buffer = [0; 1024];
+    // The read fails once kubectl has closed the terminal.
+    while let Ok(length @ 1..) = terminal.read(&mut buffer) {
+        seen.push_str(&text(&buffer[..length]));
+        if !has_typed && seen.contains("45 123\r\n") {
+            terminal.write_all(b"typed\r").unwrap();
+            has_typed = true;
+        }
+    }
+    assert_eq!(child.wait().unwrap().code(), Some(4), "{seen:?}");
+    // The terminal's echo, and that of the command.
+    assert!(seen.contains("45 123\r\ntyped\r\ntyped\r\n"), "{seen:?}");
+}
+
+fn errors(kubectl: &Kubectl, pod: &str) {
+    let missing = kubectl.refused(&["exec", pod, "-c", "web", "--", "no-such-command"]);
+    assert!(missing.contains("\"no-such-command\": executable file not found in $PATH"), "{missing}");
+    let container = kubectl.refused(&["exec", pod, "-c", "none", "--", "true"]);
+    assert!(container.contains(&format!("container none is not valid for pod {pod}")), "{container}");
+}
+
+fn copies(kubectl: &Kubectl, pod: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+    std::fs::write(&source, vec![b'x'; 300_000]).unwrap();
+    let there = format!("{pod}:/tmp/copy");
+    for (from, to) in [(source.to_str().unwrap(), &*there), (&there, target.to_str().unwrap())] {
+        let copied = kubectl.command(&["cp", "-c", "web", from, to]).output().unwrap();
+        let notes = text(&copied.stderr);
+        // `tar` removes the leading slash, and kubectl up to 1.32 starts to read before it knows its own streams.
+        let is_expected = |line: &str| line.starts_with("tar: Removing") || line.contains("Unknown stream id");
+        assert!(copied.status.success() && notes.lines().all(is_expected), "{notes}");
+    }
+    assert!(std::fs::read(&source).unwrap() == std::fs::read(&target).unwrap());
+}
+
+fn attach(kubectl: &Kubectl, pod: &str) {
+    let mut command = kubectl.command(&["attach", "-i", pod, "-c", "echo"]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    stdin.write_all(b"word\n").unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "got word");
+    child.kill().unwrap();
+    child.wait().unwrap();
+    kubectl.await_field(&format!("pod/{pod}"), ".status.containerStatuses[?(@.name==\"echo\")].ready", "true");
+}
+
+fn get(port: &str, path: &str) -> Vec<u8> {
+    let mut stream = TcpStream::connect(format!("127.0.0.1:{port}")).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).unwrap();
+    answer
+}
+
+fn port_forward(kubectl: &Kubectl, pod: &str) {
+    let mut command = kubectl.command(&["port-forward", &format!("pod/{pod}"), ":8080", "--address=127.0.0.1"]);
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let line = lines.next().unwrap().unwrap();
+    let port = line.strip_prefix("Forwarding from 127.0.0.1:").and_then(|rest| rest.split(' ').next());
+    let port = port.unwrap_or_else(|| panic!("{line}"));
+    std::thread::scope(|scope| {
+        for _ in 0..5 {
+            scope.spawn(|| {
+                assert!(text(&get(port, "/")).ends_with("hello</a>\n"));
+                assert!(get(port, "/large").len() > 3_000_000);
+            });
+        }
+    });
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+fn proxies(kubectl: &Kubectl, pod: &str) {
+    let pods = "/api/v1/namespaces/default/pods";
+    let page = kubectl.run(&["get", "--raw", &format!("{pods}/{pod}:8080/proxy/index.html")]);
+    assert_eq!(page, format!("<a href=\"{pods}/{pod}:8080/proxy/x\">hello</a>\n"));
+    let nodes = kubectl.run(&["get", "nodes", "-o", "name"]);
+    let node = nodes.lines().next().unwrap().strip_prefix("node/").unwrap();
+    assert_eq!(kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/healthz")]), "ok");
+}
+
+fn run_interactively(kubectl: &Kubectl, n: usize) {
+    let name = format!("once-{n}");
+    let arguments = ["run", &name, "--image=busybox", "--restart=Never", "-i", "--rm", "--quiet", "--"];
+    let mut command = kubectl.command(&arguments);
+    let output = with_input(command.args(["sh", "-c", "read -r line; echo \"got $line\"; exit 5"]), b"word\n");
+    assert_eq!(output.status.code(), Some(5), "{}", text(&output.stderr));
+    assert!(text(&output.stdout).contains("got word"), "{}", text(&output.stdout));
+    assert!(kubectl.refused(&["get", "pod", &name]).contains("not found"));
+}
+
+fn debug(kubectl: &Kubectl, pod: &str) {
+    let debug = |arguments: &[&str], script: &str| {
+        let mut command = kubectl.command(&["debug", "-i", "--image=busybox"]);
+        command.args(arguments).args(["--", "sh", "-c", &format!("read -r line; {script}")]);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // The end of standard input would end the attachment.
+        let mut stdin = child.stdin.take().unwrap();
+        stdin.write_all(b"word\n").unwrap();
+        let output = child.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        drop(stdin);
+        text(&output.stdout)
+    };
+    let processes = debug(&[pod, "--target=web", "--container=debugger"], "ps; wget -q -O - 127.0.0.1:8080");
+    assert!(processes.contains("httpd -f -p 8080") && processes.contains("hello"), "{processes}");
+    let path = ".status.ephemeralContainerStatuses[0].state.terminated.exitCode";
+    kubectl.await_field(&format!("pod/{pod}"), path, "0");
+    let copy = format!("{pod}-copy");
+    let script = "until ps | grep -v grep | grep 'httpd -f'; do sleep 0.1; done";
+    let processes = debug(&[pod, "--share-processes", &format!("--copy-to={copy}")], script);
+    assert!(processes.contains("httpd -f -p 8080"), "{processes}");
+    let nodes = kubectl.run(&["get", "nodes", "-o", "name"]);
+    let node = nodes.lines().next().unwrap();
+    let release = debug(&[node], "cat /host/proc/sys/kernel/osrelease");
+    assert!(release.contains(std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap().trim()), "{release}");
+    kubectl.run(&["delete", "pod", &copy, "--now"]);
+    let debuggers = kubectl.run(&["get", "pods", "-o", "name"]);
+    for debugger in debuggers.lines().filter(|name| name.starts_with("pod/node-debugger-")) {
+        kubectl.run(&["delete", debugger, "--now"]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Persistent volumes on a whole cluster: kubectl, a server, two node agents.
+
+use std::path::PathBuf;
+
+use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::wait_for;
+
+/// A StatefulSet whose pods append a line to a file on their own volume when they start.
+const DATABASE: &str = r#"
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: db}}
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Delete}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      terminationGracePeriodSeconds: 0
+      securityContext: {runAsUser: 1000, fsGroup: 2000}
+      containers:
+      - name: c
+        image: busybox
+        command: ["sh", "-c", "echo $HOSTNAME >> /data/starts; cat /data/starts; sleep 1000"]
+        volumeMounts: [{name: data, mountPath: /data, subPath: files}]
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+"#;
+
+/// A pod with an ephemeral volume, and the volume of `db-0` as read-only.
+const READER: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: reader}
+spec:
+  restartPolicy: Never
+  volumes:
+  - {name: data, persistentVolumeClaim: {claimName: data-db-0, readOnly: true}}
+  - name: scratch
+    ephemeral:
+      volumeClaimTemplate: {spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+  containers:
+  - name: c
+    image: busybox
+    command: ["sh", "-c", "cat /data/files/starts > /scratch/copy && cat /scratch/copy; touch /data/new 2>/dev/null || echo read-only"]
+    volumeMounts: [{name: data, mountPath: /data}, {name: scratch, mountPath: /scratch}]
+"#;
+
+#[test]
+fn a_database_keeps_its_data() {
+    let mut dev = Dev::start(1, 2);
+    let kubectl = dev.kubectl();
+    kubectl.file("apply", DATABASE);
+    kubectl.await_field("statefulset/db", ".status.readyReplicas", "2");
+    await_logs(&kubectl, "db-1", "db-1\n");
+
+    kubectl.run(&["delete", "pod", "db-0"]);
+    kubectl.await_field("statefulset/db", ".status.readyReplicas", "2");
+    await_logs(&kubectl, "db-0", "db-0\ndb-0\n");
+
+    kubectl.file("apply", READER);
+    kubectl.await_field("pod/reader", ".status.phase", "Succeeded");
+    assert_eq!(kubectl.run(&["logs", "reader"]), "db-0\ndb-0\nread-only\n");
+    kubectl.run(&["delete", "pod", "reader"]);
+
+    // The claims of removed pods are deleted, and their directories with them.
+    let directories = || -> Vec<PathBuf> {
+        let volumes = kubectl.run(&["get", "persistentvolumes", "-o", "jsonpath={.items[*].spec.local.path}"]);
+        volumes.split_whitespace().map(PathBuf::from).collect()
+    };
+    let all = directories();
+    kubectl.run(&["scale", "statefulset/db", "--replicas=1"]);
+    wait_for("one volume to be left", TIMEOUT, || (directories().len() == 1).then_some(()));
+    kubectl.run(&["delete", "statefulset", "db"]);
+    wait_for("all volumes to be deleted", TIMEOUT, || directories().is_empty().then_some(()));
+    assert!(all.len() >= 2 && all.iter().all(|directory| !directory.exists()), "{all:?}");
+    dev.stop();
+}
+
+fn await_logs(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
+    wait_for(&format!("the output of {pod}"), TIMEOUT, || (kubectl.run(&["logs", pod]) == expected).then_some(()));
+}

@@ -1,0 +1,105 @@
+//! Sends the same requests to the etcd on PATH and to Kontiki, and compares the responses field by field.
+//!
+//! Cluster IDs, member IDs and Raft terms are excluded. Everything else must match: revisions, counts, order, and the
+//! codes and messages of errors. Kontiki follows etcd 3.7; requests that Debian's etcd 3.4 handles differently are
+//! skipped, with a comment. Features that are new in 3.7 are tested if that version is on PATH.
+
+mod call;
+mod random;
+mod script;
+mod watches;
+
+use std::process::Command;
+use std::time::Duration;
+
+use crate::support::store::StoreCluster;
+use crate::support::{Process, client, free_ports};
+use call::{Call, Server};
+
+/// A single member of etcd and of Kontiki.
+struct Pair {
+    etcd: Server,
+    kontiki: Server,
+    is_3_4: bool,
+    _process: Process,
+    _cluster: StoreCluster,
+    _dir: tempfile::TempDir,
+}
+
+impl Pair {
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let ports = free_ports(2);
+        let urls = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect::<Vec<_>>();
+        let mut command = Command::new(client("etcd"));
+        command.arg("--data-dir").arg(dir.path().join("etcd")).args(["--name", "m0", "--log-level", "error"]);
+        command.args(["--listen-client-urls", &urls[0], "--advertise-client-urls", &urls[0]]);
+        command.args(["--listen-peer-urls", &urls[1], "--initial-advertise-peer-urls", &urls[1]]);
+        command.args(["--initial-cluster", &format!("m0={}", urls[1])]);
+        let process = Process::spawn("etcd", &mut command, &dir.path().join("etcd.log"));
+        let cluster = StoreCluster::start(1).await;
+        let etcd = Server::new("etcd", &urls[0]);
+        etcd.await_ready().await;
+        let kontiki = Server::new("kontiki", &cluster.client_url(0));
+        let is_3_4 = etcd.version().await.starts_with("3.4.");
+        Self { etcd, kontiki, is_3_4, _process: process, _cluster: cluster, _dir: dir }
+    }
+
+    /// Compares two responses; `step` is the position in the script.
+    #[track_caller]
+    fn compare(&self, step: &str, request: &str, etcd: &str, kontiki: &str) {
+        assert_eq!(etcd, kontiki, "\n{step}: {request}\n   etcd: {etcd}\nkontiki: {kontiki}\n");
+    }
+
+    async fn call(&self, step: &str, request: &Call) {
+        // 3.7 may return the hash of a later revision, cached from a compaction.
+        if !self.is_3_4 && matches!(request, Call::HashKv(_)) {
+            return;
+        }
+        let etcd = self.etcd.answer(request).await;
+        let kontiki = self.kontiki.answer(request).await;
+        // For a transaction with several errors, 3.7 returns the first, but 3.4 those of puts before those of ranges.
+        let are_errors = [&etcd, &kontiki].iter().all(|answer| !answer.starts_with("TxnResponse"));
+        if self.is_3_4 && matches!(request, Call::Txn(_)) && are_errors {
+            return;
+        }
+        self.compare(step, &format!("{request:?}"), &etcd, &kontiki);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripted_requests_match_etcd() {
+    let pair = Pair::start().await;
+    for (number, request) in script::steps().iter().enumerate() {
+        pair.call(&format!("step {number}"), request).await;
+    }
+    if pair.etcd.version().await.starts_with("3.7.") {
+        for (number, request) in script::steps_of_3_7().iter().enumerate() {
+            pair.call(&format!("step {number} of 3.7"), request).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn random_requests_match_etcd() {
+    let seed = std::env::var("KONTIKI_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
+    println!("KONTIKI_SEED={seed}");
+    let pair = Pair::start().await;
+    let mut requests = random::Requests::new(seed);
+    for number in 0..3000 {
+        pair.call(&format!("KONTIKI_SEED={seed}, request {number}"), &requests.next()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watches_match_etcd() {
+    let pair = Pair::start().await;
+    for case in watches::cases() {
+        let etcd = watches::run(&pair.etcd, &case).await;
+        let kontiki = watches::run(&pair.kontiki, &case).await;
+        pair.compare(case.name, &format!("{:?}", case.requests), &etcd.join("\n"), &kontiki.join("\n"));
+    }
+}
+
+/// Deadline of each request.
+const TIMEOUT: Duration = Duration::from_secs(10);

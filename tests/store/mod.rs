@@ -1,0 +1,23 @@
+//! The store, as etcd's clients and operators see it.
+
+mod bad_input;
+mod conformance;
+mod corruption;
+mod etcd_client_suite;
+mod etcd_process;
+mod etcdctl;
+mod etcdctl_auth;
+mod etcdctl_commands;
+mod full_disk;
+mod gateway;
+mod kube_pattern;
+mod large_store;
+mod membership;
+mod peer_authentication;
+mod quota;
+mod restart;
+mod rolling_restart;
+mod snapshots;
+mod store_survives_kills;
+mod tls;
+mod watch_guarantees;
