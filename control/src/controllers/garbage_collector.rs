@@ -5,15 +5,14 @@
 //! valid.
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::controller::Controller;
 use super::informers::ownership::{OwnerGraph, Vertex};
-use super::informers::{Changed, Cluster, with_kinds};
+use super::informers::{Changed, Cluster};
 use super::limits;
-use super::object::Object;
 use super::plan::{Action, Attempt, EventRecord, Plan, Propagation, Step};
 use super::resource::{Key, Target};
 
@@ -30,32 +29,14 @@ impl Controller for GarbageCollector {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let mut touch = |old: Option<&ObjectMeta>, new: Option<&ObjectMeta>| match (old, new) {
-            (_, Some(new)) => {
-                let is_concerned =
-                    new.deletion_timestamp.is_some() || new.owner_references.iter().flatten().next().is_some();
-                keys.extend(new.uid.as_ref().filter(|_| is_concerned).map(Key::cluster));
-                // An owner may be waiting for this reference to go.
-                let named = old.iter().flat_map(|o| o.owner_references.iter().flatten());
-                keys.extend(named.map(|o| Key::cluster(&o.uid)));
-            }
-            (Some(old), None) => {
-                let uid = old.uid.as_deref().unwrap_or_default();
-                keys.extend(cluster.graph.dependents(uid).map(|d| Key::cluster(&d.uid)));
-                keys.extend(old.owner_references.iter().flatten().map(|o| Key::cluster(&o.uid)));
-            }
-            (None, None) => {}
-        };
-        macro_rules! dispatch {
-            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                match changed {
-                    $(Changed::$variant(c) => touch(c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),)*
-                    Changed::RootCa(_) | Changed::TokenSecret(_) => {}
-                    Changed::Other(_, c) => touch(c.old.as_deref().map(Object::metadata), c.new.as_deref().map(Object::metadata)),
-                }
-            };
+        let Changed::Vertex(change) = changed else { return };
+        // An owner may be waiting for this reference to go.
+        keys.extend(change.old.iter().flat_map(|old| &old.owners).map(|owner| Key::cluster(&owner.uid)));
+        match &change.new {
+            Some(new) if new.terminating || !new.owners.is_empty() => keys.push(Key::cluster(&*new.uid)),
+            Some(_) => {}
+            None => keys.extend(cluster.graph.dependents(&change.object().uid).map(|d| Key::cluster(&*d.uid))),
         }
-        with_kinds!(dispatch);
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
@@ -80,7 +61,7 @@ impl Controller for GarbageCollector {
 /// Removes the references to the owner, and then its finalizer.
 fn orphan_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     let mut plan = Plan::nothing();
-    plan.then(graph.dependents(&owner.uid).map(|dependent| keep_owners(dependent, |o| o.uid != owner.uid)));
+    plan.then(graph.dependents(&owner.uid).map(|dependent| keep_owners(dependent, |o| *o.uid != *owner.uid)));
     plan.then([drop_finalizer(owner, ORPHAN)]);
     plan
 }
@@ -94,10 +75,10 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
         return plan;
     }
     for dependent in blocking.filter(|d| !d.terminating) {
-        let others = dependent.owners.iter().filter(|o| o.uid != owner.uid);
+        let others = dependent.owners.iter().filter(|o| *o.uid != *owner.uid);
         let has_other = others.into_iter().any(|o| graph.get(&o.uid).is_some_and(|v| !v.waits_for_dependents()));
         let step = if has_other {
-            keep_owners(dependent, |o| o.uid != owner.uid)
+            keep_owners(dependent, |o| *o.uid != *owner.uid)
         } else {
             // Otherwise the deletion would only wait for the first generation of dependents.
             let has_dependents = graph.dependents(&dependent.uid).next().is_some();
@@ -173,9 +154,9 @@ enum OwnerState {
 }
 
 fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> OwnerState {
-    let namespace = &vertex.target.key.namespace;
+    let namespace = &vertex.key.namespace;
     if let Some(found) = graph.get(&owner.uid) {
-        let at = &found.target.key.namespace;
+        let at = &found.key.namespace;
         return if !at.is_empty() && at != namespace {
             OwnerState::OtherNamespace
         } else if found.waits_for_dependents() && blocks(vertex, &owner.uid) {
@@ -199,10 +180,10 @@ fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> O
 
 fn delete(vertex: &Vertex, propagation: Propagation) -> Step {
     Action::Delete {
-        target: vertex.target.clone(),
-        uid: vertex.uid.clone(),
+        target: vertex.target(),
+        uid: vertex.uid.to_string(),
         // The decision depends on the owners, and the object may just be adopted.
-        resource_version: Some(vertex.resource_version.clone()),
+        resource_version: Some(vertex.resource_version.to_string()),
         grace_period_s: None,
         propagation: Some(propagation),
     }
@@ -210,10 +191,10 @@ fn delete(vertex: &Vertex, propagation: Propagation) -> Step {
 }
 
 fn patch_metadata(vertex: &Vertex, mut metadata: serde_json::Value) -> Step {
-    metadata["resourceVersion"] = vertex.resource_version.as_str().into();
-    metadata["uid"] = vertex.uid.as_str().into();
+    metadata["resourceVersion"] = json!(vertex.resource_version);
+    metadata["uid"] = json!(vertex.uid);
     let patch = json!({"metadata": metadata});
-    Action::Patch { target: vertex.target.clone(), subresource: None, patch }.into()
+    Action::Patch { target: vertex.target(), subresource: None, patch }.into()
 }
 
 fn keep_owners(vertex: &Vertex, keep: impl Fn(&OwnerReference) -> bool) -> Step {
@@ -227,13 +208,13 @@ fn drop_finalizer(vertex: &Vertex, finalizer: &str) -> Step {
 }
 
 fn invalid_owner(vertex: &Vertex, owner: &OwnerReference) -> Step {
-    let Target { resource, key } = &vertex.target;
+    let Vertex { resource, key, .. } = vertex;
     let about = ObjectReference {
         api_version: Some(resource.api_version()),
         kind: Some(resource.kind.to_string()),
         namespace: (!key.namespace.is_empty()).then(|| key.namespace.clone()),
         name: Some(key.name.clone()),
-        uid: Some(vertex.uid.clone()),
+        uid: Some(vertex.uid.to_string()),
         ..ObjectReference::default()
     };
     let OwnerReference { api_version, kind, name, uid, .. } = owner;

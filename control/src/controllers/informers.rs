@@ -19,14 +19,14 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSINode, StorageClass, VolumeAttributesClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
 use self::cache::{Change, Index, ObjectCache, WatchEvent};
-use self::ownership::OwnerGraph;
-use super::object::{self, Object, Partial};
+use self::ownership::{OwnerGraph, Vertex};
+use super::object::{self, Object};
 use super::resource::{Key, Resource, Served};
 use super::{pods, volumes};
 
@@ -37,8 +37,9 @@ pub mod ownership;
 
 /// Calls a macro with all kinds that are cached in full: variant, field, type, resource.
 macro_rules! with_kinds {
-    ($callback:ident) => {
+    ($callback:ident $($more:tt)*) => {
         $callback! {
+            $($more)*
             Pod, pods, Pod, Resource::POD;
             Node, nodes, Node, Resource::NODE;
             Lease, leases, Lease, Resource::LEASE;
@@ -52,6 +53,8 @@ macro_rules! with_kinds {
             PersistentVolumeClaim, claims, PersistentVolumeClaim, Resource::PERSISTENT_VOLUME_CLAIM;
             PersistentVolume, volumes, PersistentVolume, Resource::PERSISTENT_VOLUME;
             StorageClass, storage_classes, StorageClass, Resource::STORAGE_CLASS;
+            VolumeAttributesClass, attributes_classes, VolumeAttributesClass, Resource::VOLUME_ATTRIBUTES_CLASS;
+            CSINode, csi_nodes, CSINode, Resource::CSI_NODE;
             Job, jobs, Job, Resource::JOB;
             CronJob, cron_jobs, CronJob, Resource::CRON_JOB;
             PodDisruptionBudget, budgets, PodDisruptionBudget, Resource::POD_DISRUPTION_BUDGET;
@@ -71,7 +74,19 @@ macro_rules! with_kinds {
 }
 pub(crate) use with_kinds;
 
-type ChangedMetadata<'a> = (Resource, Option<&'a ObjectMeta>, Option<&'a ObjectMeta>);
+/// Like [`with_kinds`], plus the kinds of which a field selector chooses the cached objects.
+macro_rules! with_caches {
+    ($callback:ident) => {
+        with_kinds! {
+            $callback
+            RootCa, root_cas, ConfigMap, Resource::CONFIG_MAP;
+            TokenSecret, token_secrets, Secret, Resource::SECRET;
+            JoinToken, join_tokens, Secret, Resource::SECRET;
+        }
+    };
+}
+#[cfg(test)]
+use with_caches;
 
 macro_rules! define_messages {
     ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -79,12 +94,8 @@ macro_rules! define_messages {
         #[derive(Clone, Debug)]
         pub enum Watched {
             $($variant(WatchEvent<$type>),)*
-            /// ConfigMaps named `kube-root-ca.crt`.
-            RootCa(WatchEvent<ConfigMap>),
-            /// Secrets of type `kubernetes.io/service-account-token`.
-            TokenSecret(WatchEvent<Secret>),
-            /// Kinds of which only the metadata is cached.
-            Other(Resource, WatchEvent<Partial>),
+            /// Kinds that are only in the ownership graph.
+            Other(Resource, WatchEvent<ObjectMeta>),
             /// All kinds that the server offers now.
             Kinds(Vec<Served>),
             /// What all running pods use.
@@ -95,37 +106,21 @@ macro_rules! define_messages {
         #[derive(Clone, Debug)]
         pub enum Changed {
             $($variant(Change<$type>),)*
-            RootCa(Change<ConfigMap>),
-            TokenSecret(Change<Secret>),
-            Other(Resource, Change<Partial>),
-        }
-
-        impl Changed {
-            /// The resource, with the metadata before and after.
-            #[must_use]
-            pub fn metadata(&self) -> ChangedMetadata<'_> {
-                fn of<K: Object>(resource: Resource, change: &Change<K>) -> ChangedMetadata<'_> {
-                    (resource, change.old.as_deref().map(Object::metadata), change.new.as_deref().map(Object::metadata))
-                }
-                match self {
-                    $(Self::$variant(change) => of($resource, change),)*
-                    Self::RootCa(change) => of(Resource::CONFIG_MAP, change),
-                    Self::TokenSecret(change) => of(Resource::SECRET, change),
-                    Self::Other(resource, change) => of(resource.clone(), change),
-                }
-            }
-
-            /// The namespace, if an object is new or gone in one.
-            #[must_use]
-            pub fn created_or_deleted_in(&self) -> Option<&str> {
-                let (_, old, new) = self.metadata();
-                let changed = old.xor(new)?;
-                changed.namespace.as_deref()
-            }
+            /// An object of any kind, as the ownership graph has it.
+            Vertex(Change<Vertex>),
         }
     };
 }
-with_kinds!(define_messages);
+with_caches!(define_messages);
+
+impl Changed {
+    /// The namespace, if an object is new or gone in one.
+    #[must_use]
+    pub fn created_or_deleted_in(&self) -> Option<&str> {
+        let Self::Vertex(Change { old, new }) = self else { return None };
+        Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str()).filter(|namespace| !namespace.is_empty())
+    }
+}
 
 /// What a pod used recently.
 #[derive(Clone, Debug, PartialEq)]
@@ -172,6 +167,8 @@ pub struct Cluster {
     pub claims: ObjectCache<PersistentVolumeClaim>,
     pub volumes: ObjectCache<PersistentVolume>,
     pub storage_classes: ObjectCache<StorageClass>,
+    pub attributes_classes: ObjectCache<VolumeAttributesClass>,
+    pub csi_nodes: ObjectCache<CSINode>,
     pub jobs: ObjectCache<Job>,
     pub cron_jobs: ObjectCache<CronJob>,
     pub budgets: ObjectCache<PodDisruptionBudget>,
@@ -187,7 +184,9 @@ pub struct Cluster {
     pub certificate_requests: ObjectCache<CertificateSigningRequest>,
     pub root_cas: ObjectCache<ConfigMap>,
     pub token_secrets: ObjectCache<Secret>,
-    pub others: BTreeMap<Resource, ObjectCache<Partial>>,
+    pub join_tokens: ObjectCache<Secret>,
+    /// Kinds that are only in the graph, and whether they have been listed.
+    others: BTreeMap<Resource, bool>,
     pub graph: OwnerGraph,
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
@@ -216,6 +215,8 @@ impl Default for Cluster {
             claims: ObjectCache::default(),
             volumes: ObjectCache::new(volumes::index),
             storage_classes: ObjectCache::default(),
+            attributes_classes: ObjectCache::default(),
+            csi_nodes: ObjectCache::default(),
             jobs: ObjectCache::default(),
             cron_jobs: ObjectCache::default(),
             budgets: ObjectCache::default(),
@@ -231,6 +232,7 @@ impl Default for Cluster {
             certificate_requests: ObjectCache::default(),
             root_cas: ObjectCache::default(),
             token_secrets: ObjectCache::default(),
+            join_tokens: ObjectCache::default(),
             others: BTreeMap::new(),
             graph,
             namespaced_kinds: None,
@@ -254,10 +256,8 @@ impl Cluster {
         self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
         let is_served = |resource: &Resource| served.iter().any(|kind| kind.resource == *resource && kind.watchable);
         let mut removed = Vec::new();
-        for (resource, cache) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
-            self.graph.remove_kind(&resource);
-            let deleted = cache.iter().map(|object| Change { old: Some(Arc::clone(object)), new: None });
-            removed.extend(deleted.map(|change| Changed::Other(resource.clone(), change)));
+        for (resource, _) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
+            removed.extend(self.graph.remove_kind(&resource).into_iter().map(Changed::Vertex));
         }
         for resource in served.iter().filter(|kind| kind.watchable).map(|kind| &kind.resource) {
             // The graph has the kinds that are cached in full from the start.
@@ -271,17 +271,17 @@ impl Cluster {
     /// Whether all kinds have been listed.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.is_ready() && self.others.values().all(ObjectCache::is_listed)
+        self.is_ready() && self.others.values().all(|is_listed| *is_listed)
     }
 
     /// Whether all kinds that are cached in full have been listed, which suffices for most controllers.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        let mut listed = self.root_cas.is_listed() && self.token_secrets.is_listed() && self.namespaced_kinds.is_some();
+        let mut listed = self.namespaced_kinds.is_some();
         macro_rules! all_listed {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(listed &= self.$field.is_listed();)* };
         }
-        with_kinds!(all_listed);
+        with_caches!(all_listed);
         listed
     }
 
@@ -291,26 +291,22 @@ impl Cluster {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match watched {
                     $(Watched::$variant(event) => self.$field.feed(event).into_iter().map(Changed::$variant).collect(),)*
-                    Watched::RootCa(event) => self.root_cas.feed(event).into_iter().map(Changed::RootCa).collect(),
                     Watched::Kinds(served) => self.set_kinds(&served),
                     Watched::Usage(usage) => {
                         self.usage = usage;
                         Vec::new()
                     }
-                    Watched::TokenSecret(event) => {
-                        self.token_secrets.feed(event).into_iter().map(Changed::TokenSecret).collect()
-                    }
                     Watched::Other(resource, event) => {
-                        // The kind may just be gone.
-                        let changes = self.others.get_mut(&resource).map(|cache| cache.feed(event)).unwrap_or_default();
-                        changes.into_iter().map(|change| Changed::Other(resource.clone(), change)).collect()
+                        if let (WatchEvent::InitDone, Some(is_listed)) = (&event, self.others.get_mut(&resource)) {
+                            *is_listed = true;
+                        }
+                        self.graph.feed(&resource, event).into_iter().map(Changed::Vertex).collect()
                     }
                 }
             };
         }
-        let changed: Vec<Changed> = with_kinds!(dispatch);
-        self.update_derived(&changed, now);
-        changed
+        let changed: Vec<Changed> = with_caches!(dispatch);
+        self.update_derived(changed, now)
     }
 
     /// Applies the response to our own write. Responses of another kind are ignored.
@@ -337,8 +333,7 @@ impl Cluster {
             };
         }
         let changed: Vec<Changed> = with_kinds!(dispatch);
-        self.update_derived(&changed, now);
-        changed
+        self.update_derived(changed, now)
     }
 
     /// Applies a deletion of ours that removed the object.
@@ -346,16 +341,12 @@ impl Cluster {
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource { self.$field.record_removal(key, uid).map(Changed::$variant) } else)* {
-                    self.others
-                        .get_mut(resource)
-                        .and_then(|cache| cache.record_removal(key, uid))
-                        .map(|change| Changed::Other(resource.clone(), change))
+                    self.graph.delete(uid).map(Changed::Vertex)
                 }
             };
         }
         let changed: Vec<Changed> = with_kinds!(dispatch).into_iter().collect();
-        self.update_derived(&changed, now);
-        changed
+        self.update_derived(changed, now)
     }
 
     /// Drops objects of our own writes that no watch event has confirmed in time.
@@ -366,11 +357,8 @@ impl Cluster {
                 $(changed.extend(self.$field.expire_unconfirmed(now).into_iter().map(Changed::$variant));)*
             };
         }
-        with_kinds!(expire);
-        changed.extend(self.root_cas.expire_unconfirmed(now).into_iter().map(Changed::RootCa));
-        changed.extend(self.token_secrets.expire_unconfirmed(now).into_iter().map(Changed::TokenSecret));
-        self.update_derived(&changed, now);
-        changed
+        with_caches!(expire);
+        self.update_derived(changed, now)
     }
 
     /// When to call [`Self::expire_unconfirmed`].
@@ -378,13 +366,10 @@ impl Cluster {
     pub fn next_expiry(&self) -> Option<Timestamp> {
         macro_rules! earliest {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                [$(self.$field.next_expiry(),)* self.root_cas.next_expiry(), self.token_secrets.next_expiry()]
-                    .into_iter()
-                    .flatten()
-                    .min()
+                [$(self.$field.next_expiry(),)*].into_iter().flatten().min()
             };
         }
-        with_kinds!(earliest)
+        with_caches!(earliest)
     }
 
     /// All objects as unchanged, for a resync.
@@ -398,12 +383,9 @@ impl Cluster {
                 }));)*
             };
         }
-        with_kinds!(collect);
-        for (resource, cache) in &self.others {
-            all.extend(cache.iter().map(|o| {
-                Changed::Other(resource.clone(), Change { old: Some(Arc::clone(o)), new: Some(Arc::clone(o)) })
-            }));
-        }
+        with_caches!(collect);
+        let unchanged = |vertex| Change { old: Some(Arc::clone(vertex)), new: Some(Arc::clone(vertex)) };
+        all.extend(self.graph.iter().map(unchanged).map(Changed::Vertex));
         all
     }
 
@@ -412,13 +394,20 @@ impl Cluster {
         self.heartbeats.get(node)
     }
 
-    fn update_derived(&mut self, changed: &[Changed], now: Timestamp) {
-        for change in changed {
-            // The metadata watches already cover ConfigMaps and Secrets.
-            if !matches!(change, Changed::RootCa(_) | Changed::TokenSecret(_)) {
-                let (resource, old, new) = change.metadata();
-                self.graph.apply(&resource, old, new);
+    /// Updates the graph and the heartbeats, and appends the changes of the graph.
+    fn update_derived(&mut self, mut changed: Vec<Changed>, now: Timestamp) -> Vec<Changed> {
+        let mut vertices = Vec::new();
+        for change in &changed {
+            macro_rules! update_graph {
+                ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                    match change {
+                        $(Changed::$variant(Change { new: Some(new), .. }) => self.graph.put(&$resource, &new.metadata),
+                        Changed::$variant(change) => self.graph.delete(change.object().uid()),)*
+                        _ => None,
+                    }
+                };
             }
+            vertices.extend(with_kinds!(update_graph));
             match change {
                 Changed::Lease(c) if c.object().namespace() == NODE_LEASES => {
                     let renewed = c.new.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
@@ -435,6 +424,8 @@ impl Cluster {
                 _ => {}
             }
         }
+        changed.extend(vertices.into_iter().map(Changed::Vertex));
+        changed
     }
 
     fn record_heartbeat(&mut self, node: &str, lease: Option<Timestamp>, status: Option<Timestamp>, now: Timestamp) {

@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::controller::Controller;
+use super::informers::cache::Change;
 use super::informers::ownership::Vertex;
 use super::informers::{Changed, Cluster};
 use super::object::{self, Object};
@@ -29,8 +30,8 @@ impl Controller for Namespaces {
             keys.push(change.object().key());
         }
         // A terminating namespace only has to be reconciled when something in it is gone.
-        let (_, Some(deleted), None) = changed.metadata() else { return };
-        let key = Key::cluster(deleted.namespace.clone().unwrap_or_default());
+        let Changed::Vertex(Change { old: Some(deleted), new: None }) = changed else { return };
+        let key = Key::cluster(&deleted.key.namespace);
         if cluster.namespaces.get(&key).is_some_and(|namespace| namespace.is_terminating()) {
             keys.push(key);
         }
@@ -66,8 +67,7 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
         plan.then([finalize(namespace)]);
         return plan;
     }
-    let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) =
-        remaining.iter().partition(|v| v.target.resource == Resource::POD);
+    let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) = remaining.iter().partition(|v| *v.resource == Resource::POD);
     let next = if pods.is_empty() { others } else { pods };
     plan.then(next.into_iter().filter(|v| !v.terminating).map(deletion));
     plan
@@ -75,8 +75,8 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
 
 fn deletion(vertex: &Vertex) -> Step {
     Action::Delete {
-        target: vertex.target.clone(),
-        uid: vertex.uid.clone(),
+        target: vertex.target(),
+        uid: vertex.uid.to_string(),
         resource_version: None,
         grace_period_s: None,
         propagation: Some(super::plan::Propagation::Background),
@@ -108,7 +108,7 @@ fn conditions(
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
     for vertex in remaining.iter().filter(|v| v.terminating) {
-        let resource = &vertex.target.resource;
+        let resource = &*vertex.resource;
         // Upstream adds the dot even for the core group.
         *counts.entry(format!("{}.{}", resource.plural, resource.group)).or_default() += 1;
         for finalizer in &vertex.finalizers {

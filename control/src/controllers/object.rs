@@ -15,7 +15,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSINode, StorageClass, VolumeAttributesClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
@@ -87,12 +87,6 @@ pub trait Object {
     }
 }
 
-/// An object reduced to its metadata.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Partial {
-    pub metadata: ObjectMeta,
-}
-
 macro_rules! objects {
     ($($type:ty),* $(,)?) => {
         $(impl Object for $type {
@@ -121,7 +115,6 @@ objects!(
     Lease,
     Namespace,
     Node,
-    Partial,
     PersistentVolume,
     PersistentVolumeClaim,
     Pod,
@@ -131,7 +124,9 @@ objects!(
     Secret,
     Service,
     ServiceAccount,
-    StorageClass
+    StorageClass,
+    VolumeAttributesClass,
+    CSINode
 );
 
 /// The reference by which events refer to an object.

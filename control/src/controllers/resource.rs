@@ -50,6 +50,7 @@ impl Resource {
     pub const STORAGE_CLASS: Self = Self::built_in("storage.k8s.io", "StorageClass", "storageclasses", false);
     pub const VOLUME_ATTRIBUTES_CLASS: Self =
         Self::built_in("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses", false);
+    pub const CSI_NODE: Self = Self::built_in("storage.k8s.io", "CSINode", "csinodes", false);
     pub const SERVICE: Self = Self::built_in("", "Service", "services", true);
     pub const ENDPOINTS: Self = Self::built_in("", "Endpoints", "endpoints", true);
     pub const ENDPOINT_SLICE: Self = Self::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices", true);

@@ -90,7 +90,7 @@ fn objects(cluster: &Cluster, namespace: &str, group: &str, plural: &str) -> Vec
         ("", "services") => cluster.services.in_namespace(namespace).map(|service| json!(service)).collect(),
         ("", "persistentvolumeclaims") => cluster.claims.in_namespace(namespace).map(|claim| json!(claim)).collect(),
         _ => {
-            let present = cluster.graph.in_namespace(namespace).map(|vertex| &vertex.target.resource);
+            let present = cluster.graph.in_namespace(namespace).map(|vertex| &*vertex.resource);
             present.filter(|kind| kind.group == group && kind.plural == plural).map(|_| Value::Null).collect()
         }
     }

@@ -43,13 +43,11 @@ impl Controller for Protection {
                 keys.extend(volumes::claims_of(change.object()).map(|(_, key)| key).filter(is_leaving));
             }
             (Self::Volumes, Changed::PersistentVolume(change)) => keys.push(change.object().key()),
-            (Self::AttributesClasses, Changed::Other(kind, change)) if *kind == Resource::VOLUME_ATTRIBUTES_CLASS => {
+            (Self::AttributesClasses, Changed::VolumeAttributesClass(change)) => {
                 keys.push(change.object().key());
             }
             (Self::AttributesClasses, Changed::PersistentVolumeClaim(_) | Changed::PersistentVolume(_)) => {
-                let classes = cluster.others.get(&Resource::VOLUME_ATTRIBUTES_CLASS);
-                let leaving =
-                    classes.into_iter().flat_map(|classes| classes.iter()).filter(|class| class.is_terminating());
+                let leaving = cluster.attributes_classes.iter().filter(|class| class.is_terminating());
                 keys.extend(leaving.map(|class| class.key()));
             }
             _ => {}
@@ -77,7 +75,7 @@ impl Controller for Protection {
             }),
             Self::AttributesClasses => {
                 let kind = &Resource::VOLUME_ATTRIBUTES_CLASS;
-                let class = cluster.others.get(kind).and_then(|classes| classes.get(key));
+                let class = cluster.attributes_classes.get(key);
                 let is_used = names_class(cluster, &key.name);
                 class.map_or_else(Plan::nothing, |class| {
                     protect(kind, class.as_ref(), "kubernetes.io/vac-protection", is_used, None)

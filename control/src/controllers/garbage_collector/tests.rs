@@ -1,8 +1,10 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::controllers::informers::Watched;
+use crate::controllers::informers::cache::WatchEvent;
 use crate::controllers::informers::fixture::{NOW, now};
-use crate::controllers::resource::Resource;
+use crate::controllers::resource::{Resource, Served};
 
 fn owner(kind: &str, name: &str, blocks: bool) -> Value {
     let api_version = if kind == "Job" { "batch/v1" } else { "v1" };
@@ -153,4 +155,20 @@ fn orphaning_removes_the_references_before_the_finalizer() {
     let cluster = Cluster::default().with([rc, pod]);
     assert_eq!(decided(&cluster, "rc"), ["p owned by []", "rc finalized by []"]);
     assert!(decided(&cluster, "p").is_empty());
+}
+
+#[test]
+fn an_owner_counts_as_deleted_when_a_list_lacks_it_but_not_when_its_kind_vanishes() {
+    let kinds = || Watched::Kinds(vec![Served { resource: Resource::SECRET, watchable: true, deletable: true }]);
+    let secrets = |event| Watched::Other(Resource::SECRET, event);
+    let after = |events: Vec<Watched>| {
+        let mut cluster = Cluster::default().with([object("Pod", "p", &[owner("Secret", "s", false)])]);
+        let secret = serde_json::from_value(json!({"name": "s", "namespace": "a", "uid": "uid-s"})).unwrap();
+        for event in [kinds(), secrets(WatchEvent::Apply(secret))].into_iter().chain(events) {
+            cluster.feed(event, now());
+        }
+        decided(&cluster, "p")
+    };
+    assert_eq!(after(vec![secrets(WatchEvent::Init), secrets(WatchEvent::InitDone)]), ["delete p Background"]);
+    assert_eq!(after(vec![Watched::Kinds(Vec::new())]), [""; 0]);
 }

@@ -40,16 +40,8 @@ impl Cluster {
                 self.$field.feed(WatchEvent::InitDone);)*
             };
         }
-        with_kinds!(list);
-        self.root_cas.feed(WatchEvent::Init);
-        let root_cas: Vec<_> = self.root_cas.iter().cloned().collect();
-        root_cas.into_iter().for_each(|o| drop(self.root_cas.feed(WatchEvent::InitApply(o))));
-        self.root_cas.feed(WatchEvent::InitDone);
+        with_caches!(list);
         self.namespaced_kinds.get_or_insert_default();
-        self.token_secrets.feed(WatchEvent::Init);
-        let token_secrets: Vec<_> = self.token_secrets.iter().cloned().collect();
-        token_secrets.into_iter().for_each(|o| drop(self.token_secrets.feed(WatchEvent::InitApply(o))));
-        self.token_secrets.feed(WatchEvent::InitDone);
         self
     }
 

@@ -11,12 +11,12 @@ fn is_events(plural: &str) -> bool {
     plural == "events"
 }
 
-/// All kinds in their preferred version.
+/// All kinds, each in its most stable version. The preferred version of a group need not have all of them.
 pub async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let mut all = Vec::new();
     for group in discovery.groups() {
-        for (kind, capabilities) in group.recommended_resources() {
+        for (kind, capabilities) in group.resources_by_stability() {
             let resource = Resource {
                 group: kind.group.into(),
                 version: kind.version.into(),

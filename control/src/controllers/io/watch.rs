@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::utils::Backoff;
@@ -18,8 +17,8 @@ use super::untyped::Untyped;
 use crate::controllers::informers::cache::WatchEvent;
 use crate::controllers::informers::{ROOT_CA, TOKEN_SECRET, Watched, with_kinds};
 use crate::controllers::limits;
-use crate::controllers::object::Partial;
 use crate::controllers::resource::Resource;
+use crate::join::token;
 
 /// Receivers of the watch events.
 #[derive(Clone, Debug)]
@@ -46,6 +45,7 @@ impl Subscribers {
                 | Watched::PersistentVolumeClaim(_)
                 | Watched::PersistentVolume(_)
                 | Watched::StorageClass(_)
+                | Watched::CSINode(_)
         );
         if is_scheduled_by && self.scheduler.send(watched.clone()).await.is_err() {
             return false;
@@ -70,6 +70,8 @@ pub fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>
     watch(&Resource::CONFIG_MAP, root_ca, |event| Ok(Watched::RootCa(read(event)?)));
     let tokens = watcher::Config::default().fields(&format!("type={TOKEN_SECRET}"));
     watch(&Resource::SECRET, tokens, |event| Ok(Watched::TokenSecret(read(event)?)));
+    let tokens = format!("type={},metadata.namespace={}", token::SECRET_TYPE, token::NAMESPACE);
+    watch(&Resource::SECRET, watcher::Config::default().fields(&tokens), |event| Ok(Watched::JoinToken(read(event)?)));
 }
 
 /// Watches the metadata of a kind.
@@ -80,13 +82,10 @@ pub fn watch_metadata(
 ) -> impl Future<Output = ()> + Send + use<> {
     let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
     let resource = resource.clone();
-    let read = move |event| Ok(Watched::Other(resource.clone(), map(event, |object| Ok(to_partial(object)))?));
+    let read = move |event: Event<PartialObjectMeta<Untyped>>| {
+        Ok(Watched::Other(resource.clone(), map(event, |object| Ok(object.metadata))?))
+    };
     pump(watcher::watcher(api, watcher::Config::default()), read, subscribers)
-}
-
-/// No controller reads the rest, and `kubectl apply` puts a copy of the whole object into an annotation.
-fn to_partial(object: PartialObjectMeta<Untyped>) -> Partial {
-    Partial { metadata: ObjectMeta { managed_fields: None, annotations: None, labels: None, ..object.metadata } }
 }
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
