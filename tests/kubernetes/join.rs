@@ -7,6 +7,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use k8s_openapi::jiff::Timestamp;
+
 use crate::support::dev::{TIMEOUT, busybox_image};
 use crate::support::machines::{Machine, Network};
 use crate::support::pki::Authority;
@@ -241,11 +243,16 @@ fn invalid_tokens_are_rejected_with_a_reason() {
     assert!(why.contains("the token admits node agents only"), "{why}");
 
     // A Kubernetes bootstrap token, so kubectl can change it.
-    let past = r#"{"stringData": {"expiration": "2020-01-01T00:00:00Z"}}"#;
     let name = format!("bootstrap-token-{}", id(&agents_only));
-    succeed(&mut server.kubectl(&["patch", "secret", "-n", "kube-system", &name, "-p", past]));
+    let expire_at = |time: Timestamp| {
+        let patch = format!(r#"{{"stringData": {{"expiration": "{time}"}}}}"#);
+        succeed(&mut server.kubectl(&["patch", "secret", "-n", "kube-system", &name, "-p", &patch]));
+    };
+    expire_at(Timestamp::now());
     let why = refused("node-agent", &server.url, &agents_only);
     assert!(why.contains("the token has expired"), "{why}");
+    expire_at(Timestamp::UNIX_EPOCH);
+    succeed(&mut server.kubectl(&["wait", "--for=delete", "secret", "-n", "kube-system", &name]));
 
     server.token(&["delete", id(&good)]);
     let why = refused("server", &server.url, &good);

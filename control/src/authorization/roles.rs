@@ -217,6 +217,7 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             ("get list watch delete deletecollection", ANY, "*"),
         ],
     ),
+    ("token-cleaner", &[("delete", CORE, "secrets")]),
     ("generic-garbage-collector", &[("get list watch patch update delete", ANY, "*"), EVENTS]),
 ];
 

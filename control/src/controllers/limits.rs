@@ -58,3 +58,5 @@ pub const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 pub const LIST_PAGE: u32 = 500;
 /// Retry interval of the garbage collector until all kinds are listed.
 pub const UNLISTED_RETRY: Duration = Duration::from_secs(1);
+/// Time until an expired join token is deleted. Meanwhile, its users learn why it is refused.
+pub const EXPIRED_TOKEN_KEPT_S: i64 = 3600;

@@ -58,6 +58,7 @@ mod garbage_collector;
 mod history;
 mod ingress;
 mod job;
+mod join_token;
 mod load_balancer;
 mod namespace;
 pub(crate) mod node;
@@ -183,6 +184,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(service_account::ServiceAccounts),
         Box::new(service_account::RootCa::new(config)),
         Box::new(token_secret::TokenSecrets::new(config)),
+        Box::new(join_token::TokenCleaner),
         Box::new(cluster_role::AggregatedRoles),
         Box::new(endpoints::ServiceEndpoints),
         Box::new(endpoint_slices::Slices),

@@ -200,7 +200,9 @@ impl StoredToken {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// One message for all cases, so that it does not reveal whether an id exists.
-    #[error("invalid token: it was mistyped or revoked; create another with `kontiki token create`")]
+    #[error(
+        "invalid token: it was mistyped or revoked, or expired long ago; create another with `kontiki token create`"
+    )]
     Unknown,
     #[error("the token has expired; create another with `kontiki token create`")]
     Expired,
