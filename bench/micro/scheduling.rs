@@ -36,12 +36,16 @@ fn pod(name: &str) -> Arc<Pod> {
     .expect("a valid pod")
 }
 
-/// One of many pods that do not share a node.
+/// One of many pods that do not share a node, and spread over the zones.
 fn lonely_pod(name: &str) -> Arc<Pod> {
     let others = json!({"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"});
+    let spread = json!({
+        "labelSelector": others["labelSelector"], "topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule",
+    });
     serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "default", "uid": name, "labels": {"app": "web"}},
         "spec": {
+            "topologySpreadConstraints": [spread],
             "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [others]}},
             "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}}}],
         },
@@ -74,7 +78,7 @@ fn scheduling(criterion: &mut Criterion) {
     }
     group.finish();
 
-    let mut group = criterion.benchmark_group("schedule one pod with anti-affinity");
+    let mut group = criterion.benchmark_group("schedule one pod with anti-affinity and spread");
     let wanted = lonely_pod("wanted");
     for nodes in [1000, 5000] {
         let mut view = cluster(nodes);

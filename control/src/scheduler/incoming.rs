@@ -67,6 +67,7 @@ impl<'a> Incoming<'a> {
 
     fn check(&self, found: Candidate<'_>, changed: &NodeView) -> Option<Refusal> {
         filter::refusal(&self.info, found.node, changed)
+            .or_else(|| self.view.storage.limit_refusal(self.info.pod, changed))
             .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
             .or_else(|| self.spread.refusal(found.id))
             .or_else(|| self.surroundings.refusal(found.id))

@@ -29,6 +29,7 @@ pub async fn read_cluster(client: &Client) -> kube::Result<ClusterView> {
     fill(&mut view.storage.claims, list(client, &Resource::PERSISTENT_VOLUME_CLAIM).await?);
     fill(&mut view.storage.volumes, list(client, &Resource::PERSISTENT_VOLUME).await?);
     fill(&mut view.storage.classes, list(client, &Resource::STORAGE_CLASS).await?);
+    fill(&mut view.storage.csi_nodes, list(client, &Resource::CSI_NODE).await?);
     for pod in list::<Pod>(client, &Resource::POD).await? {
         view.update(&pod, false);
     }

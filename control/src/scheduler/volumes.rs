@@ -3,11 +3,13 @@
 //! A claim that waits for its first consumer gets a volume once its pod has a node. The pod is only bound to the node
 //! when all its claims are bound.
 
+mod limits;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 use serde_json::json;
 
 use crate::controllers::informers::cache::{Change, Index, ObjectCache};
@@ -30,6 +32,7 @@ pub struct Storage {
     pub claims: ObjectCache<PersistentVolumeClaim>,
     pub volumes: ObjectCache<PersistentVolume>,
     pub classes: ObjectCache<StorageClass>,
+    pub csi_nodes: ObjectCache<CSINode>,
 }
 
 impl Default for Storage {
@@ -38,6 +41,7 @@ impl Default for Storage {
             claims: ObjectCache::default(),
             volumes: ObjectCache::new(volumes::index),
             classes: ObjectCache::default(),
+            csi_nodes: ObjectCache::default(),
         }
     }
 }
@@ -72,7 +76,7 @@ pub enum Progress {
 impl Storage {
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.claims.is_listed() && self.volumes.is_listed() && self.classes.is_listed()
+        self.claims.is_listed() && self.volumes.is_listed() && self.classes.is_listed() && self.csi_nodes.is_listed()
     }
 
     /// The first claim that the pod refers to and that is unknown. It may exist, because the pod can arrive before it.

@@ -52,6 +52,10 @@ impl Driver {
             Watched::ReplicationController(feed) => drop(self.view.owners.replication_controllers.feed(feed)),
             Watched::ReplicaSet(feed) => drop(self.view.owners.replica_sets.feed(feed)),
             Watched::StatefulSet(feed) => drop(self.view.owners.stateful_sets.feed(feed)),
+            Watched::CSINode(feed) => {
+                self.view.storage.csi_nodes.feed(feed);
+                self.queue.cluster_changed(self.clock.now());
+            }
             Watched::StorageClass(feed) => {
                 let changes = self.view.storage.classes.feed(feed);
                 if changes.iter().any(|change| change.new.is_some()) {

@@ -174,3 +174,16 @@ fn only_an_unknown_claim_is_looked_up() {
     assert_eq!(view([]).storage.missing_claim(&pod("p")), Some(Key::new("default", "data")));
     assert_eq!(view([claim("now", "")]).storage.missing_claim(&pod("p")), None);
 }
+
+#[test]
+fn a_node_takes_no_more_volumes_than_its_driver_allows() {
+    let mut view = view([claim("later", "")]);
+    for name in ["a", "b"] {
+        let driver = json!({"name": "example.org/p", "nodeID": name, "allocatable": {"count": 0}});
+        let node = json!({"metadata": {"name": name, "uid": name}, "spec": {"drivers": [driver]}});
+        view.storage.csi_nodes.feed(WatchEvent::Apply(serde_json::from_value(node).unwrap()));
+    }
+    assert!(decided(&view).contains("2 node(s) exceed max volume count"), "{}", decided(&view));
+    view.place(&pod("other"), "b");
+    assert_eq!(decided(&view), "b", "the volume is already there");
+}
