@@ -73,8 +73,8 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1.0)]
     lease_renew: f64,
     /// Seconds without a renewal after which the Lease expires. The agent then ends the node's pods of StatefulSets, so
-    /// that the cluster can start them on other nodes.
-    #[arg(long, default_value_t = 20)]
+    /// that the cluster can start them on other nodes. Pods with local volumes keep running.
+    #[arg(long, default_value_t = 4)]
     lease_duration: u64,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
     #[arg(long, value_name = "NAME=PATH")]

@@ -1,5 +1,6 @@
 //! Rules of Kubernetes that the control plane and the node agent share, as pure functions.
 
+pub mod annotations;
 pub mod ingress;
 pub mod names;
 pub mod quantity;

@@ -213,7 +213,7 @@ impl Layout {
         // The disk is the developer's, whose other files should not stop pods.
         words.pair("--eviction-hard", "memory.available<100Mi");
         words.pair("--lease-renew", (self.node_grace_s as f64 / 4.0).max(0.5).to_string());
-        words.pair("--lease-duration", (2 * self.node_grace_s).to_string());
+        words.pair("--lease-duration", self.node_grace_s.to_string());
         match agent.ingress {
             Some(ports) => {
                 words.pair("--ingress-http-address", format!("127.0.0.1:{}", ports.http));

@@ -10,8 +10,6 @@ use crate::support::machines::{Machine, Network};
 use crate::support::wait_for;
 
 const NODES: [&str; 2] = ["left", "right"];
-/// Shorter than the default, which would only make the test wait.
-const LEASE: &str = "--lease-duration 8";
 
 /// The database appends its node's name to a file that all machines share, 50 times a second.
 const WORKLOADS: &str = r#"
@@ -58,7 +56,7 @@ fn a_node_with_a_frozen_agent_is_replaced() {
 
 #[test]
 fn a_node_with_a_killed_agent_is_replaced() {
-    trials(|node| node.signal("agent", "KILL"), |node| node.spawn_agent(&format!("kontiki node-agent {LEASE}")));
+    trials(|node| node.signal("agent", "KILL"), |node| node.spawn_agent("kontiki node-agent"));
 }
 
 /// Fails the node that has all pods, so that they move back and forth.
@@ -70,10 +68,13 @@ fn trials(fail: fn(&Machine), repair: fn(&Machine)) {
         let (machine, dead, alive) = (&cluster.nodes[trial % 2], NODES[trial % 2], NODES[1 - trial % 2]);
         let failed = Instant::now();
         fail(machine);
-        cluster.await_web_servers(alive);
-        let web = failed.elapsed();
         cluster.await_database(alive);
-        println!("trial {trial}: Deployment {web:.2?}, StatefulSet {:.2?}", failed.elapsed());
+        let database = failed.elapsed();
+        cluster.await_web_servers(alive);
+        println!(
+            "trial {trial}: the database writes after {database:.2?}, all pods run after {:.2?}",
+            failed.elapsed()
+        );
         // The agent must not restart the old database when it is back.
         repair(machine);
         cluster.await_node(dead);
@@ -91,7 +92,7 @@ impl Cluster {
     /// The second node joins once all pods run on the first.
     fn start(network: &mut Network, dir: &Path) -> Self {
         let [server, nodes @ ..] = ["server", NODES[0], NODES[1]].map(|name| Machine::boot(network, dir, name));
-        let join = format!("{} {LEASE} --image busybox={}", server.create_cluster()[1], busybox_image(dir).display());
+        let join = format!("{} --image busybox={}", server.create_cluster()[1], busybox_image(dir).display());
         let cluster = Self { nodes, server, beats: dir.join("beats") };
         cluster.nodes[0].spawn_agent(&join);
         cluster.await_node(NODES[0]);

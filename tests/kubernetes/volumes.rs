@@ -1,9 +1,10 @@
 //! Persistent volumes on a whole cluster: kubectl, a server, two node agents.
 
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::wait_for;
+use crate::support::{succeed, text, wait_for};
 
 /// A StatefulSet whose pods append a line to a file on their own volume when they start.
 const DATABASE: &str = r#"
@@ -27,6 +28,18 @@ spec:
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+"#;
+
+const MOVABLE: &str = r#"
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: movable}
+spec:
+  selector: {matchLabels: {app: movable}}
+  template:
+    metadata: {labels: {app: movable}}
+    spec:
+      containers: [{name: c, image: busybox, imagePullPolicy: Never, command: [sleep, "1002"]}]
 "#;
 
 /// A pod with an ephemeral volume, and the volume of `db-0` as read-only.
@@ -59,6 +72,17 @@ fn a_database_keeps_its_data() {
     kubectl.run(&["delete", "pod", "db-0"]);
     kubectl.await_field("statefulset/db", ".status.readyReplicas", "2");
     await_logs(&kubectl, "db-0", "db-0\ndb-0\n");
+
+    // Pods with local volumes outlast the node's lease, unlike other pods of StatefulSets.
+    kubectl.file("apply", MOVABLE);
+    kubectl.await_field("statefulset/movable", ".status.readyReplicas", "1");
+    let is_running = || text(&succeed(Command::new("busybox").arg("ps")).stdout).contains("sleep 1002");
+    assert!(is_running());
+    dev.kill("server-1");
+    wait_for("the lease to expire", TIMEOUT, || (!is_running()).then_some(()));
+    dev.restart("server-1");
+    wait_for("the node to resume", TIMEOUT, || is_running().then_some(()));
+    assert_eq!(kubectl.field("pod/db-0", ".status.containerStatuses[0].restartCount"), "0");
 
     kubectl.file("apply", READER);
     kubectl.await_field("pod/reader", ".status.phase", "Succeeded");

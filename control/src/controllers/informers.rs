@@ -431,11 +431,10 @@ impl Cluster {
     fn record_heartbeat(&mut self, node: &str, lease: Option<Timestamp>, status: Option<Timestamp>, now: Timestamp) {
         let first = Heartbeat { lease, status, seen_at: now };
         let heartbeat = self.heartbeats.entry(node.to_owned()).or_insert(first);
-        let moved = lease > heartbeat.lease || status > heartbeat.status;
-        heartbeat.lease = heartbeat.lease.max(lease);
-        heartbeat.status = heartbeat.status.max(status);
-        if moved {
-            heartbeat.seen_at = now;
+        let (lease, status) = (lease.or(heartbeat.lease), status.or(heartbeat.status));
+        // Any change counts, because the agent's clock may be set back.
+        if (lease, status) != (heartbeat.lease, heartbeat.status) {
+            *heartbeat = Heartbeat { lease, status, seen_at: now };
         }
     }
 }

@@ -47,7 +47,7 @@ pub const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
 pub const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
 /// Time that a node needs to end its exclusive pods after its lease has expired.
-pub const POD_END_TIME: Duration = Duration::from_secs(2);
+pub const POD_END_TIME: Duration = Duration::from_millis(500);
 /// Addresses in one Endpoints object; the rest is left out and an annotation set.
 pub const ENDPOINTS_MAX: usize = 1000;
 /// Endpoints in one EndpointSlice; further ones go into another one.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_kinds::verbs::selector::LabelSelector;
+pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
@@ -35,8 +36,6 @@ const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner, which makes directories on nodes.
 pub const LOCAL_PROVISIONER: &str = "kontiki/local-path";
-/// Set by node agents: the directory for volumes of [`LOCAL_PROVISIONER`].
-pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 
 /// The name of the claim that backs a volume of the pod.
 fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {

@@ -89,7 +89,7 @@ impl AgentConfig {
             eviction_hard: Thresholds::default(),
             labels: BTreeMap::new(),
             lease_renew_interval: Duration::from_secs(1),
-            lease_duration: Duration::from_secs(20),
+            lease_duration: Duration::from_secs(4),
             status_interval: Duration::from_secs(300),
             shim_command: None,
             node_name,

@@ -9,6 +9,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::ENDS_PODS;
 use kube::api::{Patch, PatchParams, PostParams, Request};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
@@ -20,8 +21,6 @@ use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOU
 use crate::runtime::{Runtime, lease};
 
 const NAMESPACE: &str = "kube-node-lease";
-/// Tells the control plane that the node ends exclusive pods when the lease expires.
-const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
 
 pub struct NodeLease {
     leases: Api<Lease>,

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
@@ -28,9 +29,6 @@ use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
 use crate::pod::resources::Allocatable;
 use crate::pod_network::LINK;
 use crate::pod_network::routes::Mode;
-
-/// Tells the control plane where the directories of persistent volumes go.
-const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 
 /// The resources available to pods, as detected or overridden.
 pub fn allocatable(config: &AgentConfig) -> Allocatable {

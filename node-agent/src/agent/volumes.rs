@@ -20,6 +20,8 @@ const TOKEN_LIFETIME_S: i64 = 3600;
 
 /// The directory of links to persistent volumes.
 const CLAIMS: &str = "kontiki~claim";
+/// The same for local ones.
+const LOCAL_CLAIMS: &str = "kontiki~local-claim";
 
 /// Issued tokens with their renewal time, by volume and path.
 pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
@@ -43,6 +45,11 @@ pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) {
     }
 }
 
+/// Whether one of the prepared volumes is a local PersistentVolume, which ties the pod to this node.
+pub fn has_local(files: &Files, pod: &Pod) -> bool {
+    files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), LOCAL_CLAIMS, "").exists()
+}
+
 /// Locates a volume of the pod on the node.
 pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -57,7 +64,8 @@ pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
         return Some(Place::Path(source.path.clone().into()));
     }
     if let Some((_, is_read_only)) = claim::claim_of(pod, volume) {
-        let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
+        let path =
+            [LOCAL_CLAIMS, CLAIMS].iter().find_map(|links| files.volume_dir(uid, links, name).read_link().ok())?;
         return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
     }
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
@@ -129,7 +137,8 @@ async fn prepare_claim(
     let context_of = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = context_of.and_then(|context| context.fs_group_change_policy.as_deref());
     let if_needed = policy == Some("OnRootMismatch");
-    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
+    let links = if matches!(source, Source::Local(_)) { LOCAL_CLAIMS } else { CLAIMS };
+    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), links, &volume.name);
     let own = context.files.persistent_dir();
     blocking(move || {
         let path = match source {

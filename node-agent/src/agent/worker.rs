@@ -427,7 +427,8 @@ fn is_exclusive(pod: &Pod) -> bool {
 
 async fn create_sandbox(context: Arc<Context>, pod: Arc<Pod>) -> Input {
     let mut plan = start::sandbox_plan(&context, &pod);
-    if is_exclusive(&pod) {
+    // Ending a pod that cannot run elsewhere would gain nothing.
+    if is_exclusive(&pod) && !volumes::has_local(&context.files, &pod) {
         // If the cluster replaces the pod after the second step, the period of the first one is over.
         plan.lease_period = Some(context.containers.lease_period());
         match context.api.is_wanted(&pod).await {

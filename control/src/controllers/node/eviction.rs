@@ -11,6 +11,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::admission::default_toleration_seconds::DEFAULT_TOLERATION_S;
+use kontiki_rules::annotations::ENDS_PODS;
 
 use super::health::ready_status;
 use super::{NOT_READY, OUT_OF_SERVICE, UNREACHABLE};
@@ -21,10 +22,7 @@ use crate::controllers::informers::{Changed, Cluster, NODE_LEASES};
 use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Attempt, EventRecord, Plan};
 use crate::controllers::resource::{Key, Resource};
-use crate::controllers::{limits, pods};
-
-/// Marks the Lease of a node that ends its exclusive pods when the lease expires.
-const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
+use crate::controllers::{limits, pods, volumes};
 
 #[derive(Debug)]
 pub struct Evictions {
@@ -128,7 +126,9 @@ impl Evictions {
             return Plan::nothing();
         }
         let due = if pod.owners().iter().any(|owner| owner.kind == "StatefulSet") {
-            let Some(ended) = exclusive_pods_ended_at(cluster, node) else { return Plan::nothing() };
+            let Some(ended) = exclusive_pods_ended_at(cluster, node).filter(|_| is_movable(cluster, pod)) else {
+                return Plan::nothing();
+            };
             ended
         } else {
             let deleted = pod.metadata.deletion_timestamp.as_ref().map_or(now, |t| t.0);
@@ -136,6 +136,14 @@ impl Evictions {
         };
         if due <= now { Plan::one(pods::force_delete(pod)) } else { Plan { wake_at: Some(due), ..Plan::nothing() } }
     }
+}
+
+/// Whether no volume ties the pod to its node. Nodes keep other pods running, so an unknown volume counts as a tie.
+fn is_movable(cluster: &Cluster, pod: &Pod) -> bool {
+    let volume_of = |claim: &Key| cluster.volumes.get(&Key::cluster(volumes::volume_name(cluster.claims.get(claim)?)?));
+    volumes::claims_of(pod).all(|(_, claim)| {
+        volume_of(&claim).and_then(|volume| volume.spec.as_ref()).is_some_and(|spec| spec.local.is_none())
+    })
 }
 
 /// When an unreachable node has ended its pods that must not run twice; `None` if it never does.

@@ -10,6 +10,7 @@ use crate::controllers::ControllersConfig;
 use crate::controllers::controller::Controller;
 use crate::controllers::informers::Cluster;
 use crate::controllers::informers::fixture::{at, now, stamp};
+use crate::controllers::limits::POD_END_TIME;
 use crate::controllers::plan::{Action, Attempt, Plan};
 use crate::controllers::resource::Key;
 
@@ -185,8 +186,18 @@ fn a_deleted_pod_on_a_failed_node_is_removed_without_its_agent() {
     lease["metadata"]["annotations"] = json!({"kontiki/ends-exclusive-pods": "true"});
     lease["spec"]["leaseDurationSeconds"] = 20.into();
     cluster.put(lease, at(11));
-    assert_eq!(eviction(&cluster, at(31)).wake_at, Some(at(33)), "the node ends it within 2 s after the lease");
+    assert_eq!(eviction(&cluster, at(31)).wake_at, Some(at(31) + POD_END_TIME), "the node ends it after the lease");
     assert_eq!(summary(&eviction(&cluster, at(33))), ["delete Some(0)"]);
+    let mut with_claim = pod(ordered.clone());
+    with_claim["metadata"]["resourceVersion"] = "2".into();
+    with_claim["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+    let metadata = json!({"name": "c", "namespace": with_claim["metadata"]["namespace"]});
+    let claim = json!({"kind": "PersistentVolumeClaim", "metadata": metadata, "spec": {"volumeName": "v"}});
+    for (source, is_removed) in [("hostPath", true), ("local", false)] {
+        let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {source: {"path": "/v"}}});
+        let cluster = cluster.clone().with([with_claim.clone(), claim.clone(), volume]);
+        assert_eq!(eviction(&cluster, at(33)) != Plan::nothing(), is_removed, "{source}");
+    }
     let out = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute", "timeAdded": stamp(0)}]);
     let cluster = Cluster::default().with([node("failed", "Unknown", out), pod(ordered)]);
     assert_eq!(summary(&eviction(&cluster, now())), ["delete Some(0)"], "the taint is set by an administrator");
@@ -210,4 +221,11 @@ fn tolerations_match_by_key_operator_value_and_effect() {
         let parsed: Toleration = serde_json::from_value(toleration.clone()).unwrap();
         assert_eq!(tolerates(&parsed, &taint("NoExecute")), expected, "{toleration}");
     }
+}
+
+#[test]
+fn a_renewal_counts_although_the_clock_of_the_node_was_set_back() {
+    let mut cluster = Cluster::default().with([node("n", "True", Value::Null), lease("n", 1, 0)]);
+    cluster.put(lease("n", 2, -60), at(1));
+    assert_eq!(cluster.heartbeat("n").unwrap().seen_at, at(1));
 }
