@@ -140,7 +140,7 @@ fn a_command_is_killed_with_its_process_group() {
         let hanging = node.runtime.run("e6", "c", ["sleep", "997"].map(str::to_owned).to_vec());
         assert!(tokio::time::timeout(Duration::from_millis(300), hanging).await.is_err());
         let (_, left) =
-            run(&node.runtime, "e6", "while pgrep -f 'sleep 99[78]$' >&2; do sleep 0.02; done 2>/dev/null").await;
+            run(&node.runtime, "e6", "while ps | grep 'sleep 99[78]$' >&2; do sleep 0.02; done 2>/dev/null").await;
         assert_eq!(left, "");
     });
 }
