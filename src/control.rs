@@ -16,6 +16,7 @@ use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::scheduler::profile::Profiles;
 use kontiki_control::server::PodNetwork;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_rules::network::{Network, Networks};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -50,8 +51,17 @@ pub struct Settings {
     #[arg(long, value_name = "FILE", value_parser = file(Profiles::parse))]
     pub scheduler_config: Option<Profiles>,
     /// Addresses of all pods; the same for all servers. Each node gets 256 of them. Must not contain addresses of machines.
+    /// For dual stack, add an IPv6 network: 10.244.0.0/16,fd00:244::/56.
     #[arg(long, value_name = "RANGE", default_value = "10.244.0.0/16")]
     pub pod_network: PodNetwork,
+    /// Cluster IPs of Services; the same for all servers, from the first start on. For dual stack, add an IPv6 network:
+    /// 10.96.0.0/16,fd00:96::/112.
+    #[arg(long, value_name = "RANGE", default_value = "10.96.0.0/16")]
+    pub service_network: Networks,
+    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets one
+    /// address [default: they share the addresses of the nodes].
+    #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network)]
+    pub load_balancer_pool: Vec<Network>,
     /// Seconds without a heartbeat after which a node becomes NotReady.
     #[arg(long, default_value_t = 4)]
     pub node_grace: u64,
@@ -68,6 +78,10 @@ pub struct Settings {
 
 /// A list that is one value of a flag. clap would take a plain `Vec` for a repeated flag.
 type List<T> = Vec<T>;
+
+fn ipv4_network(text: &str) -> Result<Network, &'static str> {
+    Network::parse(text).filter(|network| network.first().is_ipv4()).ok_or("not an IPv4 network")
+}
 
 /// Parses the file that a flag names.
 fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
@@ -109,6 +123,8 @@ impl Settings {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.advertise.clone_from(&self.api_advertise);
         config.ranges.pods = Some(self.pod_network);
+        config.ranges.services = self.service_network;
+        config.controllers.load_balancer_pool.clone_from(&self.load_balancer_pool);
         config.providers = self.authentication_config.clone().unwrap_or_default();
         config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
@@ -127,6 +143,13 @@ impl Settings {
         leads: watch::Receiver<bool>,
         shutdown: &CancellationToken,
     ) -> Result<Option<Running>> {
+        let (pods, services) = (self.pod_network.0, self.service_network);
+        if pods.iter().zip(services.iter()).any(|(pods, services)| pods.overlaps(services)) {
+            anyhow::bail!("--pod-network and --service-network overlap");
+        }
+        if services.ipv6.is_some() && pods.ipv6.is_none() {
+            anyhow::bail!("--service-network has an IPv6 network, so --pod-network needs one too");
+        }
         config.audit = self.audit.open()?;
         tokio::select! {
             running = ControlPlane::start(config, storage, leads) => Ok(Some(running.context("cannot start the control plane")?)),

@@ -208,7 +208,7 @@ fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {
 
 fn certificate_names(config: &ControlConfig, advertised: &[SocketAddr]) -> (Vec<String>, Vec<std::net::IpAddr>) {
     let mut addresses: Vec<std::net::IpAddr> = advertised.iter().map(SocketAddr::ip).collect();
-    addresses.extend([config.address, bootstrap::kubernetes_service_ip(&config.ranges).into()]);
+    addresses.extend([config.address, bootstrap::kubernetes_service_ip(&config.ranges)]);
     let mut hostnames = Vec::new();
     for name in &config.names {
         match name.parse() {

@@ -2,5 +2,7 @@
 
 pub mod annotations;
 pub mod ingress;
+pub mod load_balancer;
 pub mod names;
+pub mod network;
 pub mod quantity;

@@ -1,38 +1,95 @@
-//! An IPv4 network, such as the range of a node's pods.
+//! IP networks, such as the range of a node's pods.
 
-use std::net::Ipv4Addr;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
+
+    #[must_use]
+    pub fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    /// Its name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V4 => "IPv4",
+            Self::V6 => "IPv6",
+        }
+    }
+
+    #[must_use]
+    pub fn bits(self) -> u8 {
+        match self {
+            Self::V4 => 32,
+            Self::V6 => 128,
+        }
+    }
+
+    #[must_use]
+    pub fn unspecified(self) -> IpAddr {
+        self.address(0)
+    }
+
+    #[must_use]
+    pub fn mask(self, prefix_length: u8) -> IpAddr {
+        self.address(u128::MAX.checked_shl(self.bits().saturating_sub(prefix_length).into()).unwrap_or(0))
+    }
+
+    /// Takes the low bits.
+    fn address(self, number: u128) -> IpAddr {
+        match self {
+            Self::V4 => Ipv4Addr::from_bits(number as u32).into(),
+            Self::V6 => Ipv6Addr::from_bits(number).into(),
+        }
+    }
+}
 
 /// For example `10.244.1.0/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Network {
-    first: Ipv4Addr,
+    first: IpAddr,
     prefix_length: u8,
 }
 
 impl Network {
+    pub const LOOPBACK: Self = Self::ipv4([127, 0, 0, 0], 8);
+
+    /// For constants. `first` must be the first address.
+    #[must_use]
+    pub const fn ipv4(first: [u8; 4], prefix_length: u8) -> Self {
+        Self { first: IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first))), prefix_length }
+    }
+
     /// The network of an address. `None` for an impossible length.
     #[must_use]
-    pub fn new(address: Ipv4Addr, prefix_length: u8) -> Option<Self> {
-        // A shift by 32 bits is not defined.
-        let mask = u32::MAX.checked_shl(32_u32.checked_sub(u32::from(prefix_length))?).unwrap_or(0);
-        Some(Self { first: Ipv4Addr::from_bits(address.to_bits() & mask), prefix_length })
+    pub fn new(address: IpAddr, prefix_length: u8) -> Option<Self> {
+        let family = Family::of(address);
+        let first = family.address(number(address) & number(family.mask(prefix_length)));
+        (prefix_length <= family.bits()).then_some(Self { first, prefix_length })
     }
 
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (address, length) = text.split_once('/')?;
+        let (address, length) = text.trim().split_once('/')?;
         Self::new(address.parse().ok()?, length.parse().ok()?)
     }
 
-    /// Like [`parse`](Self::parse), but only for networks that fit a node's pods.
     #[must_use]
-    pub fn parse_range(text: &str) -> Option<Self> {
-        // A /30 has room for the gateway and one pod beside the network and broadcast addresses.
-        Self::parse(text).filter(|range| (8..=30).contains(&range.prefix_length))
+    pub fn family(self) -> Family {
+        Family::of(self.first)
     }
 
     #[must_use]
-    pub fn first(self) -> Ipv4Addr {
+    pub fn first(self) -> IpAddr {
         self.first
     }
 
@@ -41,25 +98,33 @@ impl Network {
         self.prefix_length
     }
 
+    /// The number of addresses. Saturates for `::/0`.
+    #[must_use]
+    pub fn size(self) -> u128 {
+        1_u128.checked_shl((self.family().bits() - self.prefix_length).into()).unwrap_or(u128::MAX)
+    }
+
+    /// The address at an offset. Wraps around at the end.
+    #[must_use]
+    pub fn nth(self, offset: u128) -> IpAddr {
+        self.family().address(number(self.first) + offset % self.size())
+    }
+
+    /// The inverse of [`nth`](Self::nth). `None` for an address outside of the network.
+    #[must_use]
+    pub fn offset(self, address: IpAddr) -> Option<u128> {
+        self.contains(address).then(|| number(address) - number(self.first))
+    }
+
     /// The first address after the network's own. In a node's range, the node itself has it.
     #[must_use]
-    pub fn gateway(self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.first.to_bits() | 1)
+    pub fn gateway(self) -> IpAddr {
+        self.nth(1)
     }
 
     #[must_use]
-    pub fn mask(self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(u32::MAX.checked_shl(32 - u32::from(self.prefix_length)).unwrap_or(0))
-    }
-
-    #[must_use]
-    pub fn size(self) -> u32 {
-        1_u32.checked_shl(32 - u32::from(self.prefix_length)).unwrap_or(u32::MAX)
-    }
-
-    #[must_use]
-    pub fn contains(self, address: Ipv4Addr) -> bool {
-        address.to_bits() & self.mask().to_bits() == self.first.to_bits()
+    pub fn contains(self, address: IpAddr) -> bool {
+        Self::new(address, self.prefix_length) == Some(self)
     }
 
     #[must_use]
@@ -68,9 +133,59 @@ impl Network {
     }
 }
 
-impl std::fmt::Display for Network {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Network {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}/{}", self.first, self.prefix_length)
+    }
+}
+
+/// An IPv4 network, and with dual stack also an IPv6 one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Networks {
+    pub ipv4: Network,
+    pub ipv6: Option<Network>,
+}
+
+impl Networks {
+    pub fn iter(self) -> impl Iterator<Item = Network> {
+        [self.ipv4].into_iter().chain(self.ipv6)
+    }
+}
+
+impl std::str::FromStr for Networks {
+    type Err = &'static str;
+
+    /// Separated by a comma. Each must have room for a gateway and another host.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = |text, family| {
+            let network = Network::parse(text).filter(|network| network.family() == family);
+            network.ok_or("must be an IPv4 network, optionally followed by a comma and an IPv6 one")
+        };
+        let (ipv4, ipv6) = text.split_once(',').map_or((text, None), |(ipv4, ipv6)| (ipv4, Some(ipv6)));
+        let (ipv4, ipv6) = (parse(ipv4, Family::V4)?, ipv6.map(|text| parse(text, Family::V6)).transpose()?);
+        if !(8..=30).contains(&ipv4.prefix_length) {
+            return Err("the IPv4 prefix length must be between 8 and 30");
+        }
+        if ipv6.is_some_and(|ipv6| ipv6.prefix_length < 32 || ipv6.size() < ipv4.size()) {
+            return Err("the IPv6 network must be at most a /32, and at least as large as the IPv4 one");
+        }
+        Ok(Self { ipv4, ipv6 })
+    }
+}
+
+/// An address in network byte order.
+#[must_use]
+pub fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
     }
 }
 
@@ -80,10 +195,13 @@ mod tests {
 
     #[test]
     fn only_networks_with_room_for_pods_are_ranges() {
-        for text in ["10.0.0.0", "10.0.0.0/31", "0.0.0.0/0", "10.0.0.0/33", "x/24", "fd00::/64"] {
-            assert_eq!(Network::parse_range(text), None, "{text}");
+        for text in
+            ["10.0.0.0", "10.0.0.0/31", "0.0.0.0/0", "10.0.0.0/33", "x/24", "fd00::/64", "10.0.0.0/24,fd00::/124"]
+        {
+            assert!(text.parse::<Networks>().is_err(), "{text}");
         }
-        assert_eq!(Network::parse_range("10.1.2.9/24").unwrap().to_string(), "10.1.2.0/24");
+        let networks: Networks = "10.1.2.9/24,fd00::9/64".parse().unwrap();
+        assert_eq!(Vec::from_iter(networks.iter().map(|network| network.to_string())), ["10.1.2.0/24", "fd00::/64"]);
     }
 
     #[test]
@@ -93,6 +211,7 @@ mod tests {
             ("10.1.2.0/24", [10, 1, 2, 255], true),
             ("10.1.2.0/24", [10, 1, 3, 0], false),
             ("10.1.2.3/32", [10, 1, 2, 3], true),
+            ("::/0", [192, 0, 2, 1], false),
             ("0.0.0.0/0", [192, 0, 2, 1], true),
         ] {
             assert_eq!(parse(network).contains(address.into()), expected, "{network} {address:?}");

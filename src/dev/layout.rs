@@ -115,7 +115,7 @@ impl Layout {
         let layout = Self {
             temporary,
             node_grace_s: arguments.node_grace,
-            pod_network: format!("10.{}.{}.0/20", 64 + pid % 64, pid / 64 % 16 * 16),
+            pod_network: format!("10.{}.{}.0/20", 128 + pid % 64, pid / 64 % 16 * 16),
             servers: servers.collect(),
             agents: agents.collect(),
             root,
@@ -193,7 +193,9 @@ impl Layout {
         words.pair("--initial-cluster-token", format!("dev-{}", self.root.display()));
         words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
         words.pair("--address", "127.0.0.1");
-        words.pair("--pod-network", &self.pod_network);
+        if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network")) {
+            words.pair("--pod-network", &self.pod_network);
+        }
         words.pair("--node-grace", self.node_grace_s.to_string());
         words.flag("--end-with-parent");
         words.0.extend_from_slice(&arguments.server_flags);

@@ -156,7 +156,7 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
 }
 
 /// Address families and addresses of a pod.
-fn addresses(pod: &Pod) -> Vec<(String, String)> {
+pub(super) fn addresses(pod: &Pod) -> Vec<(String, String)> {
     let Some(status) = &pod.status else { return Vec::new() };
     let mut addresses: Vec<&String> = status.pod_ips.iter().flatten().map(|ip| &ip.ip).collect();
     if addresses.is_empty() {

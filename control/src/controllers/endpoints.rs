@@ -121,7 +121,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     for pod in cluster.pods.in_namespace(service.namespace()).filter(|p| selects(selector, p.metadata.labels.as_ref()))
     {
         let ready = pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true);
-        let Some(address) = address(pod, service.name()).filter(|_| pods::is_active(pod)) else { continue };
+        let Some(address) = address(pod, service).filter(|_| pods::is_active(pod)) else { continue };
         if count == limits::ENDPOINTS_MAX {
             return (finish(groups), true);
         }
@@ -154,8 +154,11 @@ fn finish(groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>)
         .collect()
 }
 
-fn address(pod: &Pod, service: &str) -> Option<EndpointAddress> {
-    let ip = pod.status.as_ref()?.pod_ip.clone().filter(|ip| !ip.is_empty())?;
+fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
+    // Only EndpointSlices have both families.
+    let primary = service.spec.as_ref()?.ip_families.iter().flatten().next().map_or("IPv4", String::as_str);
+    let (_, ip) = super::endpoint_slices::addresses(pod).into_iter().find(|(family, _)| family == primary)?;
+    let service = service.name();
     let spec = pod.spec.as_ref()?;
     let mut target_ref = object::reference(&Resource::POD, pod);
     // Both would change without a change of the address.

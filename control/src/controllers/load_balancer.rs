@@ -1,12 +1,19 @@
-//! The load balancer of clusters without a cloud: a Service of type `LoadBalancer` gets the addresses of the nodes.
+//! The load balancer of clusters without a cloud.
 //!
-//! The node agents lead its ports to its endpoints. Two Services cannot share a port, so the younger one waits. Services
-//! with a `loadBalancerClass` belong to other controllers.
+//! With a [`pool`], each Service of type `LoadBalancer` gets an address of its own. Without one, it gets the addresses of
+//! the nodes, and the younger of two Services with the same port waits. Services with a `loadBalancerClass` belong to
+//! other controllers.
+
+mod pool;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::load_balancer::{ANNOUNCED, announced_by};
+use kontiki_rules::network::Network;
 use serde_json::{Value, json};
 
 use super::controller::Controller;
@@ -17,8 +24,10 @@ use super::resource::{Key, Resource};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-#[derive(Debug)]
-pub struct LoadBalancers;
+#[derive(Debug, Default)]
+pub struct LoadBalancers {
+    pub pool: Vec<Network>,
+}
 
 impl Controller for LoadBalancers {
     fn name(&self) -> &'static str {
@@ -26,47 +35,110 @@ impl Controller for LoadBalancers {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let is_balanced = |service: &&std::sync::Arc<Service>| is_ours(service) || !ingress(service).is_empty();
+        let all = cluster.services.iter().filter(|service| is_ours(service)).map(|service| service.key());
         match changed {
-            // A port may have become free for another Service.
             Changed::Service(change) => {
                 keys.push(change.object().key());
-                keys.extend(cluster.services.iter().filter(|service| is_ours(service)).map(|service| service.key()));
+                // A port or an address may have become free for another Service.
+                if change.old.as_deref().is_some_and(is_ours) {
+                    keys.extend(all);
+                }
             }
-            Changed::Node(_) => keys.extend(cluster.services.iter().filter(is_balanced).map(|service| service.key())),
+            Changed::Node(_) => keys.extend(all),
+            Changed::EndpointSlice(change) if !self.pool.is_empty() => keys.extend(pool::service_of(change.object())),
             _ => {}
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(service) = cluster.services.get(key).filter(|service| !service.is_terminating()) else {
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+        let is_foreign = |service: &Service| service.spec.iter().any(|spec| spec.load_balancer_class.is_some());
+        let Some(service) =
+            cluster.services.get(key).filter(|service| !service.is_terminating() && !is_foreign(service))
+        else {
             return Plan::nothing();
         };
-        let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
-        let wanted = match is_ours(service) && !has_rival(cluster, service) {
-            true => addresses(cluster),
-            false => BTreeSet::new(),
+        let outcome = self.addresses(cluster, service);
+        let wanted = outcome.clone().unwrap_or_default();
+        let old = service.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        let announced = old.iter().find(|condition| condition.type_ == ANNOUNCED);
+        let announce =
+            (!self.pool.is_empty() && !wanted.is_empty()).then(|| announcement(cluster, service, announced, now));
+        let mut plan = Plan::nothing();
+        if ingress(service) != wanted || announced != announce.as_ref() {
+            let points: Vec<Value> = wanted.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+            let conditions =
+                Vec::from_iter(old.iter().filter(|condition| condition.type_ != ANNOUNCED).chain(&announce));
+            let status = json!({
+                "loadBalancer": {"ingress": (!points.is_empty()).then_some(points)},
+                "conditions": (!conditions.is_empty()).then_some(conditions),
+            });
+            let patch = object::guarded(service.as_ref(), json!({"status": status}));
+            let target = object::target(&Resource::SERVICE, service.as_ref());
+            plan = Plan::one(Action::Patch { target, subresource: Some("status"), patch });
+        }
+        let (reason, message) = match outcome {
+            Err(why) => ("SyncLoadBalancerFailed", why),
+            Ok(_) if !wanted.is_empty() && ingress(service).is_empty() => {
+                ("EnsuredLoadBalancer", "Ensured load balancer")
+            }
+            Ok(_) => return plan,
         };
-        // Of another controller.
-        if class.is_some() || ingress(service) == wanted {
-            return Plan::nothing();
-        }
-        let points: Vec<Value> = wanted.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-        let points = if points.is_empty() { Value::Null } else { points.into() };
-        let patch = object::guarded(service.as_ref(), json!({"status": {"loadBalancer": {"ingress": points}}}));
-        let target = object::target(&Resource::SERVICE, service.as_ref());
-        let mut plan = Plan::one(Action::Patch { target, subresource: Some("status"), patch });
-        if !wanted.is_empty() && ingress(service).is_empty() {
-            plan.then([Step::from(EventRecord {
-                about: object::reference(&Resource::SERVICE, service.as_ref()),
-                component: "service-controller",
-                warning: false,
-                reason: "EnsuredLoadBalancer",
-                message: "Ensured load balancer".to_owned(),
-            })]);
-        }
+        let about = object::reference(&Resource::SERVICE, service.as_ref());
+        let (component, warning) = (self.name(), outcome.is_err());
+        plan.then([Step::from(EventRecord { about, component, warning, reason, message: message.to_owned() })]);
         plan
     }
+}
+
+impl LoadBalancers {
+    /// The addresses that a Service should have, or why it has to wait.
+    fn addresses(&self, cluster: &Cluster, service: &Service) -> Result<BTreeSet<String>, &'static str> {
+        if !is_ours(service) {
+            return Ok(BTreeSet::new());
+        }
+        if service.spec.iter().any(|spec| spec.ip_families.as_ref().is_some_and(|families| *families == ["IPv6"])) {
+            return Err("load balancers have IPv4 addresses, but spec.ipFamilies lacks IPv4");
+        }
+        if !self.pool.is_empty() {
+            return Ok([pool::address(&self.pool, cluster, service)?.to_string()].into());
+        }
+        if has_rival(cluster, service) {
+            return Err("an older Service has one of the ports");
+        }
+        let addresses = nodes(cluster).filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
+        let mut internal =
+            addresses.filter(|address| address.type_ == "InternalIP").map(|address| address.address.clone());
+        match requested(service) {
+            Some(wanted) if internal.any(|address| address == wanted) => Ok([wanted.to_owned()].into()),
+            Some(_) => Err("no ready node has spec.loadBalancerIP, and the servers have no --load-balancer-pool"),
+            None => Ok(internal.collect()),
+        }
+    }
+}
+
+/// Keeps the current node while it qualifies, because a move ends connections.
+fn announcement(cluster: &Cluster, service: &Service, old: Option<&Condition>, now: Timestamp) -> Condition {
+    let mut messages: Vec<String> = pool::announcers(cluster, service).into_iter().map(announced_by).collect();
+    let (status, reason) = if messages.is_empty() { ("False", "NoNode") } else { ("True", "NodeChosen") };
+    if messages.is_empty() {
+        messages.push("no ready node can serve the address".to_owned());
+    }
+    old.filter(|old| messages.contains(&old.message)).cloned().unwrap_or_else(|| Condition {
+        type_: ANNOUNCED.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: messages.swap_remove(0),
+        last_transition_time: object::time(now),
+        observed_generation: None,
+    })
+}
+
+fn requested(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|address| !address.is_empty())
+}
+
+fn age(service: &Service) -> (&Option<Time>, &str) {
+    (&service.metadata.creation_timestamp, service.uid())
 }
 
 fn is_ours(service: &Service) -> bool {
@@ -81,7 +153,6 @@ fn ingress(service: &Service) -> BTreeSet<String> {
 
 /// Whether an older Service has one of the ports.
 fn has_rival(cluster: &Cluster, service: &Service) -> bool {
-    let age = |service: &Service| (service.metadata.creation_timestamp.clone(), service.uid().to_owned());
     let wanted = ports(service);
     let others = cluster.services.iter().filter(|other| is_ours(other) && !other.is_terminating());
     others.filter(|other| age(other) < age(service)).any(|other| !ports(other).is_disjoint(&wanted))
@@ -92,15 +163,10 @@ fn ports(service: &Service) -> BTreeSet<(i32, Option<String>)> {
     service.spec.iter().flat_map(ports).map(|port| (port.port, port.protocol)).collect()
 }
 
-/// The addresses of all nodes that take part.
-fn addresses(cluster: &Cluster) -> BTreeSet<String> {
-    let is_ready = |node: &&std::sync::Arc<Node>| {
-        node_condition(node, "Ready").is_some_and(|condition| condition.status == "True")
-            && node.label(EXCLUDED).is_none()
-    };
-    let nodes = cluster.nodes.iter().filter(is_ready);
-    let of = nodes.filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
-    of.filter(|address| address.type_ == "InternalIP").map(|address| address.address.clone()).collect()
+/// The nodes that take part.
+fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
+    let is_ready = |node: &Node| node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
+    cluster.nodes.iter().filter(move |node| is_ready(node) && node.label(EXCLUDED).is_none())
 }
 
 #[cfg(test)]
@@ -126,7 +192,7 @@ mod tests {
     /// The new ingress of Service `web`, if it changes.
     fn planned(objects: impl IntoIterator<Item = Value>) -> Option<Value> {
         let cluster = Cluster::default().with(objects);
-        let plan = LoadBalancers.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
+        let plan = LoadBalancers::default().reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
         plan.actions().find_map(|action| match action {
             Action::Patch { patch, .. } => Some(patch["status"]["loadBalancer"]["ingress"].clone()),
             _ => None,
@@ -150,5 +216,29 @@ mod tests {
         let with = |other| planned([node("1", "True"), service("web", "LoadBalancer", 80, &Value::Null), other]);
         assert_eq!(with(older(80)), None);
         assert!(with(older(81)).is_some());
+    }
+
+    #[test]
+    fn a_pool_gives_each_address_to_one_service() {
+        let balanced = |name, has: &str, wants: &str| {
+            let mut service = service(name, "LoadBalancer", 80, &json!([{"ip": has}]));
+            service["spec"]["loadBalancerIP"] = wants.into();
+            service
+        };
+        let (first, second) = ("192.0.2.8", "192.0.2.9");
+        for (services, expected) in [
+            ([("", ""), ("", ""), ("", "")], [first, second, ""]),
+            ([("", ""), ("", first), ("", "192.0.2.7")], [second, first, ""]),
+            ([("", first), (first, ""), (first, "")], ["", first, second]),
+            ([(first, second), ("192.0.2.1", ""), ("", second)], [second, first, ""]),
+        ] {
+            let objects =
+                ["a", "b", "c"].into_iter().zip(services).map(|(name, (has, wants))| balanced(name, has, wants));
+            let (cluster, pool) = (Cluster::default().with(objects), [Network::ipv4([192, 0, 2, 8], 31)]);
+            let addresses = cluster.services.iter().map(|service| pool::address(&pool, &cluster, service));
+            let addresses =
+                Vec::from_iter(addresses.map(|address| address.map(|ip| ip.to_string()).unwrap_or_default()));
+            assert_eq!(addresses, expected, "{services:?}");
+        }
     }
 }

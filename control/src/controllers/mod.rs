@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
+use kontiki_rules::network::Network;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -110,6 +111,8 @@ pub struct ControllersConfig {
     /// Initial backoff after a failed pod of a Job, doubled up to `job_backoff_max`.
     pub job_backoff: Duration,
     pub job_backoff_max: Duration,
+    /// Addresses for Services of type `LoadBalancer`. Without any, they get those of the nodes.
+    pub load_balancer_pool: Vec<Network>,
     pub scheduler_profiles: scheduler::profile::Profiles,
 }
 
@@ -123,6 +126,7 @@ impl Default for ControllersConfig {
             force_remove_after: Some(Duration::from_secs(30)),
             job_backoff: Duration::from_secs(10),
             job_backoff_max: Duration::from_secs(600),
+            load_balancer_pool: Vec::new(),
             scheduler_profiles: scheduler::profile::Profiles::default(),
         }
     }
@@ -188,7 +192,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(cluster_role::AggregatedRoles),
         Box::new(endpoints::ServiceEndpoints),
         Box::new(endpoint_slices::Slices),
-        Box::new(load_balancer::LoadBalancers),
+        Box::new(load_balancer::LoadBalancers { pool: config.load_balancer_pool.clone() }),
         Box::new(ingress::Ingresses),
         Box::new(node::NodeHealth::new(config)),
         Box::new(node::Evictions::new(config)),

@@ -6,7 +6,7 @@
 
 mod addresses;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,15 +58,13 @@ pub async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> R
 
 /// Cluster IP of `default/kubernetes`, the first in the range.
 #[must_use]
-pub fn kubernetes_service_ip(ranges: &Ranges) -> Ipv4Addr {
-    let (base, _) = ranges.service_cidr;
-    Ipv4Addr::from(u32::from(base) + 1)
+pub fn kubernetes_service_ip(ranges: &Ranges) -> IpAddr {
+    ranges.services.ipv4.nth(1)
 }
 
 /// Cluster IP of `kube-system/kube-dns`: the tenth, as in other clusters.
-fn dns_service_ip(ranges: &Ranges) -> Ipv4Addr {
-    let (base, _) = ranges.service_cidr;
-    Ipv4Addr::from(u32::from(base) + 10)
+fn dns_service_ip(ranges: &Ranges) -> IpAddr {
+    ranges.services.ipv4.nth(10)
 }
 
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.

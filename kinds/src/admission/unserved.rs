@@ -25,9 +25,6 @@ const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
     ("CronJob", "spec.jobTemplate.spec.scheduling", "each pod is scheduled by itself"),
     ("Job", "spec.scheduling", "each pod is scheduled by itself"),
     ("Node", "spec.podPreemptionPolicy", "the scheduler does not read it"),
-    ("Service", "spec.healthCheckNodePort", "nothing answers on it"),
-    ("Service", "spec.loadBalancerIP", "load balancers have the addresses of nodes"),
-    ("Service", "spec.loadBalancerSourceRanges", "clients are not filtered"),
 ];
 
 #[derive(Debug)]

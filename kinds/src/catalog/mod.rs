@@ -60,6 +60,7 @@ pub use columns::{
     published,
 };
 pub use definition::{Kind, Subresource};
+use kontiki_rules::network::{Network, Networks};
 pub use pod_network::PodNetwork;
 pub use strategy::Strategy;
 pub use user::User;
@@ -79,8 +80,8 @@ pub struct Context {
 /// Ranges that addresses and ports are allocated from.
 #[derive(Clone, Debug)]
 pub struct Ranges {
-    /// Base address and prefix length of the cluster IPs.
-    pub service_cidr: (std::net::Ipv4Addr, u8),
+    /// Cluster IPs.
+    pub services: Networks,
     pub node_ports: std::ops::RangeInclusive<u16>,
     /// Where nodes get the ranges of their pods from. Without it, another program assigns them.
     pub pods: Option<PodNetwork>,
@@ -89,7 +90,7 @@ pub struct Ranges {
 impl Default for Ranges {
     fn default() -> Self {
         Self {
-            service_cidr: (std::net::Ipv4Addr::new(10, 96, 0, 0), 16),
+            services: Networks { ipv4: Network::ipv4([10, 96, 0, 0], 16), ipv6: None },
             node_ports: 30_000..=32_767,
             pods: Some(PodNetwork::default()),
         }

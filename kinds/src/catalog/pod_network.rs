@@ -1,22 +1,16 @@
 //! The addresses of the cluster's pods. Each node gets a range of them, its `podCIDR`.
 
-use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-/// Addresses of a node: more than the 110 pods that it runs by default, so that those of removed pods can rest.
-const RANGE_SIZE: u64 = 256;
-const RANGE_PREFIX: u8 = 24;
+use kontiki_rules::network::{Family, Network, Networks};
 
-/// An IPv4 network with room for at least one node.
+/// Networks with room for at least one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PodNetwork {
-    first: u64,
-    size: u64,
-}
+pub struct PodNetwork(pub Networks);
 
 impl Default for PodNetwork {
     fn default() -> Self {
-        Self { first: u64::from(Ipv4Addr::new(10, 244, 0, 0).to_bits()), size: 1 << 16 }
+        Self(Networks { ipv4: Network::ipv4([10, 244, 0, 0], 16), ipv6: None })
     }
 }
 
@@ -24,41 +18,43 @@ impl FromStr for PodNetwork {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (first, end) = parse(text).ok_or("not an IPv4 network such as 10.244.0.0/16")?;
-        let size = end - first;
-        // Larger ones would contain addresses that are not private.
-        if !(RANGE_SIZE..=1 << 24).contains(&size) {
-            return Err("the prefix length must be between 8 and 24");
+        let networks: Networks = text.parse()?;
+        match networks.iter().all(|network| network.prefix_length() <= node_prefix_length(network.family())) {
+            true => Ok(Self(networks)),
+            false => Err("each node needs a /24, and with IPv6 a /64"),
         }
-        Ok(Self { first, size })
     }
 }
 
 impl PodNetwork {
-    /// The first range that overlaps with none of the `taken` ones. `None` if all are taken.
+    /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all are taken.
     #[must_use]
-    pub fn free_range(&self, taken: &[&str]) -> Option<String> {
-        let mut taken: Vec<(u64, u64)> = taken.iter().filter_map(|range| parse(range)).collect();
+    pub fn free_ranges(&self, taken: &[&str]) -> Option<Vec<String>> {
+        let mut taken: Vec<Network> = taken.iter().filter_map(|range| Network::parse(range)).collect();
         taken.sort_unstable();
-        let mut free = self.first;
-        for (first, end) in taken {
-            if first >= free + RANGE_SIZE {
-                break;
-            }
-            free = free.max(end.next_multiple_of(RANGE_SIZE));
-        }
-        let address = Ipv4Addr::from_bits(u32::try_from(free).ok()?);
-        (free < self.first + self.size).then(|| format!("{address}/{RANGE_PREFIX}"))
+        self.0.iter().map(|network| Some(free_range(network, &taken)?.to_string())).collect()
     }
 }
 
-/// The first address, and the one after the last.
-fn parse(text: &str) -> Option<(u64, u64)> {
-    let (address, length) = text.split_once('/')?;
-    let (address, length) = (address.parse::<Ipv4Addr>().ok()?, length.parse::<u32>().ok()?);
-    let size = 1_u64 << 32_u32.checked_sub(length)?;
-    let first = u64::from(address.to_bits()) & !(size - 1);
-    Some((first, first + size))
+/// A /24 has more addresses than a node has pods by default, so those of removed pods are not reused at once.
+fn node_prefix_length(family: Family) -> u8 {
+    match family {
+        Family::V4 => 24,
+        Family::V6 => 64,
+    }
+}
+
+/// `taken` is sorted.
+fn free_range(network: Network, taken: &[Network]) -> Option<Network> {
+    let at = |offset| Network::new(network.nth(offset), node_prefix_length(network.family()));
+    let mut free = at(0)?;
+    for range in taken {
+        if range.overlaps(free) {
+            let end = (network.offset(range.first())? + range.size()).next_multiple_of(free.size());
+            free = at(end).filter(|_| end < network.size())?;
+        }
+    }
+    Some(free)
 }
 
 #[cfg(test)]
@@ -79,9 +75,10 @@ mod tests {
             ("10.244.0.0/16", &["10.244.0.64/26"], Some("10.244.1.0/24")),
             ("10.244.0.0/23", &["10.244.0.0/24", "10.244.1.0/24"], None),
             ("255.255.255.0/24", &["255.255.255.0/24"], None),
+            ("10.244.0.0/16,fd00::/56", &["fd00::/64"], Some("10.244.0.0/24,fd00:0:0:1::/64")),
             ("10.9.8.7/24", &[], Some("10.9.8.0/24")),
         ] {
-            let found = network.parse::<PodNetwork>().unwrap().free_range(taken);
+            let found = network.parse::<PodNetwork>().unwrap().free_ranges(taken).map(|ranges| ranges.join(","));
             assert_eq!(found.as_deref(), expected, "{network} {taken:?}");
         }
     }

@@ -35,6 +35,11 @@ pub struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
+        match (is_set(object, "/spec/podCIDR"), items(object, "/spec/podCIDRs").first().cloned()) {
+            (true, None) => object["spec"]["podCIDRs"] = json!([object["spec"]["podCIDR"]]),
+            (false, Some(first)) => object["spec"]["podCIDR"] = first,
+            _ => {}
+        }
         let Some(status) = object.get_mut("status").filter(|status| status.is_object()) else { return };
         if !is_set(status, "/allocatable")
             && let Some(capacity) = status.get("capacity").cloned()
@@ -98,14 +103,15 @@ impl Strategy for Node {
         ranges: &Ranges,
         _ctx: &Context,
     ) -> Result<(), ApiError> {
-        let taken: Vec<&str> = existing.iter().map(|node| text(node, "/spec/podCIDR")).collect();
+        let listed = existing.iter().flat_map(|node| items(node, "/spec/podCIDRs")).filter_map(Value::as_str);
+        let taken: Vec<&str> = existing.iter().map(|node| text(node, "/spec/podCIDR")).chain(listed).collect();
         // Without a range, the node still joins, and its agent reports what is missing.
-        let Some(range) = ranges.pods.and_then(|network| network.free_range(&taken)) else { return Ok(()) };
+        let Some(free) = ranges.pods.and_then(|network| network.free_ranges(&taken)) else { return Ok(()) };
         if object["spec"].is_null() {
             object["spec"] = json!({});
         }
-        json_fields::set(object, "/spec", "podCIDRs", json!([range]));
-        json_fields::set(object, "/spec", "podCIDR", range);
+        json_fields::set(object, "/spec", "podCIDRs", json!(free));
+        json_fields::set(object, "/spec", "podCIDR", json!(free[0]));
         Ok(())
     }
 

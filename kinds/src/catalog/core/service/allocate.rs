@@ -4,14 +4,15 @@
 //! search starts at a position derived from the uid, so a freed value is rarely reused at once.
 
 use std::collections::HashSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use kontiki_rules::network::Network;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use super::{needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer, is_set, items, text};
-use crate::catalog::{Context, Ranges};
+use crate::catalog::{Context, Ranges, checks};
 
 /// Allocates missing addresses and ports, and rejects requested ones that are taken or out of range.
 pub fn allocate(service: &mut Value, existing: &[&Value], ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
@@ -20,7 +21,10 @@ pub fn allocate(service: &mut Value, existing: &[&Value], ranges: &Ranges, ctx: 
         existing.iter().copied().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid).collect();
     let mut errors = Vec::new();
     if needs_cluster_ip(&service["spec"]) {
-        cluster_ip(service, &others, ranges, ctx, &mut errors)?;
+        match networks(&service["spec"], ranges) {
+            Ok(networks) => cluster_ips(service, &others, &networks, ctx, &mut errors)?,
+            Err(refusals) => errors = refusals,
+        }
     }
     if needs_node_port(&service["spec"]) {
         node_ports(service, &others, ranges, ctx, &mut errors)?;
@@ -31,49 +35,88 @@ pub fn allocate(service: &mut Value, existing: &[&Value], ranges: &Ranges, ctx: 
     Err(ApiError::invalid("", "Service", text(service, "/metadata/name"), &errors))
 }
 
-fn cluster_ip(
+/// The networks in which the Service has an address, the primary one first.
+fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldError>> {
+    let (mut networks, mut errors) = (Vec::new(), Vec::new());
+    let policy = text(spec, "/ipFamilyPolicy");
+    let is_dual = policy.ends_with("DualStack");
+    let mut refuse_policy = |detail| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), detail));
+    if !is_dual && items(spec, "/clusterIPs").len() > 1 {
+        refuse_policy("must be 'RequireDualStack' or 'PreferDualStack' when multiple cluster IPs are specified");
+    } else if !is_dual && items(spec, "/ipFamilies").len() > 1 {
+        refuse_policy("must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified");
+    } else if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
+        refuse_policy("this cluster is not configured for dual-stack services");
+    }
+    for (index, family) in items(spec, "/ipFamilies").iter().enumerate() {
+        match ranges.services.iter().find(|network| family == network.family().name()) {
+            Some(network) => networks.push(network),
+            None => errors.push(FieldError::invalid(
+                format!("spec.ipFamilies[{index}]"),
+                family,
+                "not configured on this cluster",
+            )),
+        }
+    }
+    for network in ranges.services.iter() {
+        if networks.is_empty() || (is_dual && !networks.contains(&network)) {
+            networks.push(network);
+        }
+    }
+    if errors.is_empty() { Ok(networks) } else { Err(errors) }
+}
+
+fn cluster_ips(
     service: &mut Value,
     others: &[&Value],
-    ranges: &Ranges,
+    networks: &[Network],
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
-    let (base, prefix) = ranges.service_cidr;
-    let size = 1_u64 << (32 - u32::from(prefix.min(31)));
-    let network = u32::from(base) & u32::MAX.checked_shl(32_u32.saturating_sub(u32::from(prefix))).unwrap_or(0);
-    let used: HashSet<&str> = others.iter().map(|other| text(other, "/spec/clusterIP")).collect();
-    let wanted = text(&service["spec"], "/clusterIP").to_owned();
-    if wanted == "None" {
+    if networks.len() > 1 {
+        json_fields::set(
+            service,
+            "/spec",
+            "ipFamilies",
+            Value::from_iter(networks.iter().map(|network| network.family().name())),
+        );
+    }
+    if text(service, "/spec/clusterIP") == "None" {
         return Ok(());
     }
-    if !wanted.is_empty() {
-        let offset = wanted.parse::<Ipv4Addr>().ok().map(|ip| u64::from(u32::from(ip).wrapping_sub(network)));
-        let reason = if !offset.is_some_and(|offset| (1..size - 1).contains(&offset)) {
-            format!("the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {base}/{prefix}")
-        } else if used.contains(wanted.as_str()) {
+    let used: HashSet<IpAddr> = others.iter().flat_map(|other| cluster_ips_of(other)).collect();
+    let mut addresses = cluster_ips_of(service);
+    for (index, wanted) in addresses.iter().enumerate() {
+        let network = networks[index % networks.len()];
+        let reason = if !network.offset(*wanted).is_some_and(|offset| (1..network.size() - 1).contains(&offset)) {
+            format!("the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {network}")
+        } else if used.contains(wanted) {
             "provided IP is already allocated".to_owned()
         } else {
-            return Ok(());
+            continue;
         };
         let detail = format!("failed to allocate IP {wanted}: {reason}");
-        errors.push(FieldError::invalid("spec.clusterIPs", &json!([wanted]), &detail));
-        return Ok(());
+        errors.push(FieldError::invalid("spec.clusterIPs", &json!(addresses), &detail));
     }
-    // The low end of the range is used last, like upstream, because people choose static addresses from it.
-    let reserved = (size / 16).clamp(16, 256).min(size - 1);
-    let upper = probe(seed(&ctx.uid), reserved, size - 1);
-    let lower = 1..reserved;
-    let address = upper
-        .chain(lower)
-        .map(|offset| Ipv4Addr::from(network.wrapping_add(offset as u32)).to_string())
-        .find(|address| !used.contains(address.as_str()))
-        .ok_or_else(|| {
+    for network in networks.iter().skip(addresses.len()) {
+        let size = u64::try_from(network.size()).unwrap_or(u64::MAX);
+        // The low end of the range is used last, like upstream, because people choose static addresses from it.
+        let reserved = (size / 16).clamp(16, 256).min(size - 1);
+        let offsets = probe(seed(&ctx.uid), reserved, size - 1).chain(1..reserved);
+        let free = offsets.map(|offset| network.nth(offset.into())).find(|address| !used.contains(address));
+        addresses.push(free.ok_or_else(|| {
             let name = text(service, "/metadata/name");
             ApiError::internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full"))
-        })?;
-    json_fields::set(service, "/spec", "clusterIPs", json!([address]));
-    json_fields::set(service, "/spec", "clusterIP", address);
+        })?);
+    }
+    json_fields::set(service, "/spec", "clusterIPs", json!(addresses));
+    json_fields::set(service, "/spec", "clusterIP", json!(addresses[0]));
     Ok(())
+}
+
+fn cluster_ips_of(service: &Value) -> Vec<IpAddr> {
+    let secondary = checks::strings(service, "/spec/clusterIPs").into_iter().skip(1);
+    [text(service, "/spec/clusterIP")].into_iter().chain(secondary).filter_map(|text| text.parse().ok()).collect()
 }
 
 fn node_ports(
@@ -85,8 +128,11 @@ fn node_ports(
 ) -> Result<(), ApiError> {
     let mut used: HashSet<i64> = others.iter().flat_map(|other| node_ports_of(&other["spec"])).collect();
     let (first, last) = (i64::from(*ranges.node_ports.start()), i64::from(*ranges.node_ports.end()));
-    for (index, port) in items(&service["spec"], "/ports").iter().enumerate() {
-        let Some(number) = integer(port, "/nodePort").filter(|number| *number != 0) else { continue };
+    let ports = items(service, "/spec/ports").iter().enumerate();
+    let ports = ports.map(|(index, port)| (format!("spec.ports[{index}].nodePort"), integer(port, "/nodePort")));
+    let health_check = ("spec.healthCheckNodePort".to_owned(), integer(service, "/spec/healthCheckNodePort"));
+    for (path, number) in ports.chain([health_check]) {
+        let Some(number) = number.filter(|number| *number != 0) else { continue };
         let detail = if !(first..=last).contains(&number) {
             format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
         } else if used.contains(&number) {
@@ -94,28 +140,35 @@ fn node_ports(
         } else {
             continue;
         };
-        errors.push(FieldError::invalid(format!("spec.ports[{index}].nodePort"), &json!(number), &detail));
+        errors.push(FieldError::invalid(path, &json!(number), &detail));
     }
     used.extend(node_ports_of(&service["spec"]));
-    let skips =
-        text(&service["spec"], "/type") == "LoadBalancer" && service["spec"]["allocateLoadBalancerNodePorts"] == false;
-    if skips {
+    let mut free = probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !used.contains(&(*port as i64)));
+    let mut fill = |object: &mut Value, field: &str| {
+        if object[field].as_i64().unwrap_or(0) == 0 {
+            let number =
+                free.next().ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))?;
+            object[field] = number.into();
+        }
+        Ok(())
+    };
+    let spec = &mut service["spec"];
+    if has_health_port(spec) {
+        fill(spec, "healthCheckNodePort")?;
+    }
+    if spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] == false {
         return Ok(());
     }
-    let mut candidates = probe(seed(&ctx.uid), first as u64, last as u64 + 1);
-    for port in json_fields::items_mut(&mut service["spec"], "ports") {
-        if integer(port, "/nodePort").unwrap_or(0) != 0 {
-            continue;
-        }
-        let free = candidates.find(|number| !used.contains(&(*number as i64)));
-        let number = free.ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))?;
-        port["nodePort"] = number.into();
-    }
-    Ok(())
+    json_fields::items_mut(spec, "ports").into_iter().try_for_each(|port| fill(port, "nodePort"))
+}
+
+fn has_health_port(spec: &Value) -> bool {
+    spec["type"] == "LoadBalancer" && spec["externalTrafficPolicy"] == "Local"
 }
 
 fn node_ports_of(spec: &Value) -> impl Iterator<Item = i64> {
-    items(spec, "/ports").iter().filter_map(|port| integer(port, "/nodePort")).filter(|number| *number != 0)
+    let ports = items(spec, "/ports").iter().filter_map(|port| integer(port, "/nodePort"));
+    ports.chain(integer(spec, "/healthCheckNodePort")).filter(|number| *number != 0)
 }
 
 /// Iterates over `first..end` once, starting at a position that depends on the seed.
@@ -137,6 +190,13 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
             crate::catalog::json_fields::keep_field(new, old, field);
         }
     }
+    if new["ipFamilyPolicy"] == "SingleStack" && old["ipFamilyPolicy"] != "SingleStack" {
+        for field in ["clusterIPs", "ipFamilies"] {
+            new.get_mut(field).and_then(Value::as_array_mut).into_iter().for_each(|list| list.truncate(1));
+        }
+    } else if new["clusterIP"] == old["clusterIP"] && items(new, "/clusterIPs").len() == 1 {
+        json_fields::keep_field(new, old, "clusterIPs");
+    }
     if !needs_cluster_ip(new) && new.get("clusterIP") == old.get("clusterIP") {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy", "internalTrafficPolicy"] {
             json_fields::remove(new, field);
@@ -147,11 +207,13 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
         json_fields::remove(new, "externalTrafficPolicy");
     }
     let (is_balanced, was_balanced) = (text(new, "/type") == "LoadBalancer", text(old, "/type") == "LoadBalancer");
-    let has_health_port = is_balanced && new["externalTrafficPolicy"] == "Local";
+    if let Some(port) = integer(old, "/healthCheckNodePort").filter(|_| has_health_port(new)) {
+        json_fields::set_default_zero(new, "healthCheckNodePort", port);
+    }
     for (field, is_needed) in [
         ("allocateLoadBalancerNodePorts", is_balanced),
         ("loadBalancerClass", is_balanced),
-        ("healthCheckNodePort", has_health_port),
+        ("healthCheckNodePort", has_health_port(new)),
     ] {
         if was_balanced && !is_needed && new.get(field) == old.get(field) {
             json_fields::remove(new, field);
@@ -231,7 +293,7 @@ mod tests {
 
     #[test]
     fn the_whole_range_can_be_allocated() {
-        let ranges = Ranges { service_cidr: (Ipv4Addr::new(10, 96, 0, 0), 29), ..Ranges::default() };
+        let ranges = Ranges { services: "10.96.0.0/29".parse().unwrap(), ..Ranges::default() };
         let mut taken: Vec<Value> = Vec::new();
         for _ in 0..6 {
             let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
@@ -277,5 +339,26 @@ mod tests {
         new["type"] = "NodePort".into();
         keep_allocated(&mut new, &old);
         assert_eq!(new, object("{type: NodePort, externalTrafficPolicy: Local}"));
+    }
+
+    #[test]
+    fn the_policy_and_the_cluster_decide_about_address_families() {
+        let (single, dual) = ("10.96.0.0/16", "10.96.0.0/16,fd00::/112");
+        for (services, spec, expected) in [
+            (dual, "ipFamilies: [IPv6]", "fd00::6205"),
+            (dual, "ipFamilies: [IPv6], ipFamilyPolicy: PreferDualStack", "fd00::6205 10.96.98.5"),
+            (dual, "clusterIP: 10.96.0.9, ipFamilyPolicy: RequireDualStack", "10.96.0.9 fd00::6205"),
+            (dual, "ipFamilies: [IPv4, IPv6]", "when multiple IP families are specified"),
+            (single, "ipFamilyPolicy: PreferDualStack", "10.96.98.5"),
+            (single, "ipFamilyPolicy: RequireDualStack", "not configured for dual-stack services"),
+            (single, "ipFamilies: [IPv6]", "not configured on this cluster"),
+        ] {
+            let ranges = Ranges { services: services.parse().unwrap(), ..Ranges::default() };
+            let mut service = object(&format!("{{spec: {{type: ClusterIP, {spec}}}}}"));
+            match allocate(&mut service, &[], &ranges, &context()) {
+                Ok(()) => assert_eq!(checks::strings(&service, "/spec/clusterIPs").join(" "), expected),
+                Err(error) => assert!(error.message.ends_with(expected), "{spec}: {}", error.message),
+            }
+        }
     }
 }

@@ -47,7 +47,8 @@ impl Strategy for Service {
         if text(spec, "/type") != "ExternalName" {
             json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
             json_fields::set_default(spec, "ipFamilyPolicy", "SingleStack");
-            json_fields::set_default(spec, "ipFamilies", json!(["IPv4"]));
+            let is_ipv6 = ["/clusterIP", "/clusterIPs/0"].iter().any(|address| text(spec, address).contains(':'));
+            json_fields::set_default(spec, "ipFamilies", json!([if is_ipv6 { "IPv6" } else { "IPv4" }]));
         }
         if needs_node_port(spec) {
             json_fields::set_default_zero(spec, "externalTrafficPolicy", "Cluster");

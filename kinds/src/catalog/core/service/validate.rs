@@ -57,7 +57,7 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Services only have IPv4 addresses.
+/// Allocation checks which of them the cluster has.
 fn families(spec: &Value, errors: &mut Vec<FieldError>) {
     let families = checks::strings(spec, "/ipFamilies");
     let mut seen = HashSet::new();
@@ -65,18 +65,12 @@ fn families(spec: &Value, errors: &mut Vec<FieldError>) {
         let path = format!("spec.ipFamilies[{index}]");
         if !seen.insert(family) {
             errors.push(FieldError::duplicate(path, &json!(family)));
-        } else if *family == "IPv6" {
-            errors.push(FieldError::invalid(path, &json!(family), "not configured on this cluster"));
         } else {
             checks::one_of(family, &["IPv4", "IPv6"], path, errors);
         }
     }
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
     checks::optional_one_of(spec, "ipFamilyPolicy", &policies, "spec", errors);
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
-        let detail = "this cluster is not configured for dual-stack services";
-        errors.push(FieldError::invalid("spec.ipFamilyPolicy", &spec["ipFamilyPolicy"], detail));
-    }
 }
 
 /// Validates what only load balancers have.
@@ -225,6 +219,12 @@ fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
     if needs_cluster_ip(spec) && is_invalid(address) {
         errors.push(FieldError::invalid("spec.clusterIPs[0]", &json!(address), IP_RULE));
     }
+    match checks::strings(spec, "/clusterIPs")[..] {
+        [] | [_] => {}
+        [_, second] if second.parse::<IpAddr>().is_ok() => {}
+        [_, second] => errors.push(FieldError::invalid("spec.clusterIPs[1]", &json!(second), IP_RULE)),
+        _ => errors.push(FieldError::invalid("spec.clusterIPs", &spec["clusterIPs"], "may only hold up to 2 values")),
+    }
 }
 
 /// The cluster IP is immutable while the type needs one.
@@ -233,6 +233,9 @@ pub(super) fn service_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let (new_ip, old_ip) = (text(new, "/clusterIP"), text(old, "/clusterIP"));
     if needs_cluster_ip(new) && needs_cluster_ip(old) && !old_ip.is_empty() && new_ip != old_ip {
         return vec![FieldError::invalid("spec.clusterIPs[0]", &json!([new_ip]), "may not change once set")];
+    }
+    if items(new, "/clusterIPs").iter().zip(items(old, "/clusterIPs")).skip(1).any(|(new, old)| new != old) {
+        return vec![FieldError::invalid("spec.clusterIPs[1]", &new["clusterIPs"], "may not change once set")];
     }
     Vec::new()
 }
@@ -287,9 +290,7 @@ mod tests {
         expect![[r#"
             spec.ports[0].appProtocol: Invalid value: "-a": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')
             spec.ipFamilies[1]: Duplicate value: "IPv4"
-            spec.ipFamilies[2]: Invalid value: "IPv6": not configured on this cluster
             spec.ipFamilies[3]: Unsupported value: "IPX": supported values: "IPv4", "IPv6"
-            spec.ipFamilyPolicy: Invalid value: "RequireDualStack": this cluster is not configured for dual-stack services
             spec.LoadBalancerSourceRanges: Forbidden: may only be used when `type` is 'LoadBalancer'
             spec.loadBalancerClass: Forbidden: may only be used when `type` is 'LoadBalancer'
             spec.allocateLoadBalancerNodePorts: Forbidden: may only be used when `type` is 'LoadBalancer'
