@@ -61,11 +61,18 @@ pub struct Arguments {
     /// Do not serve Ingresses on this node.
     #[arg(long)]
     no_ingress: bool,
-    /// How pods reach those of other machines. `auto` sends packets directly to machines on the same link, and wraps those
-    /// to others in VXLAN; `vxlan` wraps all; `routes` leaves other links to the routers; `none` leaves everything to
-    /// another program. The same for all nodes.
-    #[arg(long, default_value = "auto", value_name = "auto|routes|vxlan|none")]
+    /// How pods reach those of other machines; the same for all nodes. `auto` sends packets directly to machines on the same
+    /// link, and to others by WireGuard, or by VXLAN where a kernel lacks it. `vxlan` and `wireguard` are used for all
+    /// machines. `routes` leaves other links to the routers, `none` all routes to another program, and `cni` the whole pod
+    /// network to CNI plugins.
+    #[arg(long, default_value = "auto", value_name = "auto|routes|vxlan|wireguard|none|cni")]
     network: Mode,
+    /// With --network cni: directory of the network configuration.
+    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
+    cni_conf_dir: PathBuf,
+    /// With --network cni: directory of the plugins.
+    #[arg(long, value_name = "DIR", default_value = "/opt/cni/bin")]
+    cni_bin_dir: PathBuf,
     /// Evict pods while the node has less available than this, in the kubelet's syntax.
     #[arg(long, value_name = "SIGNAL<AMOUNT,…", default_value = threshold::DEFAULT)]
     eviction_hard: Thresholds,
@@ -162,6 +169,8 @@ impl Arguments {
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
         config.network = self.network;
+        config.cni.config_dir.clone_from(&self.cni_conf_dir);
+        config.cni.bin_dir.clone_from(&self.cni_bin_dir);
         config.eviction_hard.clone_from(&self.eviction_hard);
         config.lease_renew_interval = Duration::try_from_secs_f64(self.lease_renew).context("--lease-renew")?;
         Ok(config)

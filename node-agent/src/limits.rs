@@ -128,6 +128,10 @@ pub const MEASURED_DEPTH_MAX: usize = 128;
 pub const SERVICE_EVENTS_AT_ONCE: usize = 1024;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
+/// Connections to one `healthCheckNodePort`. Further ones wait.
+pub const HEALTH_CHECKS_AT_ONCE: usize = 32;
+/// Such a connection is closed after this time.
+pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Changes of network policies and pods that are written to the kernel at once. Further ones follow in another transaction.
 pub const POLICY_EVENTS_AT_ONCE: usize = 1024;

@@ -10,11 +10,12 @@ mod machine;
 mod support;
 
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
+use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use kontiki_node_agent::io::echo::answers;
 use kontiki_node_agent::pod_network::routes::Mode;
+use kontiki_rules::network::octets;
 use machine::{Machine, PORT, Site};
 
 /// For what should work.
@@ -36,13 +37,21 @@ fn talk(connection: &mut TcpStream) {
 }
 
 fn connect(from: &Machine, to: &Machine) -> std::io::Result<TcpStream> {
-    let address = (to.pod, PORT).into();
+    connect_to(from, to.pod)
+}
+
+fn connect_to(from: &Machine, address: IpAddr) -> std::io::Result<TcpStream> {
+    let address = (address, PORT).into();
     from.inside_pod(move || {
         let mut connection = TcpStream::connect_timeout(&address, PATIENCE.min(IMPATIENCE * 5))?;
-        let mut client = [0; 4];
+        let mut client = [0_u8; 16];
         connection.set_read_timeout(Some(PATIENCE))?;
         connection.read_exact(&mut client)?;
-        assert_eq!(IpAddr::from(client), connection.local_addr()?.ip(), "the client's address has changed");
+        assert_eq!(
+            IpAddr::from(client).to_canonical(),
+            connection.local_addr()?.ip(),
+            "the client's address has changed"
+        );
         Ok(connection)
     })
 }
@@ -54,6 +63,7 @@ fn pods_reach_each_other_directly_and_through_tunnels() {
     for (from, to) in site.pairs() {
         let mut connection = connect(from, to).unwrap_or_else(|error| panic!("{} to {}: {error}", from.name, to.name));
         talk(&mut connection);
+        talk(&mut connect_to(from, to.pod_ipv6).unwrap());
         assert_eq!(from.routes().contains(&format!("{} via {}", to.range, to.address)), from.link == to.link);
     }
 }
@@ -84,8 +94,8 @@ fn routes_to_a_node_disappear_with_it() {
     assert!(first.interfaces().contains("-vx"));
     site.route(first, &[second]);
     assert!(first.routes().contains(&second.range.to_string()) && !first.routes().contains(&third.range.to_string()));
-    assert!(!first.interfaces().contains("-vx"), "no other node needs tunnels");
     site.route(first, &[]);
+    assert!(!first.interfaces().contains("-vx"), "no other node needs tunnels");
     assert_eq!(first.routes(), empty);
     assert!(connect(first, second).is_err());
 }
@@ -101,11 +111,31 @@ fn tunnels_work_on_a_shared_link_as_well() {
 }
 
 #[test]
+fn wireguard_carries_both_families_and_forgets_removed_nodes() {
+    let site = Site::build(Mode::WireGuard);
+    let [first, second, third] = &site.machines;
+    if let Err(error) = first.wireguard_key() {
+        assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "{error}");
+        return eprintln!("this kernel has no WireGuard; `cargo xtask vm-test` runs this test");
+    }
+    site.route_all();
+    assert!(first.routes().contains(&format!("{} dev kontiki0-wg", second.range)), "{}", first.routes());
+    let mut open = connect(first, second).unwrap();
+    talk(&mut connect_to(third, first.pod_ipv6).unwrap());
+    site.route(first, &[second]);
+    talk(&mut open);
+    let victim = first.inside_pod(|| UdpSocket::bind(("0.0.0.0", 53)).unwrap());
+    victim.set_read_timeout(Some(IMPATIENCE)).unwrap();
+    third.inside_pod(|| UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"!", (first.pod, 53)).unwrap());
+    assert!(victim.recv(&mut [0]).is_err(), "a removed node still has access");
+}
+
+#[test]
 fn a_link_that_drops_packets_of_pods_is_noticed() {
     let site = Site::build(Mode::Auto);
     site.route_all();
     let [first, second, _] = &site.machines;
-    let reaches = |from: Ipv4Addr, to: Ipv4Addr| first.inside(|| answers(from, to, IMPATIENCE).unwrap());
+    let reaches = |from: IpAddr, to: IpAddr| first.inside(|| answers(from, to, IMPATIENCE).unwrap());
     assert!(reaches(first.range.gateway(), second.range.gateway()));
     second.drop_from(first.range);
     assert!(!reaches(first.range.gateway(), second.range.gateway()));
@@ -135,11 +165,11 @@ fn pods_cannot_forge_packets_of_others() {
 }
 
 /// A datagram from `source` to the machine's pod, as it arrives through a tunnel.
-fn wrapped(to: &Machine, source: Ipv4Addr) -> Vec<u8> {
-    let [a, b, c, d] = to.range.first().octets();
+fn wrapped(to: &Machine, source: IpAddr) -> Vec<u8> {
+    let [a, b, c, d] = octets(to.range.first()).try_into().unwrap();
     let mut packet = vec![8, 0, 0, 0, a, b, c, 0];
     packet.extend([0x02, 0x6b, a, b, c, d, 2, 0, 0, 0, 0, 1, 8, 0]);
-    let mut header = [&[0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0, 0][..], &source.octets(), &to.pod.octets()].concat();
+    let mut header = [&[0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0, 0][..], &octets(source), &octets(to.pod)].concat();
     let sum: u32 = header.chunks(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
     let checksum = !u16::try_from((sum & 0xffff) + (sum >> 16)).unwrap();
     header[10..12].copy_from_slice(&checksum.to_be_bytes());

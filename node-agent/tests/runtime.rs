@@ -261,7 +261,7 @@ fn containers_survive_the_agent_and_exits_are_redelivered() {
         assert_eq!(recovered.len(), 1);
         assert!(!recovered[0].lost && recovered[0].plan == sandbox("p10"));
         assert!(matches!(recovered[0].containers[0].state, ContainerState::Running(_)));
-        runtime.set_pod_cidr(&pod_cidr).await.unwrap();
+        runtime.set_pod_cidr(pod_cidr.parse().unwrap()).await.unwrap();
         let other = runtime.create_sandbox(sandbox("p11")).await.unwrap();
         assert_ne!(other.ip, recovered[0].sandbox.ip);
         std::fs::write(go.join("now"), "").unwrap();

@@ -13,6 +13,7 @@ use super::AgentError;
 use crate::eviction::threshold::Thresholds;
 use crate::limits::PODS_MAX_DEFAULT;
 use crate::pod_network::routes::Mode;
+use crate::runtime::Cni;
 
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -34,6 +35,8 @@ pub struct AgentConfig {
     pub bridge: String,
     /// How the pods of other nodes are reached.
     pub network: Mode,
+    /// For [`Mode::Cni`].
+    pub cni: Cni,
     /// The servers of cluster DNS, instead of the address of its Service.
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
@@ -81,6 +84,7 @@ impl AgentConfig {
             address: IpAddr::from([127, 0, 0, 1]),
             bridge: "kontiki0".to_owned(),
             network: Mode::default(),
+            cni: Cni { config_dir: "/etc/cni/net.d".into(), bin_dir: "/opt/cni/bin".into() },
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             ingress_http: None,

@@ -48,8 +48,9 @@ use crate::io::{api::KubeApi, failover, machine, recorder};
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
 use crate::pod::machine::{Note, Restored, RestoredContainer, RestoredState};
 use crate::pod::name_resolution::NodeNames;
-use crate::pod_network::Network;
-use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
+use crate::pod_network::routes::Mode;
+use crate::pod_network::{Family, Networks};
+use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError, ServiceRules};
 use crate::services::routes::NodeView;
 use context::Context;
 use eviction::Evictor;
@@ -110,6 +111,7 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig {
         run_dir: config.run_dir.clone(),
         cgroup_parent: config.cgroup_parent.clone(),
         bridge: config.bridge.clone(),
+        cni: (config.network == Mode::Cni).then(|| config.cni.clone()),
         shim_command: config.shim_command.clone(),
     }
 }
@@ -182,7 +184,7 @@ impl Agent {
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
                 let (dns, view) = self.listen_for_dns().await;
-                let router = Router::new(view, &config.bridge);
+                let router = Router::new(view, self.service_rules(range));
                 let pods = pods::Pods::new(context, restored, evictions, pressures_now).run(
                     self.client.clone(),
                     &config.node_name,
@@ -194,7 +196,7 @@ impl Agent {
                     }
                 };
                 let routes = async {
-                    if let Some(range) = range {
+                    if let Some(range) = range.filter(|_| config.network != Mode::Cni) {
                         pod_network::follow(self.client.clone(), config, &node, range, &network).await;
                     }
                 };
@@ -207,6 +209,13 @@ impl Agent {
         };
         tokio::join!(work, recording, server.serve(), usage.keep_sampling());
         Ok(())
+    }
+
+    fn service_rules(&self, ranges: Option<Networks>) -> ServiceRules {
+        let families: &[Family] =
+            if ranges.is_some_and(|ranges| ranges.ipv6.is_some()) { &Family::BOTH } else { &[Family::V4] };
+        let rules = ServiceRules::new(&self.config.bridge, families);
+        if self.config.network == Mode::Cni { rules.for_any_interface() } else { rules }
     }
 
     fn names(&self) -> NodeNames {
@@ -234,10 +243,14 @@ impl Agent {
     }
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.
-    async fn set_up_network(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> Option<Network> {
+    async fn set_up_network(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> Option<Networks> {
         let range = self.await_range(node, outcome).await;
-        match self.runtime.set_pod_cidr(&range).await {
-            Ok(()) => Network::parse_range(&range),
+        let set_up = async {
+            let ranges = range.parse().map_err(|why| RuntimeError::InvalidPlan(format!("spec.podCIDRs: {why}")))?;
+            self.runtime.set_pod_cidr(ranges).await.map(|()| ranges)
+        };
+        match set_up.await {
+            Ok(ranges) => Some(ranges),
             Err(error) => {
                 tracing::error!(%error, range, "cannot set up the pod network");
                 outcome.send_replace(Some(Err(error.to_string())));
@@ -273,7 +286,7 @@ impl Agent {
 }
 
 fn assigned_range(node: &Node) -> Option<String> {
-    node.spec.as_ref()?.pod_cidr.clone().filter(|range| !range.is_empty())
+    Some(node.spec.as_ref()?.pod_cidrs.as_ref()?.join(",")).filter(|range| !range.is_empty())
 }
 
 /// Converts a recovered pod for [`crate::pod::machine::Machine::restore`].
@@ -294,7 +307,7 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
         }
     });
     let restored = Restored {
-        sandbox_ips: (!pod.lost).then(|| pod.sandbox.ip.map(|ip| ip.to_string()).into_iter().collect()),
+        sandbox_ips: (!pod.lost).then(|| pod.sandbox.ips().iter().map(ToString::to_string).collect()),
         is_sandbox_lost: pod.lost,
         containers: containers.collect(),
         log_attempts: Default::default(),

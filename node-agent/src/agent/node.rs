@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus,
@@ -20,15 +22,15 @@ use tokio::sync::watch;
 
 use super::api_backoff::retry;
 use super::config::AgentConfig;
-use super::pod_network::{Outcome, has_bad_link, published_link};
+use super::pod_network::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::eviction::pressure::{Pressure, Texts};
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
 use crate::pod::resources::Allocatable;
-use crate::pod_network::LINK;
 use crate::pod_network::routes::Mode;
+use crate::pod_network::{LINK, WIREGUARD_KEY};
 
 /// The resources available to pods, as detected or overridden.
 pub fn allocatable(config: &AgentConfig) -> Allocatable {
@@ -76,7 +78,9 @@ impl NodeReporter {
         let name = &self.config.node_name;
         let directory = Files::new(self.config.data_dir.clone(), self.config.run_dir.clone()).persistent_dir();
         let link = published_link(&self.config).map(|link| link.to_string());
-        let annotations = [(VOLUME_DIRECTORY, Some(directory.display().to_string())), (LINK, link)];
+        let key = wireguard_key(&self.config).map(|key| STANDARD.encode(key));
+        let annotations =
+            [(VOLUME_DIRECTORY, Some(directory.display().to_string())), (LINK, link), (WIREGUARD_KEY, key)];
         let mut annotations = BTreeMap::from(annotations);
         let present = annotations.iter().filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
         let metadata = ObjectMeta {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
@@ -23,8 +23,8 @@ use crate::limits::{
 };
 use crate::pod_network::link::Link;
 use crate::pod_network::objects::{Location, Node};
-use crate::pod_network::routes::{self, Hop, Mode, OwnNode, Routes, routes};
-use crate::pod_network::{LINK, Network};
+use crate::pod_network::routes::{self, Hop, Mode, OwnNode, PublicKey, Routes, routes};
+use crate::pod_network::{LINK, Network, Networks};
 use crate::runtime::{Links, PodRoutes};
 
 /// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
@@ -39,7 +39,7 @@ pub async fn follow(
     client: Client,
     config: &AgentConfig,
     own: &v1::Node,
-    pods: Network,
+    pods: Networks,
     outcome: &watch::Sender<Outcome>,
 ) {
     let watched = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
@@ -100,7 +100,8 @@ fn apply(event: Event<Node>, nodes: &mut Option<Nodes>, listed: &mut Nodes) {
 struct Keeper {
     mode: Mode,
     address: IpAddr,
-    pods: Network,
+    pods: Networks,
+    key: Option<PublicKey>,
     kernel: Arc<Mutex<PodRoutes>>,
     link: Link,
     written: Routes,
@@ -108,14 +109,23 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn new(config: &AgentConfig, own: &v1::Node, pods: Network) -> Self {
+    fn new(config: &AgentConfig, own: &v1::Node, pods: Networks) -> Self {
         let link = match config.network {
             Mode::Auto if has_bad_link(own) => Link::DropsPods,
             Mode::Auto => Link::Untested { silences: 0 },
-            Mode::Routes | Mode::Vxlan | Mode::None => Link::CarriesPods,
+            Mode::Routes | Mode::Vxlan | Mode::WireGuard | Mode::None | Mode::Cni => Link::CarriesPods,
         };
         let kernel = Arc::new(Mutex::new(PodRoutes::new(&config.bridge)));
-        Self { mode: config.network, address: config.address, pods, kernel, link, written: Routes::default(), tests: 0 }
+        Self {
+            mode: config.network,
+            address: config.address,
+            pods,
+            key: wireguard_key(config),
+            kernel,
+            link,
+            written: Routes::default(),
+            tests: 0,
+        }
     }
 
     fn interval(&self) -> std::time::Duration {
@@ -132,14 +142,17 @@ impl Keeper {
 
     async fn write(&mut self, nodes: &Nodes, outcome: &watch::Sender<Outcome>) {
         let (mode, address, pods, kernel) = (self.mode, self.address, self.pods, self.kernel.clone());
-        let has_link = self.link != Link::DropsPods;
+        let (has_link, key) = (self.link != Link::DropsPods, self.key);
         let others: Vec<routes::Node> = nodes.values().map(|location| location.node.clone()).collect();
         let write = move || {
             let links = Links::read()?;
-            let IpAddr::V4(address) = address else {
-                return Err(io::Error::other("pods have IPv4 addresses, but this node has an IPv6 one"));
-            };
-            let node = routes::Node { address, pods, link: own_link(mode, &links, address).filter(|_| has_link) };
+            if address.is_ipv6() {
+                return Err(io::Error::other("the node needs an IPv4 address: set --address"));
+            }
+            if mode == Mode::WireGuard && key.is_none() {
+                return Err(io::Error::other("the kernel has no WireGuard, or UDP port 51820 is in use"));
+            }
+            let node = routes::Node { address, pods, key, link: own_link(mode, &links, address).filter(|_| has_link) };
             let own = OwnNode { mode, node, addresses: links.addresses() };
             let wanted = routes(&own, &others);
             kernel.lock().replace(&own, &wanted).map(|()| wanted)
@@ -163,9 +176,9 @@ impl Keeper {
         let untested @ Link::Untested { .. } = self.link else { return false };
         let neighbours: Vec<Network> = self.neighbours().collect();
         let Some(range) = neighbours.get(self.tests % neighbours.len().max(1)).copied() else { return false };
-        let Some(location) = nodes.values().find(|location| location.node.pods == range) else { return false };
+        let Some(location) = nodes.values().find(|location| location.node.pods.ipv4 == range) else { return false };
         self.tests += 1;
-        let (own, agent) = (self.pods.gateway(), (location.node.address, location.agent));
+        let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, location.agent));
         let test = move || {
             let pods_answer = echo::answers(own, range.gateway(), LINK_TEST_TIMEOUT)?;
             let agent_answers = || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
@@ -180,15 +193,22 @@ impl Keeper {
 }
 
 /// The network of the link on which this node accepts packets for its pods.
-fn own_link(mode: Mode, links: &Links, address: Ipv4Addr) -> Option<Network> {
-    links.network_of(address).filter(|_| mode != Mode::Vxlan)
+fn own_link(mode: Mode, links: &Links, address: IpAddr) -> Option<Network> {
+    links.network_of(address).filter(|_| !matches!(mode, Mode::Vxlan | Mode::WireGuard))
 }
 
 /// What other nodes have to know about this one.
 pub fn published_link(config: &AgentConfig) -> Option<Network> {
-    let IpAddr::V4(address) = config.address else { return None };
     let links = Links::read().inspect_err(|error| tracing::warn!(%error, "cannot read the machine's addresses"));
-    own_link(config.network, &links.ok()?, address)
+    own_link(config.network, &links.ok()?, config.address)
+}
+
+/// The node's public key, if it is to use WireGuard and can.
+pub fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
+    let is_wanted =
+        config.network == Mode::WireGuard || (config.network == Mode::Auto && !config.address.is_loopback());
+    let key = is_wanted.then(|| PodRoutes::new(&config.bridge).wireguard_key())?;
+    key.inspect_err(|error| tracing::debug!(%error, "cannot use WireGuard")).ok()
 }
 
 /// Whether an earlier test has found that the link drops packets of pods.

@@ -1,6 +1,7 @@
 //! Tells those who keep the kernel's rules about the pods of this node.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -17,7 +18,7 @@ pub type Secured = oneshot::Sender<Result<(), String>>;
 /// What happens to a pod of this node, for [`policies`](super::policies).
 pub enum OwnPod {
     /// It has an address from now on. The answer follows when the rules for it are in force.
-    Connected { pod: Arc<Pod>, address: Ipv4Addr, secured: Option<Secured> },
+    Connected { pod: Arc<Pod>, addresses: Vec<IpAddr>, secured: Option<Secured> },
     /// Its labels may have changed.
     Updated(Arc<Pod>),
     /// By uid.
@@ -41,18 +42,18 @@ impl PodRules {
     }
 
     /// Waits until the rules for a new pod are in force.
-    pub async fn connect(&self, pod: Arc<Pod>, address: Ipv4Addr) -> Result<(), String> {
+    pub async fn connect(&self, pod: Arc<Pod>, addresses: Vec<IpAddr>) -> Result<(), String> {
         let (secured, answer) = oneshot::channel();
-        self.tell(OwnPod::Connected { pod: pod.clone(), address, secured: Some(secured) }).await;
+        self.tell(OwnPod::Connected { pod: pod.clone(), addresses: addresses.clone(), secured: Some(secured) }).await;
         answer.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))?;
-        self.open_ports(&pod, address).await;
+        self.open_ports(&pod, &addresses).await;
         Ok(())
     }
 
     /// The same for a pod that an earlier agent has started.
-    pub async fn reconnect(&self, pod: Arc<Pod>, address: Ipv4Addr) {
-        self.open_ports(&pod, address).await;
-        self.tell(OwnPod::Connected { pod, address, secured: None }).await;
+    pub async fn reconnect(&self, pod: Arc<Pod>, addresses: Vec<IpAddr>) {
+        self.open_ports(&pod, &addresses).await;
+        self.tell(OwnPod::Connected { pod, addresses, secured: None }).await;
     }
 
     pub async fn disconnect(&self, uid: &str) {
@@ -65,8 +66,8 @@ impl PodRules {
         let _ = self.policies.send(change).await;
     }
 
-    async fn open_ports(&self, pod: &Pod, address: Ipv4Addr) {
-        let routes = host_ports(pod, address);
+    async fn open_ports(&self, pod: &Pod, addresses: &[IpAddr]) {
+        let routes: BTreeMap<_, _> = addresses.iter().flat_map(|address| host_ports(pod, *address)).collect();
         if !routes.is_empty() {
             let _ = self.services.send(vec![(owner(&pod.uid().unwrap_or_default()), routes)]).await;
         }

@@ -124,8 +124,8 @@ impl Pods {
             return;
         }
         let ips = self.restored.get(&uid).and_then(|restored| restored.sandbox_ips.as_ref());
-        if let Some(address) = ips.and_then(|ips| ips.first()?.parse().ok()) {
-            self.context.pod_rules.reconnect(pod.clone(), address).await;
+        if let Some(ips) = ips.filter(|ips| !ips.is_empty()) {
+            self.context.pod_rules.reconnect(pod.clone(), ips.iter().filter_map(|ip| ip.parse().ok()).collect()).await;
         }
         let is_new =
             pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(&uid);

@@ -192,15 +192,15 @@ impl State {
 
     fn apply_own(&mut self, change: OwnPod) {
         match change {
-            OwnPod::Connected { pod, address, secured } => {
+            OwnPod::Connected { pod, addresses, secured } => {
                 let uid = pod.uid().unwrap_or_default();
-                self.table.set_pod(&uid, objects::Pod::with_address(&pod, address), true);
+                self.table.set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
                 self.waiting.extend(secured.map(|secured| (uid, secured)));
             }
             OwnPod::Updated(pod) => {
                 let uid = pod.uid().unwrap_or_default();
-                if let Some(address) = self.table.own_address(&uid) {
-                    self.table.set_pod(&uid, objects::Pod::with_address(&pod, address), true);
+                if let Some(addresses) = self.table.own_addresses(&uid) {
+                    self.table.set_pod(&uid, objects::Pod::with_addresses(&pod, addresses), true);
                 }
             }
             OwnPod::Disconnected(uid) => self.table.remove_pod(&uid),

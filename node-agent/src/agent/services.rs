@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _};
@@ -12,15 +13,17 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, ResourceExt as _};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::api_backoff::ApiBackoff;
+use crate::io::health_ports::HealthPorts;
 use crate::io::node_ports::NodePorts;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY, WATCH_TIMEOUT_S};
-use crate::runtime::ServiceRules;
-use crate::services::objects::Objects;
+use crate::runtime::{ServiceRules, announce};
+use crate::services::objects::{Entry, Objects};
 use crate::services::routes::{NodeView, Route, routes};
 use crate::services::table::Table;
-use crate::services::{Frontend, ServiceName};
+use crate::services::{Frontend, ServiceName, load_balancer};
 
 /// The cluster's Services, shared by all who need them.
 #[derive(Debug, Default)]
@@ -123,6 +126,7 @@ impl Services {
                 self.read(|objects| changed.extend(objects.iter().map(|(name, _)| name.clone())));
             }
             let listed = *self.listed.borrow();
+            self.read(|objects| changed.iter().for_each(|name| router.update_load_balancer(name, objects.get(name))));
             let mut routes = self.read(|objects| router.routes(objects, changed));
             routes.extend(host_ports);
             // An incomplete table would cut connections that the rules of an earlier agent still serve.
@@ -140,14 +144,36 @@ pub struct Router {
     table: Table,
     rules: Arc<Mutex<ServiceRules>>,
     ports: NodePorts,
+    health_ports: HealthPorts,
+    /// Addresses of load balancers for which this node answers ARP.
+    announced: BTreeMap<ServiceName, (IpAddr, AbortOnDropHandle<()>)>,
     /// Whether the kernel has what `table` says.
     is_current: bool,
 }
 
 impl Router {
-    pub fn new(node: NodeView, bridge: &str) -> Self {
-        let rules = Arc::new(Mutex::new(ServiceRules::new(bridge)));
-        Self { node, table: Table::default(), rules, ports: NodePorts::default(), is_current: false }
+    pub fn new(node: NodeView, rules: ServiceRules) -> Self {
+        let rules = Arc::new(Mutex::new(rules));
+        Self {
+            node,
+            table: Table::default(),
+            rules,
+            ports: NodePorts::default(),
+            health_ports: HealthPorts::default(),
+            announced: BTreeMap::new(),
+            is_current: false,
+        }
+    }
+
+    fn update_load_balancer(&mut self, name: &ServiceName, entry: Option<&Entry>) {
+        self.health_ports.set(name, entry.and_then(|entry| load_balancer::health(entry, &self.node.name)));
+        let old = self.announced.remove(name);
+        if let Some(address) =
+            entry.and_then(|entry| load_balancer::announced(entry.service.as_ref()?, &self.node.name))
+        {
+            let start = || (address, AbortOnDropHandle::new(tokio::spawn(keep_announcing(address))));
+            self.announced.insert(name.clone(), old.filter(|(old, _)| *old == address).unwrap_or_else(start));
+        }
     }
 
     fn routes(&self, objects: &Objects, changed: BTreeSet<ServiceName>) -> Routes {
@@ -175,5 +201,13 @@ impl Router {
             tracing::warn!(%error, "cannot change the rules of Services, retrying");
         }
         self.is_current = written.is_ok();
+    }
+}
+
+async fn keep_announcing(address: IpAddr) {
+    loop {
+        let Err(error) = announce(address).await;
+        tracing::warn!(%error, %address, "cannot answer ARP for a load balancer, retrying");
+        tokio::time::sleep(SERVICE_RULES_RETRY).await;
     }
 }

@@ -184,6 +184,7 @@ impl Containers for Fakes {
         Ok(Sandbox {
             pod_uid: plan.pod_uid,
             ip: Some([10, 1, 0, 2].into()),
+            second_ip: None,
             shim_pid: 1,
             created_at: SystemTime::now(),
         })

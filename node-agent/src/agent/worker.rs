@@ -5,7 +5,6 @@
 //! the runtime only after the API has it, and a sandbox is removed only after its exits are acknowledged.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -437,18 +436,19 @@ async fn create_sandbox(context: Arc<Context>, pod: Arc<Pod>) -> Input {
             Err(error) => return Input::SandboxFailed { message: format!("cannot confirm the pod: {error}") },
         }
     }
-    let address = match context.containers.create_sandbox(plan).await {
-        Ok(sandbox) => sandbox.ip,
+    let addresses = match context.containers.create_sandbox(plan).await {
+        Ok(sandbox) => sandbox.ips(),
         Err(error) => return Input::SandboxFailed { message: error.to_string() },
     };
+    if addresses.is_empty() {
+        return Input::SandboxReady { ips: context.host_ips.clone() };
+    }
     // Before any container can send or receive a packet.
-    if let Some(IpAddr::V4(address)) = address
-        && let Err(message) = context.pod_rules.connect(pod.clone(), address).await
-    {
+    if let Err(message) = context.pod_rules.connect(pod.clone(), addresses.clone()).await {
         remove_sandbox(&context, &pod.uid().unwrap_or_default()).await;
         return Input::SandboxFailed { message };
     }
-    Input::SandboxReady { ips: address.map_or_else(|| context.host_ips.clone(), |ip| vec![ip.to_string()]) }
+    Input::SandboxReady { ips: addresses.iter().map(ToString::to_string).collect() }
 }
 
 async fn remove_sandbox(context: &Context, uid: &str) {

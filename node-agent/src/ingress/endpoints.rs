@@ -1,7 +1,7 @@
 //! The pods behind a backend.
 
 use std::hash::{DefaultHasher, Hasher as _};
-use std::net::{IpAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::ServicePort;
 
@@ -20,7 +20,7 @@ pub enum Protocol {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoints {
     /// In the order in which they are tried.
-    pub addresses: Vec<SocketAddrV4>,
+    pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
 }
 
@@ -39,8 +39,8 @@ pub fn endpoints(objects: &Objects, backend: &Backend, client: IpAddr, random: u
         return Err("the Service has no such port");
     };
     let backends = ready_backends(name, port, entry.slices.values());
-    let mut addresses: Vec<SocketAddrV4> =
-        backends.into_iter().map(|backend| SocketAddrV4::new(backend.address, backend.port)).collect();
+    let mut addresses: Vec<SocketAddr> =
+        backends.into_iter().map(|backend| SocketAddr::new(backend.address, backend.port)).collect();
     if addresses.is_empty() {
         return Err("the Service has no ready endpoint");
     }
@@ -107,7 +107,7 @@ mod tests {
     fn backends_are_found_by_the_number_and_name_of_their_port() {
         let objects = objects("None", &[2]);
         let one =
-            |port, protocol| Ok(Endpoints { addresses: vec![SocketAddrV4::new([10, 0, 0, 2].into(), port)], protocol });
+            |port, protocol| Ok(Endpoints { addresses: vec![SocketAddr::new([10, 0, 0, 2].into(), port)], protocol });
         let name = |name: &str| Port::Name(name.to_owned());
         for (service, port, expected) in [
             ("web", Port::Number(80), one(8080, Protocol::Http1)),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     /// How often each endpoint comes first.
-    fn shares(objects: &Objects) -> BTreeMap<SocketAddrV4, usize> {
+    fn shares(objects: &Objects) -> BTreeMap<SocketAddr, usize> {
         let mut shares = BTreeMap::new();
         for random in 0..1000 {
             let found = find(objects, "web", Port::Number(80), random).unwrap();
@@ -145,7 +145,7 @@ mod tests {
         let all = shares(&objects("ClientIP", &[1, 2, 3, 4]));
         let kept = *all.first_key_value().unwrap().0;
         assert_eq!(all.len(), 1);
-        let last = kept.ip().octets()[3];
+        let last = kontiki_rules::network::octets(kept.ip())[3];
         let other = if last == 1 { 2 } else { 1 };
         assert_eq!(shares(&objects("ClientIP", &[last, other])), all);
     }

@@ -4,7 +4,7 @@
 //! other machine to find their neighbours.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -38,12 +38,12 @@ enum Transport {
 pub struct DnsListener {
     datagrams: Arc<UdpSocket>,
     streams: TcpListener,
-    address: Ipv4Addr,
+    address: IpAddr,
 }
 
 impl DnsListener {
     /// Listens on port 53, or if another program has it, on a free one: clients are led to either.
-    pub async fn bind(address: Ipv4Addr) -> io::Result<Self> {
+    pub async fn bind(address: IpAddr) -> io::Result<Self> {
         let datagrams = match UdpSocket::bind((address, PORT)).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => UdpSocket::bind((address, 0)).await?,
             result => result?,

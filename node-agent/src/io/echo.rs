@@ -1,7 +1,7 @@
 //! Asks a machine for an ICMP echo, as `ping` does.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
@@ -15,11 +15,11 @@ const ANSWER: u8 = 0;
 ///
 /// # Errors
 /// If this machine cannot send it. Needs root.
-pub fn answers(from: Ipv4Addr, to: Ipv4Addr, patience: Duration) -> io::Result<bool> {
+pub fn answers(from: IpAddr, to: IpAddr, patience: Duration) -> io::Result<bool> {
     let kind = (AddressFamily::INET, SocketType::RAW, SocketFlags::CLOEXEC, Some(ipproto::ICMP));
     let socket = rustix::net::socket_with(kind.0, kind.1, kind.2, kind.3)?;
-    bind(&socket, &SocketAddrV4::new(from, 0))?;
-    connect(&socket, &SocketAddrV4::new(to, 0))?;
+    bind(&socket, &SocketAddr::new(from, 0))?;
+    connect(&socket, &SocketAddr::new(to, 0))?;
     send(&socket, &REQUEST, SendFlags::empty())?;
     let started = Instant::now();
     while let Some(left) = patience.checked_sub(started.elapsed()).filter(|left| *left > Duration::from_millis(1)) {

@@ -13,6 +13,7 @@ pub mod echo;
 pub mod failover;
 pub mod files;
 pub mod grpc_probe;
+pub mod health_ports;
 pub mod http_probe;
 pub mod ingress;
 pub mod kubelet_api;

@@ -6,25 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 
 use crate::services::routes::{Owner, Route};
 use crate::services::{Frontend, Protocol, ServiceName};
 
-type Port = (Ipv4Addr, Protocol, u16);
+type Port = (IpAddr, Protocol, u16);
 
 /// Nothing arrives at these sockets.
-#[derive(Debug)]
-enum Held {
-    Stream {
-        _socket: TcpListener,
-    },
-    Datagrams {
-        _socket: UdpSocket,
-    },
-    /// The standard library has no such sockets.
-    Nothing,
-}
+type Held = Option<OwnedFd>;
 
 #[derive(Debug, Default)]
 pub struct NodePorts(BTreeMap<ServiceName, BTreeMap<Port, Held>>);
@@ -58,15 +51,29 @@ fn port(frontend: &Frontend) -> Port {
 }
 
 fn hold((address, protocol, port): Port) -> io::Result<Held> {
-    Ok(match protocol {
-        Protocol::Tcp => Held::Stream { _socket: TcpListener::bind((address, port))? },
-        Protocol::Udp => Held::Datagrams { _socket: UdpSocket::bind((address, port))? },
-        Protocol::Sctp => Held::Nothing,
-    })
+    let kind = match protocol {
+        Protocol::Tcp => SocketType::STREAM,
+        Protocol::Udp => SocketType::DGRAM,
+        // Opening a socket would load the kernel's module for SCTP.
+        Protocol::Sctp => return Ok(None),
+    };
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
+    if address.is_ipv6() {
+        sockopt::set_ipv6_v6only(&socket, true)?;
+    }
+    sockopt::set_socket_reuseaddr(&socket, protocol == Protocol::Tcp)?;
+    bind(&socket, &SocketAddr::new(address, port))?;
+    if protocol == Protocol::Tcp {
+        listen(&socket, 1)?;
+    }
+    Ok(Some(socket))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
@@ -76,8 +83,9 @@ mod tests {
         let taken_port = taken.local_addr().unwrap().port();
         let origin = crate::services::Origin::Outside;
         let frontend = |address, port| Frontend { origin, address, protocol: Protocol::Tcp, port };
-        let elsewhere = Ipv4Addr::new(192, 0, 2, 77);
-        let frontends = [(Ipv4Addr::LOCALHOST, taken_port), (Ipv4Addr::LOCALHOST, free), (elsewhere, 80)];
+        let elsewhere = IpAddr::from([192, 0, 2, 77]);
+        let frontends =
+            [(IpAddr::from([127, 0, 0, 1]), taken_port), (IpAddr::from([127, 0, 0, 1]), free), (elsewhere, 80)];
         let route = Route { owner: Owner::Node, ..Route::default() };
         let all: BTreeMap<Frontend, Route> =
             frontends.into_iter().map(|(address, port)| (frontend(address, port), route.clone())).collect();
@@ -87,7 +95,7 @@ mod tests {
         for _ in 0..2 {
             let mut routes = all.clone();
             ports.claim(&name, &mut routes);
-            assert_eq!(routes.keys().collect::<Vec<_>>(), [&frontend(Ipv4Addr::LOCALHOST, free)]);
+            assert_eq!(routes.keys().collect::<Vec<_>>(), [&frontend(IpAddr::from([127, 0, 0, 1]), free)]);
             assert!(TcpListener::bind(("127.0.0.1", free)).is_err());
         }
         ports.claim(&name, &mut BTreeMap::new());

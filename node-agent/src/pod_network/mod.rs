@@ -5,12 +5,13 @@
 //! writes the routes into the kernel.
 
 pub mod link;
-mod network;
 pub mod objects;
 pub mod routes;
 
-pub use network::Network;
+pub use kontiki_rules::network::{Family, Network, Networks};
 
 /// Annotation of a Node with the network of its link, on which it accepts packets for its pods. Empty if the link drops
 /// them.
 pub const LINK: &str = "kontiki/link";
+/// Annotation of a Node with its public key for WireGuard, in base64.
+pub const WIREGUARD_KEY: &str = "kontiki/wireguard-key";

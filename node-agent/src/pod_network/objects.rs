@@ -3,14 +3,16 @@
 //! A cluster may have thousands of nodes, whose objects list images and more. This type skips all that while it is read.
 
 use std::borrow::Cow;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::ClusterResourceScope;
 use kube::{Resource, ResourceExt as _};
 use serde::Deserialize;
 
-use super::{LINK, Network, routes};
+use super::{LINK, Network, WIREGUARD_KEY, routes};
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct Node {
@@ -23,8 +25,8 @@ pub struct Node {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Spec {
-    #[serde(rename = "podCIDR")]
-    pod_cidr: Option<String>,
+    #[serde(rename = "podCIDRs", default)]
+    pod_cidrs: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -70,8 +72,9 @@ impl Node {
     pub fn location(&self) -> Option<Location> {
         let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
         let node = routes::Node {
-            address: addresses.filter_map(|address| address.address.parse::<Ipv4Addr>().ok()).next()?,
-            pods: Network::parse_range(self.spec.pod_cidr.as_deref()?)?,
+            address: addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)?,
+            pods: self.spec.pod_cidrs.join(",").parse().ok()?,
+            key: self.annotations().get(WIREGUARD_KEY).and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
             link: self.annotations().get(LINK).and_then(|link| Network::parse(link)),
         };
         Some(Location { node, agent: self.status.daemon_endpoints.kubelet_endpoint.port })
@@ -116,7 +119,7 @@ mod tests {
     #[test]
     fn nodes_without_addresses_for_pods_are_nowhere() {
         let whole = json!({
-            "metadata": {"name": "a", "annotations": {LINK: "192.0.2.0/24"}}, "spec": {"podCIDR": "10.244.1.0/24"},
+            "metadata": {"name": "a", "annotations": {LINK: "192.0.2.0/24"}}, "spec": {"podCIDRs": ["10.244.1.0/24"]},
             "status": {
                 "addresses": [{"type": "Hostname", "address": "a"}, {"type": "InternalIP", "address": "fd00::1"},
                               {"type": "InternalIP", "address": "192.0.2.7"}],
@@ -125,8 +128,8 @@ mod tests {
         });
         let location = |node: &serde_json::Value| serde_json::from_value::<Node>(node.clone()).unwrap().location();
         let network = |text| Network::parse(text).unwrap();
-        let (pods, link) = (network("10.244.1.0/24"), Some(network("192.0.2.0/24")));
-        let node = routes::Node { address: [192, 0, 2, 7].into(), pods, link };
+        let (pods, link) = ("10.244.1.0/24".parse().unwrap(), Some(network("192.0.2.0/24")));
+        let node = routes::Node { address: [192, 0, 2, 7].into(), pods, link, key: None };
         assert_eq!(location(&whole), Some(Location { node, agent: 10250 }));
         for part in ["spec", "status"] {
             let mut node = whole.clone();

@@ -6,23 +6,30 @@
 //! Nodes are not trusted. The control plane assigns the ranges of their pods, but addresses are their own claims.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-use super::Network;
+use super::{Family, Network, Networks};
+
+/// Of WireGuard.
+pub type PublicKey = [u8; 32];
 
 /// `kontiki node-agent --network`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Direct routes to machines on the same link, and tunnels to others.
+    /// Direct routes to machines on the same link, and tunnels to others: WireGuard if both have it, else VXLAN.
     #[default]
     Auto,
     /// Only direct routes, to machines on the same link. Routers must know the way to others.
     Routes,
     /// Tunnels to all machines.
     Vxlan,
+    /// Encrypted tunnels to all machines.
+    WireGuard,
     /// Something else takes care of the routes.
     None,
+    /// CNI plugins connect the pods.
+    Cni,
 }
 
 impl FromStr for Mode {
@@ -33,8 +40,10 @@ impl FromStr for Mode {
             "auto" => Ok(Self::Auto),
             "routes" => Ok(Self::Routes),
             "vxlan" => Ok(Self::Vxlan),
+            "wireguard" => Ok(Self::WireGuard),
+            "cni" => Ok(Self::Cni),
             "none" => Ok(Self::None),
-            _ => Err("must be auto, routes, vxlan or none"),
+            _ => Err("must be auto, routes, vxlan, wireguard, cni or none"),
         }
     }
 }
@@ -42,8 +51,9 @@ impl FromStr for Mode {
 /// A node, as far as its API object shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    pub address: Ipv4Addr,
-    pub pods: Network,
+    pub address: IpAddr,
+    pub pods: Networks,
+    pub key: Option<PublicKey>,
     /// The network of the link on which it accepts packets for its pods. Without one, it expects a tunnel.
     pub link: Option<Network>,
 }
@@ -54,16 +64,18 @@ pub struct OwnNode {
     pub mode: Mode,
     pub node: Node,
     /// All addresses of the machine, on which other agents may run.
-    pub addresses: BTreeSet<Ipv4Addr>,
+    pub addresses: BTreeSet<IpAddr>,
 }
 
 /// Where packets for a node's pods are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hop {
     /// To this neighbour.
-    Direct(Ipv4Addr),
-    /// Wrapped in packets to this address.
-    Tunnel(Ipv4Addr),
+    Direct(IpAddr),
+    /// By VXLAN to this address. The node's IPv4 range identifies its end of the tunnel.
+    Tunnel(IpAddr, Network),
+    /// By WireGuard.
+    Encrypted(IpAddr, PublicKey),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,33 +87,44 @@ pub struct Routes {
 
 /// `others` is in the order in which nodes win if their ranges overlap.
 pub fn routes<'a>(own: &OwnNode, others: impl IntoIterator<Item = &'a Node>) -> Routes {
-    let mut routes = Routes { pods: BTreeSet::from([own.node.pods]), hops: BTreeMap::new() };
+    let mut routes = Routes { pods: own.node.pods.iter().collect(), hops: BTreeMap::new() };
+    let mut keys = BTreeSet::from_iter(own.node.key);
     for node in others {
-        let is_taken = routes.pods.iter().any(|range| range.overlaps(node.pods));
+        let is_taken = routes.pods.iter().any(|range| node.pods.iter().any(|wanted| range.overlaps(wanted)));
         // Packets to a machine must not be sent to pods.
-        let has_machines = [own.node.address, node.address].iter().any(|address| node.pods.contains(*address));
+        let has_machines = [own.node.address, node.address].iter().any(|address| node.pods.ipv4.contains(*address));
         if is_taken || has_machines {
             continue;
         }
-        routes.pods.insert(node.pods);
-        routes.hops.extend(hop(own, node).map(|hop| (node.pods, hop)));
+        routes.pods.extend(node.pods.iter());
+        // WireGuard would take two nodes with the same key for one.
+        let node = Node { key: node.key.filter(|key| keys.insert(*key)), ..*node };
+        // Only of the families that both have.
+        for (range, _) in node.pods.iter().zip(own.node.pods.iter()) {
+            routes.hops.extend(hop(own, &node, range.family()).map(|hop| (range, hop)));
+        }
     }
     routes
 }
 
-fn hop(own: &OwnNode, other: &Node) -> Option<Hop> {
+fn hop(own: &OwnNode, other: &Node, family: Family) -> Option<Hop> {
     let address = other.address;
     // The bridges of one machine are connected already.
     let is_here = address.is_loopback() || own.addresses.contains(&address);
-    if is_here || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+    if is_here || address.is_unspecified() || address.is_multicast() || address == IpAddr::from([255; 4]) {
         return None;
     }
     let reaches = |from: &Node, to: &Node| from.link.is_some_and(|link| link.contains(to.address));
     let share_a_link = reaches(&own.node, other) && reaches(other, &own.node);
+    let tunnel = Some(Hop::Tunnel(address, other.pods.ipv4));
+    let encrypted = own.node.key.and(other.key).map(|key| Hop::Encrypted(address, key));
     match (own.mode, share_a_link) {
-        (Mode::Auto | Mode::Routes, true) => Some(Hop::Direct(address)),
-        (Mode::Auto, false) | (Mode::Vxlan, _) => Some(Hop::Tunnel(address)),
-        (Mode::Routes, false) | (Mode::None, _) => None,
+        (Mode::Auto | Mode::Routes, true) if family == Family::V4 => Some(Hop::Direct(address)),
+        // Nodes have IPv4 addresses, which cannot be the gateway of an IPv6 route.
+        (Mode::Auto | Mode::Routes, true) | (Mode::Vxlan, _) => tunnel,
+        (Mode::Auto, false) => encrypted.or(tunnel),
+        (Mode::WireGuard, _) => encrypted,
+        (Mode::Routes, false) | (Mode::None | Mode::Cni, _) => None,
     }
 }
 

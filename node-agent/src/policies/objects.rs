@@ -1,13 +1,14 @@
 //! What matters of pods and NetworkPolicies. The rest is not kept.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1 as networking;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_rules::network::Network;
 
-use super::rules::{Block, Direction, Namespaces, Peers, PodGroup, Ports, Rule};
+use super::rules::{Direction, Namespaces, Peers, PodGroup, Ports, Rule};
 use super::selector::{Labels, Selector};
 use crate::services::Protocol;
 
@@ -16,7 +17,7 @@ use crate::services::Protocol;
 pub struct Pod {
     pub namespace: String,
     pub labels: Labels,
-    pub address: Ipv4Addr,
+    pub addresses: Vec<IpAddr>,
     pub ports: Vec<NamedPort>,
 }
 
@@ -37,13 +38,13 @@ impl Pod {
         if is_over || spec.host_network == Some(true) {
             return None;
         }
-        let mut addresses = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
-        let address = addresses.find_map(|address| address.parse().ok())?;
-        Some(Self::with_address(pod, address))
+        let addresses = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref());
+        let addresses: BTreeSet<IpAddr> = addresses.filter_map(|address| address.parse().ok()).collect();
+        (!addresses.is_empty()).then(|| Self::with_addresses(pod, Vec::from_iter(addresses)))
     }
 
     #[must_use]
-    pub fn with_address(pod: &core::Pod, address: Ipv4Addr) -> Self {
+    pub fn with_addresses(pod: &core::Pod, addresses: Vec<IpAddr>) -> Self {
         let spec = pod.spec.as_ref();
         let restartable = |container: &&core::Container| container.restart_policy.as_deref() == Some("Always");
         let sidecars = spec.iter().flat_map(|spec| spec.init_containers.iter().flatten()).filter(restartable);
@@ -55,7 +56,7 @@ impl Pod {
         Self {
             namespace: pod.metadata.namespace.clone().unwrap_or_default(),
             labels: pod.metadata.labels.clone().unwrap_or_default(),
-            address,
+            addresses,
             ports: named.collect(),
         }
     }
@@ -118,11 +119,10 @@ fn rules(
     peers.into_iter().map(|peers| Rule { peers, ports: ports.clone() }).collect()
 }
 
-/// `None` for IPv6, which pods do not have.
 fn peer(namespace: &str, peer: &networking::NetworkPolicyPeer) -> Option<Peers> {
     if let Some(block) = &peer.ip_block {
-        let except = block.except.iter().flatten().filter_map(|text| Block::parse(text)).collect();
-        return Some(Peers::Block(Block::parse(&block.cidr)?, except));
+        let except = block.except.iter().flatten().filter_map(|text| Network::parse(text)).collect();
+        return Some(Peers::Block(Network::parse(&block.cidr)?, except));
     }
     let namespaces = match &peer.namespace_selector {
         Some(selector) => Namespaces::Labelled(Selector::new(selector)),

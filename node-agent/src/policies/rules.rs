@@ -1,7 +1,8 @@
 //! Which packets a pod may send and receive, by the policies that select it.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+
+use kontiki_rules::network::Network;
 
 use super::objects::{Pod, Policy};
 use super::selector::{Labels, Selector};
@@ -27,7 +28,7 @@ pub enum Peers {
     Anyone,
     Pods(PodGroup),
     /// A network, except for parts of it.
-    Block(Block, BTreeSet<Block>),
+    Block(Network, BTreeSet<Network>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,24 +61,6 @@ pub enum Ports {
     Range(Protocol, u16, u16),
     /// Each pod has its own number for the name.
     Named(Protocol, String),
-}
-
-/// An IPv4 network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Block {
-    pub first: Ipv4Addr,
-    pub mask: Ipv4Addr,
-}
-
-impl Block {
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let (address, length) = text.split_once('/')?;
-        let (address, length): (Ipv4Addr, u32) = (address.parse().ok()?, length.parse().ok()?);
-        // A shift by 32 bits is not defined.
-        let mask = u32::MAX.checked_shl(32_u32.checked_sub(length)?).unwrap_or(0);
-        Some(Self { first: Ipv4Addr::from_bits(address.to_bits() & mask), mask: Ipv4Addr::from_bits(mask) })
-    }
 }
 
 /// What a pod may receive or send, which is everything if the result is `None`. Several policies add up.

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use kontiki_rules::network::Family;
 use sha2::{Digest as _, Sha256};
 
 use super::objects::{Pod, Policy};
@@ -66,11 +67,19 @@ impl Set {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Element {
     /// The chain of a pod on this node.
-    Isolated(Direction, Ipv4Addr, Id),
+    Isolated(Direction, IpAddr, Id),
     /// An isolated pod, which may reach itself through a Service.
-    Itself(Ipv4Addr),
-    Member(Id, Ipv4Addr),
-    Port(Id, Ipv4Addr, Protocol, u16),
+    Itself(IpAddr),
+    Member(Id, IpAddr),
+    Port(Id, IpAddr, Protocol, u16),
+}
+
+impl Element {
+    #[must_use]
+    pub fn family(&self) -> Family {
+        let (Self::Isolated(_, pod, _) | Self::Itself(pod) | Self::Member(_, pod) | Self::Port(_, pod, ..)) = self;
+        Family::of(*pod)
+    }
 }
 
 /// At once, and in this order: creates chains, removes and adds elements, and deletes chains.
@@ -181,10 +190,10 @@ impl Table {
         self.pods.iter().filter(|(_, entry)| !entry.is_own).map(|(uid, _)| uid)
     }
 
-    /// The address of a pod on this node.
+    /// The addresses of a pod on this node.
     #[must_use]
-    pub fn own_address(&self, uid: &str) -> Option<Ipv4Addr> {
-        self.pods.get(uid).filter(|entry| entry.is_own).map(|entry| entry.pod.address)
+    pub fn own_addresses(&self, uid: &str) -> Option<Vec<IpAddr>> {
+        self.pods.get(uid).filter(|entry| entry.is_own).map(|entry| entry.pod.addresses.clone())
     }
 
     #[must_use]
@@ -276,25 +285,31 @@ impl Table {
 
     /// Finds the elements of a pod again.
     fn renew(&mut self, uid: &str) {
-        let Some(Entry { pod, chains, .. }) = self.pods.get(uid) else { return };
-        let chains = chains.iter().map(|(direction, id)| Element::Isolated(*direction, pod.address, *id));
+        let Some(entry) = self.pods.get(uid) else { return };
+        let elements: Vec<Element> =
+            entry.pod.addresses.iter().flat_map(|address| self.elements(entry, *address)).collect();
+        let entry = self.pods.get_mut(uid).expect("invariant: found above");
+        let old = std::mem::replace(&mut entry.elements, elements.clone());
+        self.count(&old, &elements);
+    }
+
+    fn elements(&self, Entry { pod, chains, .. }: &Entry, address: IpAddr) -> Vec<Element> {
+        let chains = chains.iter().map(|(direction, id)| Element::Isolated(*direction, address, *id));
         let mut elements: Vec<Element> = chains.collect();
-        elements.extend((!elements.is_empty()).then_some(Element::Itself(pod.address)));
+        elements.extend((!elements.is_empty()).then_some(Element::Itself(address)));
         for (set, id) in &self.sets {
             match set {
                 Set::Pods(group) => {
                     let is_member = group.contains(pod, self.namespaces.get(&pod.namespace));
-                    elements.extend(is_member.then_some(Element::Member(*id, pod.address)));
+                    elements.extend(is_member.then_some(Element::Member(*id, address)));
                 }
                 Set::Port(protocol, name) => {
                     let ports = pod.ports.iter().filter(|port| port.name == *name && port.protocol == *protocol);
-                    elements.extend(ports.map(|port| Element::Port(*id, pod.address, *protocol, port.number)));
+                    elements.extend(ports.map(|port| Element::Port(*id, address, *protocol, port.number)));
                 }
             }
         }
-        let entry = self.pods.get_mut(uid).expect("invariant: found above");
-        let old = std::mem::replace(&mut entry.elements, elements.clone());
-        self.count(&old, &elements);
+        elements
     }
 
     fn count(&mut self, old: &[Element], new: &[Element]) {

@@ -1,12 +1,12 @@
 //! Which connections are possible. Each policy is followed by a table: source, destination, port, and whether they connect.
 
 use std::collections::HashMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
 use super::objects::{Pod, Policy};
-use super::rules::{Block, Direction, Peers, Ports};
+use super::rules::{Direction, Peers, Ports};
 use super::table::{Chain, Changes, Element, Id, Needs, Set, Table};
 use crate::services::Protocol;
 
@@ -30,7 +30,7 @@ const NAMESPACES: &[(&str, &str, &str)] =
 const HOSTS: &[(&str, [u8; 4])] =
     &[("office", [192, 0, 2, 10]), ("guest", [192, 0, 2, 200]), ("internet", [198, 51, 100, 7])];
 
-fn address(name: &str) -> Ipv4Addr {
+fn address(name: &str) -> IpAddr {
     let pod = PODS.iter().find(|pod| pod.1 == name).map(|pod| pod.3);
     let host = HOSTS.iter().find(|host| host.0 == name).map(|host| host.1);
     pod.or(host).unwrap_or_else(|| panic!("nobody is called {name}")).into()
@@ -44,7 +44,7 @@ fn pod((namespace, name, _, address, ports): &PodRow) -> Pod {
     let pod = json!({
         "metadata": {"namespace": namespace, "name": name, "labels": {"app": name}},
         "spec": {"containers": [{"name": "c", "ports": ports}]},
-        "status": {"phase": "Running", "podIPs": [{"ip": Ipv4Addr::from(*address).to_string()}]},
+        "status": {"phase": "Running", "podIPs": [{"ip": IpAddr::from(*address).to_string()}]},
     });
     Pod::elsewhere(&serde_json::from_value(pod).unwrap()).unwrap()
 }
@@ -70,8 +70,8 @@ fn table(node: u8, policies: &[(&str, Value)]) -> Table {
 
 #[derive(Clone, Copy)]
 struct Packet {
-    source: Ipv4Addr,
-    destination: Ipv4Addr,
+    source: IpAddr,
+    destination: IpAddr,
     /// `None` for ICMP.
     port: Option<(Protocol, u16)>,
 }
@@ -112,7 +112,9 @@ impl Node {
                 let is_peer = match &rule.peers {
                     Peers::Anyone => true,
                     Peers::Pods(group) => self.has(Element::Member(Set::Pods(group.clone()).id(), peer)),
-                    Peers::Block(block, except) => is_in(block, peer) && !except.iter().any(|block| is_in(block, peer)),
+                    Peers::Block(block, except) => {
+                        block.contains(peer) && !except.iter().any(|block| block.contains(peer))
+                    }
                 };
                 let ports = rule.ports.clone().map(|ports| &self.chains[&Chain::Ports(ports).id()]);
                 is_peer && ports.is_none_or(|ports| self.accepts(ports, packet))
@@ -128,10 +130,6 @@ impl Node {
             }),
         }
     }
-}
-
-fn is_in(block: &Block, address: Ipv4Addr) -> bool {
-    address & block.mask == block.first
 }
 
 /// Compares `expected` with the verdicts of both nodes. Lines are `SOURCE DESTINATION PORT yes|no`.
@@ -447,10 +445,10 @@ fn a_new_pod_elsewhere_is_one_element() {
     let spec =
         json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
     let mut table = table(1, &[("shop", spec)]);
-    let new = Pod { address: Ipv4Addr::new(10, 2, 0, 9), ..pod(&PODS[2]) };
+    let new = Pod { addresses: vec![IpAddr::from([10, 2, 0, 9])], ..pod(&PODS[2]) };
     table.set_pod("new", new.clone(), false);
     let changes = table.update();
-    assert!(matches!(changes.added[..], [Element::Member(_, address)] if address == new.address), "{changes:?}");
+    assert!(matches!(changes.added[..], [Element::Member(_, address)] if address == new.addresses[0]), "{changes:?}");
     assert!(changes.new_chains.is_empty() && changes.removed.is_empty() && changes.old_chains.is_empty());
     table.set_pod("new", new, false);
     assert!(table.update().is_empty());
@@ -527,9 +525,9 @@ fn only_pods_with_an_address_of_their_own_are_peers() {
             .unwrap()
             .iter()
             .for_each(|(pointer, value)| *pod.pointer_mut(pointer).unwrap() = value.clone());
-        Pod::elsewhere(&serde_json::from_value(pod).unwrap()).map(|pod| pod.address)
+        Pod::elsewhere(&serde_json::from_value(pod).unwrap()).map(|pod| pod.addresses[0])
     };
-    assert_eq!(address(json!({})), Some(Ipv4Addr::new(10, 1, 0, 2)));
+    assert_eq!(address(json!({})), Some(IpAddr::from([10, 1, 0, 2])));
     assert_eq!(address(json!({"/spec": {"containers": [], "hostNetwork": true}})), None);
     assert_eq!(address(json!({"/status": {"podIP": "10.1.0.2", "phase": "Succeeded"}})), None);
     assert_eq!(address(json!({"/status": {}})), None);

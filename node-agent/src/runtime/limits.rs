@@ -73,3 +73,9 @@ pub(crate) const POD_PIDS_MAX: u64 = 4096;
 
 /// Clients whose endpoint a node remembers for `sessionAffinity: ClientIP`. Further ones are sent to any endpoint.
 pub(crate) const REMEMBERED_CLIENTS_MAX: u32 = 65_536;
+
+/// How often a node that takes over the address of a load balancer tells its neighbours, in case packets get lost.
+pub const ARP_ANNOUNCEMENTS: u32 = 5;
+pub const ARP_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// A CNI plugin that takes longer is killed.
+pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);

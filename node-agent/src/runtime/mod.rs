@@ -32,6 +32,6 @@ pub use client::{
 pub use container::{User, UserError, lookup_user};
 pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::{Links, Netlink, PodRoutes, PolicyRules, ServiceRules};
+pub use network::{Cni, Links, Netlink, PodRoutes, PolicyRules, ServiceRules, announce};
 pub use shim::shim_main;
 pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};

@@ -302,8 +302,18 @@ pub struct Sandbox {
     pub pod_uid: String,
     /// `None` with [`NetworkMode::Host`].
     pub ip: Option<IpAddr>,
+    /// With dual stack.
+    #[serde(default)]
+    pub second_ip: Option<IpAddr>,
     pub shim_pid: u32,
     pub created_at: SystemTime,
+}
+
+impl Sandbox {
+    #[must_use]
+    pub fn ips(&self) -> Vec<IpAddr> {
+        self.ip.into_iter().chain(self.second_ip).collect()
+    }
 }
 
 /// A running container: `execve` has succeeded.

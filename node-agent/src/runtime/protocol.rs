@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::error::StartError;
 use super::journal::ShimState;
 use super::limits::FRAME_SIZE_MAX;
-use super::plan::{ContainerKey, ContainerPlan, Exit, SandboxPlan, Started};
+use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
 
 pub(super) const VERSION: u32 = 3;
 /// The first version that knows [`Call::Exec`], [`Call::Attach`] and [`Call::EndSession`].
@@ -33,8 +33,13 @@ pub(super) enum Call {
         version: u32,
     },
     CreateSandbox(Box<CreateSandbox>),
-    /// Assigns the address, once the agent has moved the veth into the shim's network namespace.
-    ConfigureNetwork(Address),
+    /// Assigns the addresses, once the agent has moved the veth into the shim's network namespace.
+    ConfigureNetwork(Vec<Address>),
+    /// Records the sandbox in the journal. The next agent removes one without this record.
+    CompleteSandbox {
+        plan: Box<SandboxPlan>,
+        sandbox: Sandbox,
+    },
     StartContainer(Box<ContainerPlan>),
     Signal {
         container: String,
@@ -79,7 +84,6 @@ pub(super) struct CreateSandbox {
     /// `run_dir/pods/<uid>`, for the journal.
     pub(super) state_dir: PathBuf,
     pub(super) cgroup_parent: PathBuf,
-    pub(super) address: Option<Address>,
     /// The file with the node's lease.
     pub(super) lease: PathBuf,
 }
@@ -88,8 +92,8 @@ pub(super) struct CreateSandbox {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Address {
     pub(super) address: IpAddr,
-    pub(super) prefix_length: u8,
     pub(super) gateway: IpAddr,
+    pub(super) gateway_mac: [u8; 6],
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,16 +1,17 @@
 //! `hostPort`: ports of the node that belong to one of its pods.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_rules::network::Family;
 
 use super::routes::{Owner, Route};
 use super::{Backend, Frontend, Origin, Protocol};
 
 /// The routes to a pod with this address. It sees its clients' addresses.
 #[must_use]
-pub fn host_ports(pod: &Pod, address: Ipv4Addr) -> BTreeMap<Frontend, Route> {
+pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
     let spec = pod.spec.iter();
     let containers = spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
     let mut out = BTreeMap::new();
@@ -20,11 +21,10 @@ pub fn host_ports(pod: &Pod, address: Ipv4Addr) -> BTreeMap<Frontend, Route> {
         };
         let Ok(port_of_pod) = u16::try_from(port.container_port) else { continue };
         let host = match port.host_ip.as_deref() {
-            None | Some("") => Ipv4Addr::UNSPECIFIED,
+            None | Some("") => Family::of(address).unspecified(),
             Some(text) => match text.parse() {
-                Ok(host) => host,
-                // IPv6, which pods do not have.
-                Err(_) => continue,
+                Ok(host) if Family::of(host) == Family::of(address) => host,
+                _ => continue,
             },
         };
         let backends = BTreeSet::from([Backend { address, port: port_of_pod }]);
@@ -52,7 +52,7 @@ mod tests {
             {"containerPort": 443},
         ]);
         let pod = json!({"spec": {"containers": [{"name": "c", "ports": ports}]}});
-        let routes = host_ports(&serde_json::from_value(pod).unwrap(), Ipv4Addr::new(10, 1, 0, 2));
+        let routes = host_ports(&serde_json::from_value(pod).unwrap(), IpAddr::from([10, 1, 0, 2]));
         let shown = |(frontend, route): (&Frontend, &Route)| {
             let Frontend { origin, address, protocol, port } = frontend;
             format!("{origin:?} {address}:{port} {protocol:?} -> {}", route.backends.first().unwrap().port)

@@ -5,12 +5,13 @@
 //! [`agent`](crate::agent) watches the API and [`runtime`](crate::runtime) writes the elements.
 
 pub mod host_ports;
+pub mod load_balancer;
 pub mod objects;
 pub mod routes;
 pub mod table;
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Namespace and name of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -58,14 +59,14 @@ pub enum Origin {
 pub struct Frontend {
     pub origin: Origin,
     /// Unspecified for node ports, which all addresses of the node have.
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub protocol: Protocol,
     pub port: u16,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Backend {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub port: u16,
 }
 
@@ -88,4 +89,21 @@ pub enum Target {
     /// There are endpoints, but the Service's traffic policy excludes them.
     Drop,
     Balance(Balance),
+    /// Only for clients in certain networks.
+    Restricted(Balance, PrefixLengths),
+}
+
+/// A set of prefix lengths from 1 to 128, with one bit for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PrefixLengths(pub u128);
+
+impl PrefixLengths {
+    /// `None` if one is 0, which allows everyone.
+    pub fn of(mut lengths: impl Iterator<Item = u8>) -> Option<Self> {
+        lengths.try_fold(0, |bits, length| Some(bits | 1 << length.checked_sub(1)?)).map(Self)
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = u8> {
+        (1..=128).filter(move |length| self.0 >> (length - 1) & 1 == 1)
+    }
 }

@@ -1,12 +1,13 @@
 //! Where the connections to one Service go, by the rules of kube-proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kontiki_rules::network::{Family, Network};
 
-use super::{Backend, Frontend, Origin, Protocol, ServiceName};
+use super::{Backend, Frontend, Origin, Protocol, ServiceName, load_balancer};
 
 const AFFINITY_DEFAULT_S: i32 = 10_800;
 
@@ -42,6 +43,8 @@ pub struct Route {
     pub is_excluded: bool,
     pub affinity_s: Option<u32>,
     pub hides_client: bool,
+    /// The clients that may connect; `None` for all.
+    pub sources: Option<BTreeSet<Network>>,
 }
 
 /// The routes of a Service. Headless Services and those of type `ExternalName` have none.
@@ -54,14 +57,15 @@ pub fn routes<'a>(
 ) -> BTreeMap<Frontend, Route> {
     let Some(spec) = &service.spec else { return BTreeMap::new() };
     let mut out = BTreeMap::new();
-    let Some(cluster_ip) = spec.cluster_ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok()) else { return out };
-    let external = external_addresses(service, spec);
-    for port in spec.ports.iter().flatten() {
+    let cluster_ips = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten().skip(1));
+    let cluster_ips = cluster_ips.filter_map(|address| address.parse::<IpAddr>().ok());
+    for (cluster_ip, port) in cluster_ips.flat_map(|ip| spec.ports.iter().flatten().map(move |port| (ip, port))) {
+        let family = Family::of(cluster_ip);
         let protocol = Protocol::parse(port.protocol.as_deref());
         let Ok(number) = u16::try_from(port.port) else { continue };
         let endpoints = match node.dns {
-            Some(dns) if is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
-            _ => Endpoints::of(name, port, protocol, slices.clone(), node).nearest(spec),
+            Some(dns) if family == Family::V4 && is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
+            _ => Endpoints::of(name, port, family, slices.clone(), node).nearest(spec),
         };
         let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
         let affinity_s = affinity_s(spec);
@@ -71,13 +75,17 @@ pub fn routes<'a>(
         out.insert(frontend(Origin::Inside, cluster_ip, number), inside);
         let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
         let node_port = port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
-        let addresses = external.iter().map(|(address, owner)| (*address, number, *owner));
-        for (address, port, owner) in
-            addresses.chain(node_port.map(|port| (Ipv4Addr::UNSPECIFIED, port, Owner::Others)))
+        let external = external_addresses(service, spec).into_iter().filter(|(ip, _)| Family::of(*ip) == family);
+        let addresses = external.map(|(address, owner)| (address, number, owner));
+        for (address, port, owner) in addresses.chain(node_port.map(|port| (family.unspecified(), port, Owner::Others)))
         {
+            let sources = load_balancer::sources(service, address);
             // Clients in the cluster reach all endpoints, whatever the policy for others is.
-            out.insert(frontend(Origin::Inside, address, port), Route { owner, ..of_cluster(false) });
-            let outside = Route { owner, hides_client: !is_local, ..of_cluster(is_local) };
+            out.insert(
+                frontend(Origin::Inside, address, port),
+                Route { owner, sources: sources.clone(), ..of_cluster(false) },
+            );
+            let outside = Route { owner, sources, hides_client: !is_local, ..of_cluster(is_local) };
             out.insert(frontend(Origin::Outside, address, port), outside);
         }
     }
@@ -88,9 +96,10 @@ pub fn routes<'a>(
 pub fn ready_backends<'a>(
     name: &ServiceName,
     port: &ServicePort,
-    slices: impl Iterator<Item = &'a EndpointSlice>,
+    slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
 ) -> BTreeSet<Backend> {
-    Endpoints::of(name, port, Protocol::parse(port.protocol.as_deref()), slices, &NodeView::default()).all
+    let of = |family| Endpoints::of(name, port, family, slices.clone(), &NodeView::default()).all;
+    Family::BOTH.into_iter().map(of).find(|backends| !backends.is_empty()).unwrap_or_default()
 }
 
 /// Whether the Service keeps clients at their endpoint.
@@ -99,15 +108,11 @@ pub fn uses_affinity(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| affinity_s(spec).is_some())
 }
 
-fn external_addresses(service: &Service, spec: &ServiceSpec) -> BTreeMap<Ipv4Addr, Owner> {
-    // Without a class, the cluster's own controller has chosen the addresses of nodes.
-    let owner = if spec.load_balancer_class.is_none() { Owner::Node } else { Owner::Others };
-    let balancer = service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref()).flatten();
-    // With the mode `Proxy`, packets arrive with the node's address.
-    let ingress = balancer.filter(|point| point.ip_mode.as_deref() != Some("Proxy"));
-    let ingress = ingress.filter_map(|point| Some((point.ip.as_ref()?, owner)));
-    let all = ingress.chain(spec.external_ips.iter().flatten().map(|address| (address, Owner::Others)));
-    all.filter_map(|(address, owner)| Some((address.parse().ok()?, owner))).collect()
+fn external_addresses(service: &Service, spec: &ServiceSpec) -> BTreeMap<IpAddr, Owner> {
+    let owner = if load_balancer::uses_node_addresses(service) { Owner::Node } else { Owner::Others };
+    let external =
+        spec.external_ips.iter().flatten().filter_map(|address| Some((address.parse().ok()?, Owner::Others)));
+    load_balancer::addresses(service).map(|address| (address, owner)).chain(external).collect()
 }
 
 fn affinity_s(spec: &ServiceSpec) -> Option<u32> {
@@ -146,20 +151,22 @@ impl Endpoints {
     fn of<'a>(
         name: &ServiceName,
         port: &ServicePort,
-        protocol: Protocol,
+        family: Family,
         slices: impl Iterator<Item = &'a EndpointSlice>,
         node: &NodeView,
     ) -> Self {
         let (mut ready, mut ending) = (Self::default(), Self::default());
+        let protocol = Protocol::parse(port.protocol.as_deref());
         let wanted = port.name.as_deref().unwrap_or_default();
-        for slice in slices.filter(|slice| slice.address_type == "IPv4") {
+        for slice in slices.filter(|slice| slice.address_type == family.name()) {
             let same = slice.ports.iter().flatten().find(|port| {
                 port.name.as_deref().unwrap_or_default() == wanted
                     && Protocol::parse(port.protocol.as_deref()) == protocol
             });
             let Some(port) = same.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
             for endpoint in slice.endpoints.iter().flatten() {
-                let backend = address(endpoint).filter(|address| is_allowed(name, *address));
+                let backend =
+                    address(endpoint).filter(|address| Family::of(*address) == family && is_allowed(name, *address));
                 let Some(backend) = backend.map(|address| Backend { address, port }) else { continue };
                 let group = match State::of(endpoint) {
                     State::Ready => &mut ready,
@@ -206,13 +213,17 @@ impl Endpoints {
 }
 
 /// The addresses of an endpoint are interchangeable, so clients use the first one.
-fn address(endpoint: &Endpoint) -> Option<Ipv4Addr> {
+fn address(endpoint: &Endpoint) -> Option<IpAddr> {
     endpoint.addresses.first()?.parse().ok()
 }
 
 /// Only the API server may be at an address that other programs rely on to be private.
-fn is_allowed(name: &ServiceName, address: Ipv4Addr) -> bool {
-    let is_private = address.is_loopback() || address.is_link_local() || address.is_unspecified();
+fn is_allowed(name: &ServiceName, address: IpAddr) -> bool {
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
+    };
+    let is_private = address.is_loopback() || is_link_local || address.is_unspecified();
     !is_private || (name.namespace == "default" && name.name == "kubernetes")
 }
 

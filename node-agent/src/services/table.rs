@@ -1,10 +1,12 @@
 //! The elements of the kernel's tables, and their changes when a Service changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
+
+use kontiki_rules::network::{Family, Network};
 
 use super::routes::{Owner, Route};
-use super::{Backend, Balance, Frontend, Origin, ServiceName, Target};
+use super::{Backend, Balance, Frontend, Origin, PrefixLengths, ServiceName, Target};
 
 /// One element of a table in the kernel. It is replaced, never changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,9 +18,21 @@ pub enum Element {
     /// By which a client's last backend is known to exist still. The same for all origins.
     Member(Frontend, Backend),
     /// An address of a Service, all other ports of which are refused.
-    ServiceAddress(Ipv4Addr),
+    ServiceAddress(IpAddr),
     /// The address of a pod on this node, which may reach itself through a Service.
-    OwnPod(Ipv4Addr),
+    OwnPod(IpAddr),
+    /// Clients that may connect to a restricted frontend. The same for all origins.
+    Source(Frontend, Network),
+}
+
+impl Element {
+    #[must_use]
+    pub fn family(&self) -> Family {
+        Family::of(match *self {
+            Self::Frontend(of, _) | Self::Choice(of, ..) | Self::Member(of, _) | Self::Source(of, _) => of.address,
+            Self::ServiceAddress(address) | Self::OwnPod(address) => address,
+        })
+    }
 }
 
 /// Elements to remove first, and then to add, at once.
@@ -124,14 +138,21 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
             hides_client: route.hides_client,
         }),
     };
+    let lengths =
+        route.sources.as_ref().and_then(|sources| PrefixLengths::of(sources.iter().map(|of| of.prefix_length())));
+    let target = match (target, lengths) {
+        (Target::Balance(balance), Some(lengths)) => Target::Restricted(balance, lengths),
+        _ => target,
+    };
+    let of_all = Frontend { origin: Origin::Inside, ..frontend };
     let mut out = vec![Element::Frontend(frontend, target)];
+    out.extend(route.sources.iter().flatten().map(|clients| Element::Source(of_all, *clients)));
     out.extend((0..).zip(&route.backends).map(|(index, backend)| Element::Choice(frontend, index, *backend)));
     if route.affinity_s.is_some() {
-        let of_all = Frontend { origin: Origin::Inside, ..frontend };
         out.extend(route.backends.iter().map(|backend| Element::Member(of_all, *backend)));
     }
     out.extend((route.owner == Owner::Service).then_some(Element::ServiceAddress(frontend.address)));
-    let pods: BTreeSet<Ipv4Addr> = route.local.iter().map(|backend| backend.address).collect();
+    let pods: BTreeSet<IpAddr> = route.local.iter().map(|backend| backend.address).collect();
     out.extend(pods.into_iter().map(Element::OwnPod));
     out
 }

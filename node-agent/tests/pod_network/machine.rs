@@ -2,14 +2,14 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, TcpListener};
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kontiki_node_agent::pod_network::Network;
 use kontiki_node_agent::pod_network::routes::{Mode, Node, OwnNode, routes};
+use kontiki_node_agent::pod_network::{Network, Networks};
 use kontiki_node_agent::runtime::plan::Sandbox;
 use kontiki_node_agent::runtime::{Links, Netlink, PodRoutes, Runtime, RuntimeConfig, unshare_network_of_thread};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -32,9 +32,11 @@ pub struct Machine {
     pub name: &'static str,
     /// Number of the link to which the machine is connected.
     pub link: u8,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub range: Network,
-    pub pod: Ipv4Addr,
+    ranges: Networks,
+    pub pod: IpAddr,
+    pub pod_ipv6: IpAddr,
     sandbox: Sandbox,
     network: File,
     config: RuntimeConfig,
@@ -50,7 +52,7 @@ impl Site {
                 let mut netlink = Netlink::open().unwrap();
                 netlink.create_bridge(&format!("link{link}"), [2, 0, 0, 0, 0, link]).unwrap();
                 let index = netlink.index(&format!("link{link}")).unwrap().unwrap();
-                netlink.add_address(index, Ipv4Addr::new(192, 168, link, 1).into(), 24).unwrap();
+                netlink.add_address(index, IpAddr::from([192, 168, link, 1]), 24).unwrap();
                 netlink.set_up(index).unwrap();
             }
         });
@@ -63,7 +65,8 @@ impl Site {
     pub fn route(&self, machine: &Machine, others: &[&Machine]) {
         let node = |machine: &Machine| Node {
             address: machine.address,
-            pods: machine.range,
+            pods: machine.ranges,
+            key: (self.mode == Mode::WireGuard).then(|| machine.wireguard_key().unwrap()),
             link: Network::new(machine.address, 24).filter(|_| self.mode != Mode::Vxlan),
         };
         let (others, own): (Vec<Node>, Node) = (others.iter().map(|other| node(other)).collect(), node(machine));
@@ -93,7 +96,7 @@ impl Site {
 
 impl Machine {
     fn connect(router: &File, name: &'static str, link: u8, host: u8) -> Self {
-        let (network, address) = (new_network(), Ipv4Addr::new(192, 168, link, host));
+        let (network, address) = (new_network(), IpAddr::from([192, 168, link, host]));
         in_network(router, || {
             let mut netlink = Netlink::open().unwrap();
             let bridge = netlink.index(&format!("link{link}")).unwrap().unwrap();
@@ -101,12 +104,13 @@ impl Machine {
             let port = netlink.index(name).unwrap().unwrap();
             netlink.set_up(port).unwrap();
         });
-        let range = Network::parse(&format!("10.244.{host}.0/24")).unwrap();
+        let ranges: Networks = format!("10.244.{host}.0/24,fd00:{host}::/64").parse().unwrap();
         let tag = format!("{}-net{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let config = RuntimeConfig {
             run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
             cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
             bridge: "kontiki0".to_owned(),
+            cni: None,
             shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
         };
         let (executor, sandbox) = in_network(&network, || {
@@ -114,31 +118,43 @@ impl Machine {
             std::fs::write("/proc/sys/net/ipv4/conf/all/rp_filter", "1").unwrap();
             let mut netlink = Netlink::open().unwrap();
             let interface = netlink.index("eth0").unwrap().unwrap();
-            netlink.add_address(interface, address.into(), 24).unwrap();
+            netlink.add_address(interface, address, 24).unwrap();
             netlink.set_up(interface).unwrap();
             busybox(&format!("ip route add default via 192.168.{link}.1"));
             // Its threads stay in this network.
             let executor = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
             let sandbox = executor.block_on(async {
                 let runtime = Runtime::open(config.clone()).await.unwrap();
-                runtime.set_pod_cidr(&range.to_string()).await.unwrap();
+                runtime.set_pod_cidr(ranges).await.unwrap();
                 runtime.create_sandbox(sandbox(name)).await.unwrap()
             });
             (executor, sandbox)
         });
-        let Some(IpAddr::V4(pod)) = sandbox.ip else { panic!("{name} has no pod address") };
-        let machine = Self { name, link, address, range, pod, sandbox, network, config, executor: Some(executor) };
+        let (range, pod, pod_ipv6) = (ranges.ipv4, sandbox.ip.unwrap(), sandbox.second_ip.unwrap());
+        let machine = Self {
+            name,
+            link,
+            address,
+            range,
+            ranges,
+            pod,
+            pod_ipv6,
+            sandbox,
+            network,
+            config,
+            executor: Some(executor),
+        };
         machine.listen();
         machine
     }
 
     fn listen(&self) {
-        let listener = self.inside_pod(|| TcpListener::bind(("0.0.0.0", PORT)).unwrap());
+        let listener = self.inside_pod(|| TcpListener::bind(("::", PORT)).unwrap());
         std::thread::spawn(move || {
             for connection in listener.incoming() {
                 let mut connection = connection.unwrap();
                 std::thread::spawn(move || {
-                    let IpAddr::V4(client) = connection.peer_addr()?.ip() else { panic!("pods have IPv4 addresses") };
+                    let IpAddr::V6(client) = connection.peer_addr()?.ip() else { panic!("the socket is for IPv6") };
                     connection.write_all(&client.octets())?;
                     std::io::copy(&mut connection.try_clone()?, &mut connection)
                 });
@@ -152,6 +168,10 @@ impl Machine {
 
     pub fn inside_pod<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         in_network(&File::open(format!("/proc/{}/ns/net", self.sandbox.shim_pid)).unwrap(), work)
+    }
+
+    pub fn wireguard_key(&self) -> std::io::Result<[u8; 32]> {
+        self.inside(|| PodRoutes::new(&self.config.bridge).wireguard_key())
     }
 
     pub fn routes(&self) -> String {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use kontiki_node_agent::pod_network::{Family, Network};
 use kontiki_node_agent::policies::objects::{Pod, Policy};
 use kontiki_node_agent::policies::table::Table;
 use kontiki_node_agent::runtime::plan::Sandbox;
@@ -45,7 +46,8 @@ impl Cluster {
                 for name in ["web", "api", "db"] {
                     cluster.listen(name);
                     let labels = json!({"metadata": {"namespace": "default", "labels": {"app": name}}});
-                    let pod = Pod::with_address(&serde_json::from_value(labels).unwrap(), cluster.address(name));
+                    let pod =
+                        Pod::with_addresses(&serde_json::from_value(labels).unwrap(), vec![cluster.address(name)]);
                     cluster.table.set_pod(name, pod, true);
                 }
                 cluster.table.update();
@@ -56,9 +58,8 @@ impl Cluster {
         });
     }
 
-    fn address(&self, pod: &str) -> Ipv4Addr {
-        let Some(IpAddr::V4(address)) = self.pods[pod].ip else { panic!("{pod} has no address") };
-        address
+    fn address(&self, pod: &str) -> IpAddr {
+        self.pods[pod].ip.unwrap()
     }
 
     /// Runs `work` on a thread in the pod's network.
@@ -123,7 +124,7 @@ impl Cluster {
     fn route(&self, name: ServiceName, routes: BTreeMap<Frontend, Route>) {
         let mut table = kontiki_node_agent::services::table::Table::default();
         table.update([(name, routes)]);
-        ServiceRules::new(&self.bridge).replace(&table.elements()).unwrap();
+        ServiceRules::new(&self.bridge, &Family::BOTH).replace(&table.elements()).unwrap();
     }
 
     fn write(&mut self) {
@@ -160,7 +161,7 @@ fn policies_decide_about_connections_between_pods() {
         cluster.reaches("db", "api");
         cluster.reaches("web", "api");
         // The pod itself and its node are always free.
-        cluster.connect("db", Ipv4Addr::LOCALHOST, PORT, PATIENCE).unwrap();
+        cluster.connect("db", IpAddr::from([127, 0, 0, 1]), PORT, PATIENCE).unwrap();
         cluster.reaches("db", "db");
         TcpStream::connect_timeout(&(cluster.address("db"), PORT).into(), PATIENCE).unwrap();
         cluster.set("web", Some(&json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"]})));
@@ -181,7 +182,8 @@ fn connections_survive_changes_that_do_not_concern_them() {
         cluster.set("api", Some(&json!({"podSelector": {"matchLabels": {"app": "api"}}})));
         survives("another pod is isolated");
         let labels = json!({"metadata": {"namespace": "default", "labels": {"app": "web"}}});
-        let elsewhere = Pod::with_address(&serde_json::from_value(labels).unwrap(), Ipv4Addr::new(192, 0, 2, 1));
+        let elsewhere =
+            Pod::with_addresses(&serde_json::from_value(labels).unwrap(), vec![IpAddr::from([192, 0, 2, 1])]);
         cluster.table.set_pod("elsewhere", elsewhere, false);
         cluster.write();
         survives("a new pod elsewhere");
@@ -206,7 +208,7 @@ fn connections_survive_changes_that_do_not_concern_them() {
 fn policies_see_the_pods_behind_services() {
     Cluster::run(|mut cluster| {
         cluster.set("db", Some(&only("web")));
-        let frontend = Ipv4Addr::new(198, 18, 0, 7);
+        let frontend = IpAddr::from([198, 18, 0, 7]);
         let name = ServiceName { namespace: "default".into(), name: "sql".into() };
         let service = json!({"spec": {"clusterIP": frontend.to_string(), "ports": [{"port": 80}]}});
         let endpoint = json!({"addresses": [cluster.address("db").to_string()], "nodeName": "n"});
@@ -230,8 +232,8 @@ fn host_ports_lead_to_the_pod_from_everywhere() {
         let pod = serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "ports": ports}]}})).unwrap();
         let name = ServiceName { namespace: String::new(), name: "pod".into() };
         cluster.route(name, host_ports(&pod, cluster.address("db")));
-        let node = Ipv4Addr::from_bits((cluster.address("db").to_bits() & !0xff) + 1);
-        for address in [Ipv4Addr::LOCALHOST, node] {
+        let node = Network::new(cluster.address("db"), 24).unwrap().gateway();
+        for address in [IpAddr::from([127, 0, 0, 1]), node] {
             let mut connection = TcpStream::connect_timeout(&(address, port).into(), PATIENCE).unwrap();
             assert!(answers(&mut connection, PATIENCE), "{address}");
         }

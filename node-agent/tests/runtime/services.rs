@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
+use kontiki_node_agent::pod_network::Family;
 use kontiki_node_agent::runtime::{Netlink, ServiceRules, unshare_network_of_thread};
 use kontiki_node_agent::services::ServiceName;
 use kontiki_node_agent::services::routes::{NodeView, routes};
@@ -29,7 +30,7 @@ impl Cluster {
             netlink.set_up(loopback).unwrap();
             // Routes the Services' range, as a default route would.
             netlink.add_address(loopback, Ipv4Addr::new(10, 96, 0, 1).into(), 16).unwrap();
-            let mut rules = ServiceRules::new("br-test");
+            let mut rules = ServiceRules::new("br-test", &Family::BOTH);
             rules.replace(&[]).unwrap();
             body(Self { table: Table::default(), rules });
         });
@@ -113,7 +114,7 @@ fn connections_are_spread_over_the_endpoints() {
         let still: BTreeSet<u8> = open.iter_mut().map(ask).collect();
         assert_eq!(still.len(), 2, "open connections keep their endpoints");
         // As a restarted agent does.
-        let mut rules = ServiceRules::new("br-test");
+        let mut rules = ServiceRules::new("br-test", &Family::BOTH);
         rules.replace(&cluster.table.elements()).unwrap();
         assert_eq!((answers(80).as_str(), open.iter_mut().map(ask).collect::<BTreeSet<u8>>()), ("b", still));
     });

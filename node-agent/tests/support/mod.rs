@@ -38,12 +38,13 @@ where
             run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
             cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
             bridge: format!("kt{:x}", std::process::id() * 256 + number),
+            cni: None,
             shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
         };
         let pod_cidr = format!("10.199.{number}.0/24");
         make_rootfs(&directory.path().join("rootfs"));
         let runtime = Runtime::open(config.clone()).await.unwrap();
-        runtime.set_pod_cidr(&pod_cidr).await.unwrap();
+        runtime.set_pod_cidr(pod_cidr.parse().unwrap()).await.unwrap();
         let events = runtime.events();
         let node = Node { runtime, events, directory: directory.path().to_owned(), config: config.clone(), pod_cidr };
         let outcome = tokio::spawn(body(node)).await;

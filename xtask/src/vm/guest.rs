@@ -26,11 +26,14 @@ const LATE_MODULES: &[&str] = &[
     "nft_chain_nat",
     "nft_ct",
     "nft_fib_ipv4",
+    "nft_fib_ipv6",
     "nft_masq",
     "nft_nat",
     "nft_numgen",
     "nft_reject_ipv4",
+    "nft_reject_ipv6",
     "vxlan",
+    "wireguard",
 ];
 
 const BUSYBOX: &str = "/bin/busybox";

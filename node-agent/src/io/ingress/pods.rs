@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -59,7 +59,7 @@ pub struct Pods(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    connections: HashMap<SocketAddrV4, Vec<(Connection, Instant)>>,
+    connections: HashMap<SocketAddr, Vec<(Connection, Instant)>>,
     swept: Option<Instant>,
 }
 
@@ -87,7 +87,7 @@ impl Pods {
         Err(last)
     }
 
-    async fn send_to(&self, address: SocketAddrV4, protocol: Protocol, mut request: Request<RequestBody>) -> Attempt {
+    async fn send_to(&self, address: SocketAddr, protocol: Protocol, mut request: Request<RequestBody>) -> Attempt {
         while let Some(connection) = self.take(address, protocol) {
             let copy = repeatable(&request);
             match self.send_on(connection, address, request).await {
@@ -110,7 +110,7 @@ impl Pods {
         result.map_err(|(error, unsent)| (Failure::Broken(error), unsent))
     }
 
-    async fn send_on(&self, mut connection: Connection, address: SocketAddrV4, request: Request<RequestBody>) -> Sent {
+    async fn send_on(&self, mut connection: Connection, address: SocketAddr, request: Request<RequestBody>) -> Sent {
         let sent = connection.send(request).await;
         match (&sent, &connection) {
             (Ok(_), Connection::Http1(_)) => self.keep(address, connection),
@@ -121,7 +121,7 @@ impl Pods {
     }
 
     /// A kept connection that is ready for a request.
-    fn take(&self, address: SocketAddrV4, protocol: Protocol) -> Option<Connection> {
+    fn take(&self, address: SocketAddr, protocol: Protocol) -> Option<Connection> {
         let mut kept = self.0.lock();
         let connections = kept.connections.get_mut(&address)?;
         let is_usable = |(connection, since): &(Connection, Instant)| {
@@ -136,7 +136,7 @@ impl Pods {
     }
 
     /// Keeps a connection, which becomes ready when its response has been read.
-    fn keep(&self, address: SocketAddrV4, connection: Connection) {
+    fn keep(&self, address: SocketAddr, connection: Connection) {
         let (mut kept, now) = (self.0.lock(), Instant::now());
         let kept = &mut *kept;
         if kept.swept.is_none_or(|swept| now - swept > INGRESS_KEPT_FOR) {
@@ -154,7 +154,7 @@ impl Pods {
 }
 
 impl Connection {
-    async fn open(address: SocketAddrV4, protocol: Protocol) -> io::Result<Self> {
+    async fn open(address: SocketAddr, protocol: Protocol) -> io::Result<Self> {
         let stream = timeout(INGRESS_CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
         stream.set_nodelay(true)?;
         let io = TokioIo::new(Watched::new(stream, INGRESS_SILENCE_MAX));

@@ -4,17 +4,18 @@ use expect_test::{Expect, expect};
 
 use super::*;
 
-/// `address pods link`, where `-` is no link.
+/// `address pods link [key]`, where `-` is no link.
 fn node(text: &str) -> Node {
     let words: Vec<&str> = text.split_whitespace().collect();
     let network = |text: &str| Network::parse(text).unwrap();
     let link = Some(words[2]).filter(|link| *link != "-").map(network);
-    Node { address: words[0].parse().unwrap(), pods: network(words[1]), link }
+    let key = words.get(3).map(|key| [key.as_bytes()[0]; 32]);
+    Node { address: words[0].parse().unwrap(), pods: words[1].parse().unwrap(), link, key }
 }
 
 fn check(mode: &str, own: &str, others: &str, expected: &Expect) {
     let node_of = node(own);
-    let addresses = BTreeSet::from([node_of.address, Ipv4Addr::new(192, 0, 2, 1)]);
+    let addresses = BTreeSet::from([node_of.address, IpAddr::from([192, 0, 2, 1])]);
     let own = OwnNode { mode: mode.parse().unwrap(), node: node_of, addresses };
     let others: Vec<Node> = others.lines().filter(|line| !line.trim().is_empty()).map(node).collect();
     let Routes { pods, hops } = routes(&own, &others);
@@ -22,7 +23,8 @@ fn check(mode: &str, own: &str, others: &str, expected: &Expect) {
     for range in pods {
         let _ = match hops.get(&range) {
             Some(Hop::Direct(address)) => writeln!(text, "{range} via {address}"),
-            Some(Hop::Tunnel(address)) => writeln!(text, "{range} in packets to {address}"),
+            Some(Hop::Encrypted(address, _)) => writeln!(text, "{range} encrypted to {address}"),
+            Some(Hop::Tunnel(address, _)) => writeln!(text, "{range} in packets to {address}"),
             None => writeln!(text, "{range} no route"),
         };
     }
@@ -90,7 +92,7 @@ fn both_ends_decide_alike() {
     for (own, other) in nodes.iter().flat_map(|own| nodes.iter().map(move |other| (node(own), node(other)))) {
         let is_direct = |own: &Node, other: &Node| {
             let own = OwnNode { mode: Mode::Auto, node: own.clone(), addresses: BTreeSet::new() };
-            matches!(hop(&own, other), Some(Hop::Direct(_)))
+            matches!(hop(&own, other, Family::V4), Some(Hop::Direct(_)))
         };
         assert_eq!(is_direct(&own, &other), is_direct(&other, &own), "{own:?} {other:?}");
     }
@@ -140,4 +142,31 @@ fn claims_of_other_nodes_divert_no_traffic() {
         10.244.7.0/24 no route
     "#]],
     );
+}
+
+#[test]
+fn wireguard_needs_a_distinct_key_at_both_ends() {
+    let own = "10.0.0.1 10.244.0.0/24,fd00::/64 10.0.0.0/24 a";
+    let others = "
+        10.0.0.2 10.244.1.0/24,fd01::/64 10.0.0.0/24 b
+        10.0.1.3 10.244.2.0/24 - c
+        10.0.1.4 10.244.3.0/24 - c";
+    let auto = expect![[r#"
+        10.244.0.0/24 no route
+        10.244.1.0/24 via 10.0.0.2
+        10.244.2.0/24 encrypted to 10.0.1.3
+        10.244.3.0/24 in packets to 10.0.1.4
+        fd00::/64 no route
+        fd01::/64 in packets to 10.0.0.2
+    "#]];
+    check("auto", own, others, &auto);
+    let always = expect![[r#"
+        10.244.0.0/24 no route
+        10.244.1.0/24 encrypted to 10.0.0.2
+        10.244.2.0/24 encrypted to 10.0.1.3
+        10.244.3.0/24 no route
+        fd00::/64 no route
+        fd01::/64 encrypted to 10.0.0.2
+    "#]];
+    check("wireguard", own, others, &always);
 }

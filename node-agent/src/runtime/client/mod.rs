@@ -22,10 +22,11 @@ use super::error::{RuntimeError, Stage, StartError};
 use super::journal::{pods_dir, state_dir};
 use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
-use super::network::NodeNetwork;
+use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
 use super::protocol::{Answer, Call, SHARES_PIDS};
 use crate::io::removal::remove_tree;
+use crate::pod_network::Networks;
 use connection::{CallError, Connection};
 pub use session::CommandResult;
 pub(super) use session::SessionHandle;
@@ -39,6 +40,8 @@ pub struct RuntimeConfig {
     pub cgroup_parent: PathBuf,
     /// Name of the node's bridge, at most 12 bytes and unique per agent of a machine.
     pub bridge: String,
+    /// Plugins that connect pods, instead of the bridge.
+    pub cni: Option<Cni>,
     /// Command line of the shim. `None` is the running program with the argument `shim`. Shims run from a sealed copy.
     pub shim_command: Option<Vec<String>>,
 }
@@ -127,7 +130,7 @@ impl Runtime {
         let program = ShimProgram::prepare(config.shim_command.as_deref())
             .map_err(RuntimeError::io("cannot copy the shim program"))?;
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
-        let network = NodeNetwork::new(&config.bridge);
+        let network = NodeNetwork::new(&config.bridge, config.cni.is_some());
         Ok(Self {
             inner: Arc::new(Inner {
                 config,
@@ -148,10 +151,10 @@ impl Runtime {
         self.inner.warnings.lock().clone()
     }
 
-    /// Creates the bridge with the first address of `pod_cidr`, e.g. `10.244.1.0/24`. Required before the first sandbox
+    /// Creates the bridge with the first address of each range. Required before the first sandbox
     /// with [`NetworkMode::Pod`](super::plan::NetworkMode::Pod). Idempotent.
-    pub async fn set_pod_cidr(&self, pod_cidr: &str) -> Result<(), RuntimeError> {
-        let warnings = self.inner.network.set_up(pod_cidr)?;
+    pub async fn set_pod_cidr(&self, ranges: Networks) -> Result<(), RuntimeError> {
+        let warnings = self.inner.network.set_up(ranges)?;
         self.inner.warn(warnings);
         Ok(())
     }
@@ -169,7 +172,7 @@ impl Runtime {
 
     /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr) has succeeded.
     #[must_use]
-    pub fn gateway(&self) -> Option<std::net::Ipv4Addr> {
+    pub fn gateway(&self) -> Option<std::net::IpAddr> {
         self.inner.network.gateway()
     }
 

@@ -21,7 +21,7 @@ use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, s
 use crate::runtime::limits::{CGROUP_EMPTY_TIMEOUT, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT};
 use crate::runtime::plan::{NetworkMode, QosClass, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Address, Answer, Call, CreateSandbox, VERSION};
-use crate::runtime::{cgroup, lease};
+use crate::runtime::{Cni, cgroup, lease};
 
 impl Runtime {
     /// Starts a shim and creates the pod's linux namespaces, shared mounts and cgroup in it.
@@ -32,18 +32,18 @@ impl Runtime {
         if directory.exists() {
             return Err(RuntimeError::Refused(format!("pod {} already has a sandbox", plan.pod_uid)));
         }
-        let address = match plan.network {
-            NetworkMode::Pod => Some(inner.network.allocate()?),
-            NetworkMode::Host => None,
+        let addresses = match plan.network {
+            NetworkMode::Pod if inner.config.cni.is_none() => inner.network.allocate()?,
+            NetworkMode::Pod | NetworkMode::Host => Vec::new(),
         };
         let (pod_uid, qos) = (plan.pod_uid.clone(), plan.qos);
-        match inner.make_sandbox(plan, address).await {
+        match inner.make_sandbox(plan, &addresses).await {
             Ok(sandbox) => Ok(sandbox),
             Err(error) => {
                 if let Err(error) = inner.clean_up(&pod_uid, Some(qos)).await {
                     tracing::warn!(%error, pod_uid, "cannot clean up after sandbox creation failed");
                 }
-                if let Some(address) = address {
+                if let Some(address) = addresses.first() {
                     inner.network.release(address.address);
                 }
                 Err(error)
@@ -68,6 +68,8 @@ impl Runtime {
         let mut qos = None;
         if let Some(pod) = pod {
             qos = Some(pod.plan.qos);
+            // If it fails, `clean_up` tries again.
+            let _ = Cni::delete(&state_dir(&inner.config.run_dir, pod_uid), pod.shim.live_pid().await).await;
             pod.removing.store(true, Ordering::SeqCst);
             if let Err(error) = expect_done(&pod, pod.connection.call(Call::RemoveSandbox).await) {
                 tracing::warn!(%error, pod_uid, "killing a shim that failed to remove its sandbox");
@@ -102,11 +104,7 @@ impl Runtime {
 }
 
 impl Inner {
-    async fn make_sandbox(
-        self: &Arc<Self>,
-        plan: SandboxPlan,
-        address: Option<Address>,
-    ) -> Result<Sandbox, RuntimeError> {
+    async fn make_sandbox(self: &Arc<Self>, plan: SandboxPlan, addresses: &[Address]) -> Result<Sandbox, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
         let listener = listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
         let mut child = self
@@ -130,20 +128,17 @@ impl Inner {
             plan: plan.clone(),
             state_dir: directory.clone(),
             cgroup_parent: self.config.cgroup_parent.clone(),
-            address,
             lease: lease::path(&self.config.run_dir),
         };
-        let result = self.set_up_sandbox(&connection, request, shim_pid, address).await;
-        if let Err(error) = result {
+        let result = self.set_up_sandbox(&connection, request, shim_pid, addresses).await;
+        if result.is_ok() {
+            self.supervise(plan, shim_pid, version, connection);
+        } else {
             let shim = ShimProcess::open(shim_pid);
             shim.kill();
             shim.ended_within(SHIM_EXIT_TIMEOUT).await;
-            return Err(error);
         }
-        let ip = address.map(|address| address.address);
-        let sandbox = Sandbox { pod_uid: plan.pod_uid.clone(), ip, shim_pid, created_at: SystemTime::now() };
-        self.supervise(plan, shim_pid, version, connection);
-        Ok(sandbox)
+        result
     }
 
     async fn set_up_sandbox(
@@ -151,22 +146,42 @@ impl Inner {
         connection: &Connection,
         request: CreateSandbox,
         shim_pid: u32,
-        address: Option<Address>,
-    ) -> Result<(), RuntimeError> {
-        let pod_uid = request.plan.pod_uid.clone();
-        match connection.call(Call::CreateSandbox(Box::new(request))).await {
-            Ok(Answer::SandboxCreated { warnings }) => self.warn(warnings),
-            Ok(Answer::Failed(reason)) => return Err(RuntimeError::Refused(reason)),
-            other => return Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+        addresses: &[Address],
+    ) -> Result<Sandbox, RuntimeError> {
+        let call = async |call| match connection.call(call).await {
+            Ok(Answer::SandboxCreated { warnings }) => Ok(warnings),
+            Ok(Answer::Done) => Ok(Vec::new()),
+            Ok(Answer::Failed(reason)) => Err(RuntimeError::Refused(reason)),
+            other => Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+        };
+        let plan = Box::new(request.plan.clone());
+        self.warn(call(Call::CreateSandbox(Box::new(request))).await?);
+        let mut ips = Vec::new().into_iter();
+        if plan.network == NetworkMode::Pod {
+            ips = self.connect_network(&plan, shim_pid, addresses.to_vec()).await?.into_iter();
+            call(Call::ConfigureNetwork(addresses.to_vec())).await?;
         }
-        let Some(address) = address else { return Ok(()) };
-        let inner = Arc::clone(self);
-        let connect = move || inner.network.connect(&pod_uid, shim_pid);
-        blocking(connect).await.map_err(RuntimeError::io("cannot connect the pod to the bridge"))?;
-        match connection.call(Call::ConfigureNetwork(address)).await {
-            Ok(Answer::Done) => Ok(()),
-            other => Err(RuntimeError::Refused(format!("cannot configure the pod's network: {other:?}"))),
+        let (pod_uid, created_at) = (plan.pod_uid.clone(), SystemTime::now());
+        let sandbox = Sandbox { pod_uid, ip: ips.next(), second_ip: ips.next(), shim_pid, created_at };
+        call(Call::CompleteSandbox { plan, sandbox: sandbox.clone() }).await?;
+        Ok(sandbox)
+    }
+
+    async fn connect_network(
+        self: &Arc<Self>,
+        plan: &SandboxPlan,
+        shim_pid: u32,
+        addresses: Vec<Address>,
+    ) -> Result<Vec<IpAddr>, RuntimeError> {
+        if let Some(cni) = &self.config.cni {
+            let ranges = *self.network.ranges.get().ok_or(RuntimeError::NetworkNotReady)?;
+            let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
+            return cni.add(&directory, plan, shim_pid, ranges).await.map_err(RuntimeError::io("CNI"));
         }
+        let (inner, pod_uid) = (Arc::clone(self), plan.pod_uid.clone());
+        let ips = addresses.iter().map(|pod| pod.address).collect();
+        let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
+        blocking(connect).await.map(|()| ips).map_err(RuntimeError::io("cannot connect the pod to the bridge"))
     }
 
     /// Registers the pod, and reports the loss of its shim.
@@ -255,6 +270,9 @@ impl Inner {
             let driver = Arc::clone(&self.driver);
             let removal = blocking(move || cgroup::kill_and_remove(driver.as_ref(), &path, CGROUP_EMPTY_TIMEOUT));
             removal.await.map_err(RuntimeError::io("cannot remove the pod's cgroup"))?;
+        }
+        if let Err(error) = Cni::delete(&directory, None).await {
+            tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect the pod");
         }
         for container in &state.containers {
             remove_directory(container.plan.scratch_dir.join(&container.plan.id)).await;

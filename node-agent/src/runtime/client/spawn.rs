@@ -47,6 +47,7 @@ impl ShimProgram {
 /// A shim's process, held by pidfd because its pid may be reused.
 #[derive(Debug)]
 pub(super) struct ShimProcess {
+    pid: u32,
     /// `None` if it had already exited.
     pidfd: Option<AsyncFd<OwnedFd>>,
 }
@@ -54,14 +55,18 @@ pub(super) struct ShimProcess {
 impl ShimProcess {
     /// `pid` must come from a shim whose connection is still open; it could be another process otherwise.
     pub(super) fn open(pid: u32) -> Self {
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let pidfd = pid.and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok());
-        Self { pidfd: pidfd.and_then(|pidfd| crate::runtime::sys::watch_pidfd(pidfd).ok()) }
+        let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
+        let pidfd = process.and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok());
+        Self { pid, pidfd: pidfd.and_then(|pidfd| crate::runtime::sys::watch_pidfd(pidfd).ok()) }
     }
 
     pub(super) async fn ended_within(&self, timeout: Duration) -> bool {
         let Some(pidfd) = &self.pidfd else { return true };
         tokio::time::timeout(timeout, pidfd.readable()).await.is_ok()
+    }
+
+    pub(super) async fn live_pid(&self) -> Option<u32> {
+        (!self.ended_within(Duration::ZERO).await).then_some(self.pid)
     }
 
     pub(super) fn pidfd(&self) -> Option<&OwnedFd> {

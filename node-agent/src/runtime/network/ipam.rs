@@ -5,7 +5,7 @@
 //! addresses found in the shims' journals.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::pod_network::Network;
@@ -15,9 +15,9 @@ use crate::runtime::limits::ADDRESS_REUSE_DELAY;
 pub(super) struct Ipam {
     pub(super) network: Network,
     /// Keyed by offset in the network. `None` is in use, `Some` the time of release.
-    taken: BTreeMap<u32, Option<Duration>>,
+    taken: BTreeMap<u128, Option<Duration>>,
     /// Where the next search starts.
-    cursor: u32,
+    cursor: u128,
 }
 
 impl Ipam {
@@ -26,7 +26,7 @@ impl Ipam {
     }
 
     /// Returns the next free address, or the longest released one if only quarantined ones are left.
-    pub(super) fn allocate(&mut self, now: Duration) -> Option<Ipv4Addr> {
+    pub(super) fn allocate(&mut self, now: Duration) -> Option<IpAddr> {
         let is_reusable = |since: Duration| now.saturating_sub(since) >= ADDRESS_REUSE_DELAY;
         self.taken.retain(|_, released| !released.is_some_and(is_reusable));
         let usable = 2..self.network.size() - 1;
@@ -36,30 +36,26 @@ impl Ipam {
             .or_else(|| self.longest_released())?;
         self.taken.insert(offset, None);
         self.cursor = offset + 1;
-        Some(Ipv4Addr::from_bits(self.network.first().to_bits() + offset))
+        Some(self.network.nth(offset))
     }
 
-    fn longest_released(&self) -> Option<u32> {
+    fn longest_released(&self) -> Option<u128> {
         let released = self.taken.iter().filter_map(|(offset, since)| Some((*since.as_ref()?, *offset)));
         released.min().map(|(_, offset)| offset)
     }
 
     /// Marks an address as used.
-    pub(super) fn reserve(&mut self, address: Ipv4Addr) {
-        if let Some(offset) = self.offset(address) {
+    pub(super) fn reserve(&mut self, address: IpAddr) {
+        if let Some(offset) = self.network.offset(address) {
             self.taken.insert(offset, None);
             self.cursor = self.cursor.max(offset + 1);
         }
     }
 
-    pub(super) fn release(&mut self, address: Ipv4Addr, now: Duration) {
-        if let Some(offset) = self.offset(address) {
+    pub(super) fn release(&mut self, address: IpAddr, now: Duration) {
+        if let Some(offset) = self.network.offset(address) {
             self.taken.insert(offset, Some(now));
         }
-    }
-
-    fn offset(&self, address: Ipv4Addr) -> Option<u32> {
-        address.to_bits().checked_sub(self.network.first().to_bits()).filter(|offset| *offset < self.network.size())
     }
 }
 
@@ -74,9 +70,10 @@ mod tests {
     #[test]
     fn the_gateway_is_never_allocated() {
         let mut ipam = ipam("10.1.2.0/29");
-        assert_eq!(ipam.network.gateway(), Ipv4Addr::new(10, 1, 2, 1));
-        let allocated: Vec<u8> =
-            std::iter::from_fn(|| ipam.allocate(Duration::ZERO)).map(|address| address.octets()[3]).collect();
+        assert_eq!(ipam.network.gateway(), IpAddr::from([10, 1, 2, 1]));
+        let allocated: Vec<u8> = std::iter::from_fn(|| ipam.allocate(Duration::ZERO))
+            .map(|address| kontiki_rules::network::octets(address)[3])
+            .collect();
         assert_eq!(allocated, [2, 3, 4, 5, 6]);
     }
 
@@ -103,7 +100,7 @@ mod tests {
     #[test]
     fn reserved_addresses_are_not_allocated() {
         let mut ipam = ipam("10.1.2.0/24");
-        ipam.reserve(Ipv4Addr::new(10, 1, 2, 2));
-        assert_eq!(ipam.allocate(Duration::ZERO), Some(Ipv4Addr::new(10, 1, 2, 3)));
+        ipam.reserve(IpAddr::from([10, 1, 2, 2]));
+        assert_eq!(ipam.allocate(Duration::ZERO), Some(IpAddr::from([10, 1, 2, 3])));
     }
 }

@@ -5,7 +5,9 @@
 //! so the node sees all answers, also those between its own pods, and can undo its changes to a connection. Traffic
 //! that leaves the pod network is masqueraded.
 
+mod arp;
 mod boundary_rules;
+mod cni;
 mod conntrack;
 mod ipam;
 mod netlink;
@@ -15,7 +17,8 @@ mod policy_rules;
 mod service_rules;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,10 +26,12 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::RuntimeError;
 use super::protocol::Address;
-use crate::pod_network::Network;
+use crate::pod_network::{Family, Network, Networks};
+pub use arp::announce;
+pub use cni::Cni;
 use ipam::Ipam;
 pub use netlink::Netlink;
-use nftables::{Block, Socket, Transaction};
+use nftables::Socket;
 pub use pod_routes::{Links, PodRoutes};
 pub use policy_rules::PolicyRules;
 pub use service_rules::ServiceRules;
@@ -34,53 +39,66 @@ pub use service_rules::ServiceRules;
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";
 
-const LOOPBACK: &Block = &Block { first: [127, 0, 0, 0], mask: [255, 0, 0, 0] };
+/// With CNI plugins, the bridge has no ports and only carries the address of the DNS server.
+const DNS_ONLY: Network = Network::ipv4([169, 254, 53, 0], 30);
 
 #[derive(Debug)]
 pub(super) struct NodeNetwork {
     bridge: String,
+    has_cni: bool,
+    pub(super) ranges: OnceLock<Networks>,
+    /// Of the IPv4 range. A pod has the same offset in the IPv6 one.
     ipam: Mutex<Option<Ipam>>,
     /// Addresses of recovered pods, reserved before the podCIDR was known.
-    early: Mutex<Vec<Ipv4Addr>>,
+    early: Mutex<Vec<IpAddr>>,
     started: std::time::Instant,
 }
 
 impl NodeNetwork {
-    pub(super) fn new(bridge: &str) -> Self {
+    pub(super) fn new(bridge: &str, has_cni: bool) -> Self {
         let started = std::time::Instant::now();
-        Self { bridge: bridge.to_owned(), ipam: Mutex::new(None), early: Mutex::new(Vec::new()), started }
+        Self {
+            bridge: bridge.to_owned(),
+            has_cni,
+            ranges: OnceLock::new(),
+            ipam: Mutex::new(None),
+            early: Mutex::new(Vec::new()),
+            started,
+        }
     }
 
     /// Creates the bridge. Returns warnings about missing features.
-    pub(super) fn set_up(&self, pod_cidr: &str) -> Result<Vec<String>, RuntimeError> {
-        let network = Network::parse_range(pod_cidr).ok_or_else(|| {
-            RuntimeError::InvalidPlan(format!("podCIDR {pod_cidr:?} is not an IPv4 network between /8 and /30"))
-        })?;
-        if let Some(ipam) = self.ipam.lock().as_ref() {
-            return match ipam.network == network {
-                true => Ok(Vec::new()),
-                false => Err(RuntimeError::InvalidPlan(format!("the podCIDR is already {}", ipam.network))),
-            };
+    pub(super) fn set_up(&self, ranges: Networks) -> Result<Vec<String>, RuntimeError> {
+        let first = self.ranges.get_or_init(|| ranges);
+        if *first != ranges {
+            return Err(RuntimeError::InvalidPlan(format!("the podCIDR is already {}", first.ipv4)));
         }
-        make_bridge(&self.bridge, network)
+        if self.ipam.lock().is_some() {
+            return Ok(Vec::new());
+        }
+        let networks = if self.has_cni { Networks { ipv4: DNS_ONLY, ipv6: None } } else { ranges };
+        make_bridge(&self.bridge, networks)
             .map_err(RuntimeError::io(format!("cannot set up bridge {}", self.bridge)))?;
         let mut warnings = Vec::new();
         if let Err(error) = std::fs::write("/proc/sys/net/ipv4/ip_forward", "1") {
             warnings.push(format!("network: cannot enable IPv4 forwarding ({error}): pods reach only this node"));
         }
-        if let Err(error) = boundary_rules::create(&self.bridge, network) {
+        if networks.ipv6.is_some() {
+            forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
+        }
+        if let Err(error) = boundary_rules::create(&self.bridge, networks) {
             warnings.push(format!(
                 "network: cannot use nf_tables ({error}): pods reach neither Services nor networks without a route to the \
                  podCIDR"
             ));
         }
-        let mut ipam = Ipam::new(network);
+        let mut ipam = Ipam::new(networks.ipv4);
         self.early.lock().drain(..).for_each(|address| ipam.reserve(address));
         *self.ipam.lock() = Some(ipam);
         Ok(warnings)
     }
 
-    pub(super) fn gateway(&self) -> Option<Ipv4Addr> {
+    pub(super) fn gateway(&self) -> Option<IpAddr> {
         self.ipam.lock().as_ref().map(|ipam| ipam.network.gateway())
     }
 
@@ -88,22 +106,18 @@ impl NodeNetwork {
         self.started.elapsed()
     }
 
-    pub(super) fn allocate(&self) -> Result<Address, RuntimeError> {
+    pub(super) fn allocate(&self) -> Result<Vec<Address>, RuntimeError> {
         let mut ipam = self.ipam.lock();
         let ipam = ipam.as_mut().ok_or(RuntimeError::NetworkNotReady)?;
         let network = ipam.network;
         let address = ipam.allocate(self.now()).ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
-        Ok(Address {
-            address: IpAddr::V4(address),
-            // Even its neighbours are behind the gateway.
-            prefix_length: 32,
-            gateway: IpAddr::V4(network.gateway()),
-        })
+        let (offset, gateway_mac) = (network.offset(address).unwrap_or_default(), stable_mac(&self.bridge));
+        let ranges = self.ranges.get().ok_or(RuntimeError::NetworkNotReady)?.iter();
+        Ok(ranges.map(|range| Address { address: range.nth(offset), gateway: range.gateway(), gateway_mac }).collect())
     }
 
     /// Marks the address of a recovered pod as used.
     pub(super) fn reserve(&self, address: IpAddr) {
-        let IpAddr::V4(address) = address else { return };
         match self.ipam.lock().as_mut() {
             Some(ipam) => ipam.reserve(address),
             None => self.early.lock().push(address),
@@ -111,7 +125,6 @@ impl NodeNetwork {
     }
 
     pub(super) fn release(&self, address: IpAddr) {
-        let IpAddr::V4(address) = address else { return };
         self.early.lock().retain(|early| *early != address);
         let now = self.now();
         if let Some(ipam) = self.ipam.lock().as_mut() {
@@ -120,7 +133,7 @@ impl NodeNetwork {
     }
 
     /// Creates a veth pair between the bridge and the shim's network namespace. Blocks for about 1 ms.
-    pub(super) fn connect(&self, pod_uid: &str, shim_pid: u32) -> io::Result<()> {
+    pub(super) fn connect(&self, pod_uid: &str, shim_pid: u32, addresses: &[Address]) -> io::Result<()> {
         let namespace = std::fs::File::open(format!("/proc/{shim_pid}/ns/net"))?;
         let mut netlink = Netlink::open()?;
         let bridge = netlink
@@ -138,17 +151,18 @@ impl NodeNetwork {
         }
         let index = netlink.index(&name)?.ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
         netlink.set_up_port(index)?;
+        for pod in addresses.iter().filter(|pod| pod.address.is_ipv6()) {
+            netlink.set_neighbour(bridge, pod.address, stable_mac(&pod.address.to_string()))?;
+        }
         netlink.set_up(index)
     }
 
     /// Deletes the bridge, the nftables rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
-        let table = table_name(&self.bridge);
-        let mut transaction = Transaction::new(&table);
-        transaction.delete_table();
-        // Both fail only if the kernel has no nf_tables, and then there are none.
-        let _ = Socket::open().and_then(|socket| transaction.commit(&socket));
-        let _ = service_rules::remove(&self.bridge);
+        // These fail only if the kernel has no nf_tables, and then there are no rules.
+        for table in [table_name(&self.bridge), service_rules::table_name(&self.bridge)] {
+            let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &table));
+        }
         let _ = PolicyRules::new(&self.bridge).remove();
         PodRoutes::new(&self.bridge).remove()?;
         let mut netlink = Netlink::open()?;
@@ -159,57 +173,83 @@ impl NodeNetwork {
     }
 }
 
-/// Configures loopback and `eth0` in the calling thread's network namespace.
-pub(super) fn configure_pod(address: Address) -> io::Result<()> {
-    let Address { address, prefix_length, gateway } = address;
+/// Configures loopback in the calling thread's network namespace, and `eth0` unless there are no addresses.
+pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
     let mut netlink = Netlink::open()?;
     let missing = |name: &str| io::Error::other(format!("interface {name} does not exist in the pod"));
     let loopback = netlink.index("lo")?.ok_or_else(|| missing("lo"))?;
     netlink.set_up(loopback)?;
+    if addresses.is_empty() {
+        return Ok(());
+    }
     let interface = netlink.index(POD_INTERFACE)?.ok_or_else(|| missing(POD_INTERFACE))?;
-    // Pods have no IPv6 addresses. Those of the link would lead past the rules of NetworkPolicies.
-    match std::fs::write(format!("/proc/sys/net/ipv6/conf/{POD_INTERFACE}/disable_ipv6"), "1") {
-        // The kernel has no IPv6.
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    let ipv6 = addresses.iter().find(|pod| pod.address.is_ipv6());
+    // A link-local address would lead past the rules of NetworkPolicies.
+    set("ipv6", POD_INTERFACE, if ipv6.is_some() { "addr_gen_mode" } else { "disable_ipv6" }, "1")?;
+    // The gateway would tell pods to talk to their neighbours directly.
+    for (family, scope) in [("ipv4", "all"), ("ipv4", POD_INTERFACE), ("ipv6", POD_INTERFACE)] {
+        set(family, scope, "accept_redirects", "0")?;
+    }
+    if let Some(pod) = ipv6 {
+        netlink.set_mac(interface, stable_mac(&pod.address.to_string()))?;
     }
     netlink.set_up(interface)?;
-    netlink.add_address(interface, address, prefix_length)?;
-    netlink.add_default_route(interface, gateway)?;
-    // The gateway would tell pods to talk to their neighbours directly.
-    for scope in ["all", POD_INTERFACE] {
-        std::fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/accept_redirects"), "0")?;
+    for Address { address, gateway, .. } in addresses {
+        // Even its neighbours are behind the gateway.
+        netlink.add_address(interface, *address, Family::of(*address).bits())?;
+        netlink.add_default_route(interface, *gateway)?;
     }
-    Ok(())
+    // Both sides have fixed entries, because any pod with NET_RAW can forge neighbour advertisements.
+    ipv6.map_or(Ok(()), |pod| netlink.set_neighbour(interface, pod.gateway, pod.gateway_mac))
 }
 
-fn make_bridge(name: &str, network: Network) -> io::Result<()> {
+fn make_bridge(name: &str, networks: Networks) -> io::Result<()> {
     let mut netlink = Netlink::open()?;
-    match netlink.create_bridge(name, bridge_mac(name)) {
+    match netlink.create_bridge(name, stable_mac(name)) {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         _ => {}
     }
     let index = netlink.index(name)?.ok_or_else(|| io::Error::other("the bridge disappeared"))?;
     accept_from(name, "1")?;
-    netlink.add_address(index, IpAddr::V4(network.gateway()), network.prefix_length())?;
-    netlink.set_up(index)
+    netlink.set_up(index)?;
+    networks.iter().try_for_each(|network| netlink.add_address(index, network.gateway(), network.prefix_length()))
+}
+
+fn forward_ipv6() -> io::Result<()> {
+    for interface in std::fs::read_dir("/proc/sys/net/ipv6/conf")? {
+        // With forwarding, 1 would ignore router advertisements, and the machine would lose its own default route.
+        let interface = interface?.path();
+        let has =
+            |setting, value| std::fs::read_to_string(interface.join(setting)).is_ok_and(|text| text.trim() == value);
+        if has("accept_ra", "1") && has("forwarding", "0") && !interface.ends_with("default") {
+            std::fs::write(interface.join("accept_ra"), "2")?;
+        }
+    }
+    std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
+}
+
+fn kernel_families() -> Vec<Family> {
+    let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
+    [Family::V4].into_iter().chain(has_ipv6.then_some(Family::V6)).collect()
 }
 
 /// Ignores router advertisements, with which a pod could become the node's gateway (CVE-2020-10749), and drops packets
 /// with a spoofed source address, as `filter` says: 1 if their answers would go elsewhere, 2 if nowhere.
 fn accept_from(interface: &str, filter: &str) -> io::Result<()> {
-    for (family, setting, value) in [("ipv6", "accept_ra", "0"), ("ipv4", "rp_filter", filter)] {
-        match std::fs::write(format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
-            // The kernel has no IPv6.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+    set("ipv6", interface, "accept_ra", "0")?;
+    set("ipv4", interface, "rp_filter", filter)
+}
+
+fn set(family: &str, interface: &str, setting: &str, value: &str) -> io::Result<()> {
+    match std::fs::write(format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
-    Ok(())
 }
 
 /// A locally administered address, derived from the name to be stable.
-fn bridge_mac(name: &str) -> [u8; 6] {
+fn stable_mac(name: &str) -> [u8; 6] {
     let hash = Sha256::digest(name.as_bytes());
     [0x02, hash[0], hash[1], hash[2], hash[3], hash[4]]
 }

@@ -5,13 +5,16 @@
 //! usual library.
 
 mod routes;
+mod wireguard;
 
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 
+use kontiki_rules::network::{Family, octets};
 pub(super) use routes::{Route, Tunnel, Via};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
+pub(super) use wireguard::WireGuard;
 
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
@@ -107,13 +110,21 @@ impl Netlink {
         self.exchange(request)
     }
 
+    pub(super) fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> io::Result<()> {
+        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, index, 0, 0);
+        request.attribute(libc::IFLA_ADDRESS, &mac);
+        self.exchange(request)
+    }
+
     pub(super) fn delete_link(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
     }
 
     pub fn add_address(&mut self, index: u32, address: IpAddr, prefix_length: u8) -> io::Result<()> {
         let mut request = Encoder::new(libc::RTM_NEWADDR, CREATE_OR_REPLACE);
-        request.raw(&[family(address), prefix_length, 0, 0]);
+        // Duplicate address detection would block an IPv6 address for a second.
+        let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
+        request.raw(&[family(address), prefix_length, flags, 0]);
         request.raw(&index.to_ne_bytes());
         request.attribute(libc::IFA_LOCAL, &octets(address));
         request.attribute(libc::IFA_ADDRESS, &octets(address));
@@ -130,6 +141,7 @@ impl Netlink {
         self.exchange(to_gateway)?;
         let mut request = route(gateway, 0, libc::RT_SCOPE_UNIVERSE);
         request.attribute(libc::RTA_GATEWAY, &octets);
+        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
         self.exchange(request)
     }
 
@@ -157,15 +169,13 @@ fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {
 }
 
 fn family(address: IpAddr) -> u8 {
-    let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    u8::try_from(family).expect("invariant: address families are small")
+    code(Family::of(address))
 }
 
-fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    }
+/// `AF_INET` or `AF_INET6`.
+pub(super) fn code(family: Family) -> u8 {
+    let code = if family == Family::V4 { libc::AF_INET } else { libc::AF_INET6 };
+    u8::try_from(code).expect("invariant: address families are small")
 }
 
 /// Asks for all objects of a kind, and passes on each without its header.
@@ -201,6 +211,11 @@ pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((kind, value))
     })
+}
+
+/// The value of a nested attribute.
+pub(super) fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+    path.iter().try_fold(bytes, |bytes, wanted| Some(attributes(bytes).find(|(kind, _)| kind == wanted)?.1))
 }
 
 /// Parses an `NLMSG_ERROR` with this sequence number, in which error 0 is success.

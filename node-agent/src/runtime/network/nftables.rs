@@ -7,12 +7,13 @@ mod expression;
 use std::io;
 use std::os::fd::OwnedFd;
 
+use kontiki_rules::network::Family;
 use rustix::net::netlink::NETFILTER;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 
 use super::netlink::{self, Encoder, acknowledgement};
-pub(super) use expression::{Block, DESTINATION, Expression, SOURCE, Verdict, address, interface, is_in, is_outside};
+pub(super) use expression::{Expression, Side, Verdict, interface};
 use expression::{encode_verdict, number};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
@@ -29,7 +30,7 @@ const NEW_ELEMENT: i32 = 12;
 const DELETE_ELEMENT: i32 = 14;
 
 /// Elements in one message. Its list is an attribute, whose length has 16 bits.
-const ELEMENTS_PER_MESSAGE: usize = 400;
+const ELEMENTS_PER_MESSAGE: usize = 300;
 
 /// Where a chain is called: `NF_INET_*` and `NF_IP_PRI_*`.
 pub(super) struct Hook {
@@ -39,12 +40,14 @@ pub(super) struct Hook {
 }
 
 /// A type of `nft`, by which it prints the elements of a set: its number and its length in bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Field(u32, u32);
 
+/// Of the table's family.
 pub(super) const ADDRESS: Field = Field(7, 4);
+const IPV6_ADDRESS: Field = Field(8, 16);
 /// Names of other things, shown like IPv6 addresses.
-pub(super) const ID: Field = Field(8, 16);
+pub(super) const ID: Field = IPV6_ADDRESS;
 pub(super) const PROTOCOL: Field = Field(12, 4);
 pub(super) const PORT: Field = Field(13, 4);
 /// An integer in the machine's byte order.
@@ -84,21 +87,27 @@ impl Socket {
     }
 }
 
-/// Messages about one table, of the family `ip`.
+/// Messages about one table.
 pub(super) struct Transaction<'a> {
+    pub(super) family: Family,
     table: &'a str,
     messages: Vec<Encoder>,
     sets: u32,
 }
 
 impl<'a> Transaction<'a> {
-    pub(super) fn new(table: &'a str) -> Self {
-        Self { table, messages: Vec::new(), sets: 0 }
+    pub(super) fn new(family: Family, table: &'a str) -> Self {
+        Self { family, table, messages: Vec::new(), sets: 0 }
+    }
+
+    /// The registers that an address takes.
+    pub(super) fn width(&self) -> u32 {
+        expression::width(self.family)
     }
 
     fn message(&mut self, kind: i32, flags: i32, fill: impl FnOnce(&mut Encoder)) {
         let kind = libc::NFNL_SUBSYS_NFTABLES << 8 | kind;
-        let mut message = netfilter_message(kind, flags, libc::AF_INET, 0);
+        let mut message = netfilter_message(kind, flags, netlink::code(self.family).into(), 0);
         message.string(TABLE_NAME, self.table);
         fill(&mut message);
         self.messages.push(message);
@@ -140,18 +149,21 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
+        let family = self.family;
         self.message(NEW_RULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |rule| {
             rule.string(2, chain);
-            rule.nested(4, |list| expressions.iter().for_each(|expression| expression.encode(list)));
+            rule.nested(4, |list| expressions.iter().for_each(|expression| expression.encode(list, family)));
         });
     }
 
     pub(super) fn create_set(&mut self, name: &str, key: &[Field], value: &Value) {
         self.sets += 1;
         let id = self.sets;
+        let is_ipv6 = self.family == Family::V6;
+        let sized = |field: &Field| if is_ipv6 && *field == ADDRESS { IPV6_ADDRESS } else { *field };
         // nft joins the numbers of types with six bits each.
-        let types = |fields: &[Field]| fields.iter().fold(0, |joined, field| joined << 6 | field.0);
-        let length = |fields: &[Field]| fields.iter().map(|field| field.1).sum();
+        let types = |fields: &[Field]| fields.iter().fold(0, |joined, field| joined << 6 | sized(field).0);
+        let length = |fields: &[Field]| fields.iter().map(|field| sized(field).1).sum();
         self.message(NEW_SET, libc::NLM_F_CREATE, |set| {
             set.string(2, name);
             number(set, 4, types(key));
@@ -198,6 +210,10 @@ impl<'a> Transaction<'a> {
 
     /// Applies everything. Blocks for about a millisecond, unless there are thousands of elements.
     pub(super) fn commit(self, socket: &Socket) -> io::Result<()> {
+        // The kernel would not answer.
+        if self.messages.is_empty() {
+            return Ok(());
+        }
         let (bytes, last) = self.encode();
         transact(socket, &bytes, last)
     }
@@ -218,6 +234,15 @@ impl<'a> Transaction<'a> {
         bytes.extend(boundary(libc::NFNL_MSG_BATCH_END).finish(last + 1));
         (bytes, last)
     }
+}
+
+/// Deletes the tables of both families.
+pub(super) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
+    super::kernel_families().into_iter().try_for_each(|family| {
+        let mut transaction = Transaction::new(family, name);
+        transaction.delete_table();
+        transaction.commit(socket)
+    })
 }
 
 /// Sends messages and waits until the kernel has answered the `last` one.

@@ -9,13 +9,16 @@
 
 use std::io;
 
-use super::nftables::Block as MaskedBlock;
+use kontiki_rules::network::octets;
+
+use super::kernel_families;
+use super::nftables::Side::{self, Destination, Source};
 use super::nftables::{
-    ADDRESS, DESTINATION, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, SOURCE, Socket,
-    Transaction, Value, Verdict, address, is_in, is_outside,
+    ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket, Transaction, Value,
+    Verdict,
 };
 use super::service_rules::{commit, port_key, protocol_and_port, protocol_number};
-use crate::policies::rules::{Block, Direction, Peers, Ports, Rule};
+use crate::policies::rules::{Direction, Peers, Ports, Rule};
 use crate::policies::table::{Chain, Changes, Element, Set};
 
 const INGRESS: &str = "ingress";
@@ -24,7 +27,7 @@ const ITSELF: &str = "itself";
 const MEMBERS: &str = "members";
 const NAMED_PORTS: &str = "named-ports";
 
-/// One agent's table. It exists only while a policy selects one of its pods.
+/// One agent's tables, one for each address family. They exist only while a policy selects one of its pods.
 #[derive(Debug)]
 pub struct PolicyRules {
     table: String,
@@ -41,29 +44,29 @@ impl PolicyRules {
     /// Replaces the whole table at once, including that of an earlier agent. Allowed connections continue.
     ///
     /// # Errors
-    /// If the kernel lacks a feature, or this process the permission. Then nothing changes.
+    /// If the kernel lacks a feature, or this process the permission.
     pub fn replace(&mut self, contents: &Changes) -> io::Result<()> {
-        let mut transaction = Transaction::new(&self.table);
-        transaction.delete_table();
-        transaction.create_table();
-        transaction.create_set(INGRESS, &[ADDRESS], &Value::Verdict);
-        transaction.create_set(EGRESS, &[ADDRESS], &Value::Verdict);
-        transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
-        transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
-        transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
-        // What one of them accepts continues with the other.
-        create_hook(&mut transaction, "sent", EGRESS, SOURCE);
-        create_hook(&mut transaction, "received", INGRESS, DESTINATION);
-        add(&mut transaction, contents);
-        commit(transaction, &mut self.socket)
+        self.write(|transaction| {
+            transaction.delete_table();
+            transaction.create_table();
+            transaction.create_set(INGRESS, &[ADDRESS], &Value::Verdict);
+            transaction.create_set(EGRESS, &[ADDRESS], &Value::Verdict);
+            transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
+            transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
+            transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
+            // What one of them accepts continues with the other.
+            create_hook(transaction, "sent", EGRESS, Source);
+            create_hook(transaction, "received", INGRESS, Destination);
+            add(transaction, contents);
+        })
     }
 
     /// # Errors
-    /// If another program has changed the table. Then nothing changes, and the table has to be replaced.
+    /// If another program has changed the table. It has to be replaced then.
     pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
-        let mut transaction = Transaction::new(&self.table);
-        add(&mut transaction, changes);
-        commit(transaction, &mut self.socket)
+        self.write(|transaction| {
+            add(transaction, changes);
+        })
     }
 
     /// Deletes the table if there is one.
@@ -71,20 +74,30 @@ impl PolicyRules {
     /// # Errors
     /// If the kernel has no nf_tables, and so no rules either.
     pub fn remove(&mut self) -> io::Result<()> {
-        let mut transaction = Transaction::new(&self.table);
-        transaction.delete_table();
-        commit(transaction, &mut self.socket)
+        self.write(|transaction| {
+            transaction.delete_table();
+        })
+    }
+
+    fn write(&mut self, fill: impl Fn(&mut Transaction<'_>)) -> io::Result<()> {
+        kernel_families().into_iter().try_for_each(|family| {
+            let mut transaction = Transaction::new(family, &self.table);
+            fill(&mut transaction);
+            commit(transaction, &mut self.socket)
+        })
     }
 }
 
 fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
     changes.new_chains.iter().for_each(|chain| create_chain(transaction, chain));
-    transaction.delete_elements(&changes.removed.iter().map(entry).collect::<Vec<Entry>>());
-    transaction.add_elements(&changes.added.iter().map(entry).collect::<Vec<Entry>>());
+    let family = transaction.family;
+    let entries = |all: &[Element]| Vec::from_iter(all.iter().filter(|element| element.family() == family).map(entry));
+    transaction.delete_elements(&entries(&changes.removed));
+    transaction.add_elements(&entries(&changes.added));
     changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain)));
 }
 
-fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: u32) {
+fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Side) {
     let accept = [E::Verdict(Verdict::Accept)];
     let forwarded = Hook { kind: "filter", point: libc::NF_INET_FORWARD, priority: libc::NF_IP_PRI_FILTER };
     transaction.create_chain(name, Some(&forwarded));
@@ -99,9 +112,13 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: u3
         E::Different { from: 0, value: &[0; 4] },
     ];
     transaction.add_rule(name, &[&is_related[..], &accept].concat());
-    let is_itself = [address(SOURCE, 0), address(DESTINATION, 1), E::Lookup { set: ITSELF, from: 0, to: None }];
+    let is_itself = [
+        E::Address(Source, 0),
+        E::Address(Destination, transaction.width()),
+        E::Lookup { set: ITSELF, from: 0, to: None },
+    ];
     transaction.add_rule(name, &[&is_itself[..], &accept].concat());
-    transaction.add_rule(name, &[address(pod, 0), E::Dispatch { map, from: 0 }]);
+    transaction.add_rule(name, &[E::Address(pod, 0), E::Dispatch { map, from: 0 }]);
 }
 
 fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
@@ -118,8 +135,8 @@ fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
 
 fn add_rule(transaction: &mut Transaction<'_>, chain: &str, direction: Direction, rule: &Rule) {
     let peer = match direction {
-        Direction::Ingress => SOURCE,
-        Direction::Egress => DESTINATION,
+        Direction::Ingress => Source,
+        Direction::Egress => Destination,
     };
     let verdict = E::Verdict(match &rule.ports {
         None => Verdict::Accept,
@@ -130,12 +147,13 @@ fn add_rule(transaction: &mut Transaction<'_>, chain: &str, direction: Direction
         Peers::Pods(group) => {
             let id = Set::Pods(group.clone()).id().0;
             let lookup = E::Lookup { set: MEMBERS, from: 0, to: None };
-            transaction.add_rule(chain, &[E::Constant { to: 0, value: &id }, address(peer, 4), lookup, verdict]);
+            transaction.add_rule(chain, &[E::Constant { to: 0, value: &id }, E::Address(peer, 4), lookup, verdict]);
         }
+        Peers::Block(block, _) if block.family() != transaction.family => {}
         Peers::Block(block, except) => {
-            let (block, except) = (masked(block), except.iter().map(masked).collect::<Vec<MaskedBlock>>());
-            let outside = except.iter().flat_map(|block| is_outside(peer, block));
-            let expressions: Vec<E<'_>> = is_in(peer, &block).into_iter().chain(outside).chain([verdict]).collect();
+            let outside = except.iter().map(|block| E::Outside(peer, *block));
+            let expressions: Vec<E<'_>> =
+                [E::Within(peer, *block)].into_iter().chain(outside).chain([verdict]).collect();
             transaction.add_rule(chain, &expressions);
         }
     }
@@ -154,16 +172,12 @@ fn add_ports(transaction: &mut Transaction<'_>, chain: &str, ports: &Ports) {
         }
         Ports::Named(protocol, name) => {
             let id = Set::Port(*protocol, name.clone()).id().0;
-            let [load_protocol, load_port] = protocol_and_port(5);
-            let key = [E::Constant { to: 0, value: &id }, address(DESTINATION, 4), load_protocol, load_port];
+            let [load_protocol, load_port] = protocol_and_port(4 + transaction.width());
+            let key = [E::Constant { to: 0, value: &id }, E::Address(Destination, 4), load_protocol, load_port];
             let lookup = E::Lookup { set: NAMED_PORTS, from: 0, to: None };
             transaction.add_rule(chain, &[&key[..], &[lookup, accept]].concat());
         }
     }
-}
-
-fn masked(block: &Block) -> MaskedBlock {
-    MaskedBlock { first: block.first.octets(), mask: block.mask.octets() }
 }
 
 fn chain_name(chain: &Chain) -> String {
@@ -187,12 +201,12 @@ fn entry(element: &Element) -> Entry {
         Element::Isolated(direction, address, chain) => {
             let map = map_of(*direction);
             let value = ElementValue::Verdict(Verdict::Goto(format!("{map}-{chain:?}")));
-            Entry { set: map, key: address.octets().to_vec(), value }
+            Entry { set: map, key: octets(*address), value }
         }
-        Element::Itself(address) => new(ITSELF, [address.octets(), address.octets()].concat()),
-        Element::Member(group, address) => new(MEMBERS, [&group.0[..], &address.octets()].concat()),
+        Element::Itself(address) => new(ITSELF, octets(*address).repeat(2)),
+        Element::Member(group, address) => new(MEMBERS, [&group.0[..], &octets(*address)].concat()),
         Element::Port(port, address, protocol, number) => {
-            let rest = [address.octets(), protocol_number(*protocol), port_key(*number)].concat();
+            let rest = [&octets(*address)[..], &protocol_number(*protocol), &port_key(*number)].concat();
             new(NAMED_PORTS, [&port.0[..], &rest].concat())
         }
     }

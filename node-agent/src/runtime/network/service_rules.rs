@@ -10,13 +10,16 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use kontiki_rules::network::{Family, Network, octets};
+
+use super::conntrack;
+use super::nftables::Side::{Destination, Source};
 use super::nftables::{
-    ADDRESS, DESTINATION, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, SOURCE,
-    Socket, Transaction, Value, Verdict, address, interface, is_in,
+    ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, Socket, Transaction,
+    Value, Verdict, interface,
 };
-use super::{LOOPBACK, conntrack};
 use crate::services::table::{Changes, Element};
-use crate::services::{Backend, Balance, Frontend, Origin, Protocol, Target};
+use crate::services::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 
 const INSIDE: &str = "inside";
 const OUTSIDE: &str = "outside";
@@ -25,6 +28,7 @@ const MEMBERS: &str = "members";
 const ADDRESSES: &str = "addresses";
 const OWN_PODS: &str = "own-pods";
 const CLIENTS: &str = "clients";
+const SOURCES: &str = "sources";
 const REFUSE: &str = "refuse";
 
 const FRONTEND: [Field; 3] = [ADDRESS, PROTOCOL, PORT];
@@ -36,52 +40,60 @@ const FIRST_OUTSIDE: u32 = 1 << 16;
 /// Marks packets whose source has to be hidden. The same bit as kube-proxy's.
 const HIDE_CLIENT: u32 = 0x4000;
 
-/// One agent's table.
+/// One agent's tables, one for each address family.
 #[derive(Debug)]
 pub struct ServiceRules {
     table: String,
     bridge: String,
+    families: Vec<Family>,
+    /// Whether cluster IPs work for packets from any interface, not only from the bridge.
+    is_open: bool,
     /// Existing chains. They stay, because other Services are likely to need them.
-    chains: BTreeSet<Balance>,
+    chains: BTreeSet<(Family, Target)>,
     socket: Option<Socket>,
 }
 
 impl ServiceRules {
     /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
     #[must_use]
-    pub fn new(bridge: &str) -> Self {
-        Self { table: table_name(bridge), bridge: bridge.to_owned(), chains: BTreeSet::new(), socket: None }
+    pub fn new(bridge: &str, families: &[Family]) -> Self {
+        let (table, bridge, families) = (table_name(bridge), bridge.to_owned(), families.to_vec());
+        Self { table, bridge, families, is_open: false, chains: BTreeSet::new(), socket: None }
     }
 
-    /// Replaces the whole table at once, including that of an earlier agent. Connections continue.
+    /// For pods that a CNI plugin connects, by interfaces that the agent does not know.
+    #[must_use]
+    pub fn for_any_interface(self) -> Self {
+        Self { is_open: true, ..self }
+    }
+
+    /// Replaces each table at once, including that of an earlier agent. Connections continue.
     ///
     /// # Errors
-    /// If the kernel lacks a feature, or this process the permission. Then nothing changes.
+    /// If the kernel lacks a feature, or this process the permission.
     pub fn replace(&mut self, elements: &[Element]) -> io::Result<()> {
-        let mut transaction = Transaction::new(&self.table);
-        transaction.delete_table();
-        transaction.create_table();
-        create_sets(&mut transaction);
-        create_hooks(&mut transaction, &self.bridge);
-        let chains: BTreeSet<Balance> = elements.iter().filter_map(balance).collect();
-        chains.iter().for_each(|balance| create_chain(&mut transaction, balance));
-        transaction.add_elements(&entries(elements));
-        commit(transaction, &mut self.socket)?;
-        self.chains = chains;
+        self.chains.clear();
+        for family in &self.families {
+            let mut transaction = Transaction::new(*family, &self.table);
+            transaction.delete_table();
+            transaction.create_table();
+            create_sets(&mut transaction);
+            create_hooks(&mut transaction, &self.bridge, self.is_open);
+            add(&mut transaction, elements, &mut self.chains);
+            commit(transaction, &mut self.socket)?;
+        }
         Ok(())
     }
 
     /// # Errors
-    /// If another program has changed the table. Then nothing changes, and the table has to be replaced.
+    /// If another program has changed a table. It has to be replaced then.
     pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
-        let mut transaction = Transaction::new(&self.table);
-        let wanted: BTreeSet<Balance> = changes.added.iter().filter_map(balance).collect();
-        let new: Vec<Balance> = wanted.difference(&self.chains).copied().collect();
-        new.iter().for_each(|balance| create_chain(&mut transaction, balance));
-        transaction.delete_elements(&entries(&changes.removed));
-        transaction.add_elements(&entries(&changes.added));
-        commit(transaction, &mut self.socket)?;
-        self.chains.extend(new);
+        for family in &self.families {
+            let mut transaction = Transaction::new(*family, &self.table);
+            transaction.delete_elements(&entries(*family, &changes.removed));
+            add(&mut transaction, &changes.added, &mut self.chains);
+            commit(transaction, &mut self.socket)?;
+        }
         self.forget_datagrams(changes);
         Ok(())
     }
@@ -112,23 +124,27 @@ pub(super) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) 
     Ok(())
 }
 
-/// Removes the table of an agent.
-pub(super) fn remove(bridge: &str) -> io::Result<()> {
-    let table = table_name(bridge);
-    let mut transaction = Transaction::new(&table);
-    transaction.delete_table();
-    transaction.commit(&Socket::open()?)
-}
-
-fn table_name(bridge: &str) -> String {
+pub(super) fn table_name(bridge: &str) -> String {
     format!("{}_services", super::table_name(bridge))
 }
 
-fn balance(element: &Element) -> Option<Balance> {
-    match element {
-        Element::Frontend(_, Target::Balance(balance)) => Some(*balance),
-        _ => None,
+/// Adds the elements of the transaction's family, and the chains that they need.
+fn add(transaction: &mut Transaction<'_>, elements: &[Element], chains: &mut BTreeSet<(Family, Target)>) {
+    let family = transaction.family;
+    for element in elements.iter().filter(|element| element.family() == family) {
+        let Element::Frontend(_, target @ (Target::Balance(balance) | Target::Restricted(balance, _))) = element else {
+            continue;
+        };
+        if chains.insert((family, Target::Balance(*balance))) {
+            create_chain(transaction, balance);
+        }
+        if let Target::Restricted(_, lengths) = target
+            && chains.insert((family, *target))
+        {
+            create_filter(transaction, balance, *lengths);
+        }
     }
+    transaction.add_elements(&entries(family, elements));
 }
 
 fn create_sets(transaction: &mut Transaction<'_>) {
@@ -141,21 +157,26 @@ fn create_sets(transaction: &mut Transaction<'_>) {
     transaction.create_set(MEMBERS, &member, &Value::Nothing);
     transaction.create_set(ADDRESSES, &[ADDRESS], &Value::Nothing);
     transaction.create_set(OWN_PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
+    transaction.create_set(SOURCES, &[&client[..], &[NUMBER]].concat(), &Value::Nothing);
     transaction.create_set(CLIENTS, &client, &Value::Remembered(&BACKEND));
 }
 
 pub(super) fn protocol_and_port(to: u32) -> [E<'static>; 2] {
-    let port = E::Header { is_transport: true, offset: 2, length: 2, to: to + 1 };
+    let port = E::Header { offset: 2, length: 2, to: to + 1 };
     [E::Meta { key: libc::NFT_META_L4PROTO, to }, port]
 }
 
-/// The key of a frontend, in three registers. That of a node port is the same for all addresses.
-fn frontend(is_node_port: bool, to: u32) -> Vec<E<'static>> {
-    let address = if is_node_port { E::Constant { to, value: &[0; 4] } } else { address(DESTINATION, to) };
-    [&[address][..], &protocol_and_port(to + 1)].concat()
+/// The key of a frontend. That of a node port is the same for all addresses.
+fn frontend(is_node_port: bool, to: u32, width: u32) -> Vec<E<'static>> {
+    let address = if is_node_port {
+        E::Constant { to, value: &[0; 16][..4 * width as usize] }
+    } else {
+        E::Address(Destination, to)
+    };
+    [&[address][..], &protocol_and_port(to + width)].concat()
 }
 
-fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str) {
+fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) {
     let hook = |point, priority| Hook { kind: "nat", point, priority };
     let arriving = hook(libc::NF_INET_PRE_ROUTING, libc::NF_IP_PRI_NAT_DST);
     let own = hook(libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_NAT_DST);
@@ -169,14 +190,18 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str) {
     // From pods and from the node itself.
     transaction.create_chain(INSIDE, None);
     dispatch(transaction, INSIDE);
-    transaction
-        .add_rule(INSIDE, &[address(DESTINATION, 0), E::Lookup { set: ADDRESSES, from: 0, to: None }, goto(REFUSE)]);
+    let to_cluster_ip =
+        |chain| [E::Address(Destination, 0), E::Lookup { set: ADDRESSES, from: 0, to: None }, goto(chain)];
+    transaction.add_rule(INSIDE, &to_cluster_ip(REFUSE));
     transaction.create_chain(OUTSIDE, None);
     dispatch(transaction, OUTSIDE);
     let bridge = interface(bridge);
     let from_pods = [E::Meta { key: libc::NFT_META_IIFNAME, to: 0 }, E::Equal { from: 0, value: &bridge }];
     transaction.create_chain("arriving", Some(&arriving));
     transaction.add_rule("arriving", &[&from_pods[..], &[goto(INSIDE)]].concat());
+    if is_open {
+        transaction.add_rule("arriving", &to_cluster_ip(INSIDE));
+    }
     transaction.add_rule("arriving", &[goto(OUTSIDE)]);
     transaction.create_chain("own", Some(&own));
     transaction.add_rule("own", &[goto(INSIDE)]);
@@ -186,22 +211,27 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str) {
 
 /// Looks up the destination, and if it is this node, the port alone.
 fn dispatch(transaction: &mut Transaction<'_>, origin: &'static str) {
-    let find = E::Dispatch { map: origin, from: 0 };
-    transaction.add_rule(origin, &[frontend(false, 0), vec![find.clone()]].concat());
+    let (find, width) = (E::Dispatch { map: origin, from: 0 }, transaction.width());
+    transaction.add_rule(origin, &[frontend(false, 0, width), vec![find.clone()]].concat());
     let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
     let is_local = [E::DestinationType { to: 3 }, E::Equal { from: 3, value: &local }];
-    transaction.add_rule(origin, &[&is_local[..], &frontend(true, 0), &[find]].concat());
+    transaction.add_rule(origin, &[&is_local[..], &frontend(true, 0, width), &[find]].concat());
 }
 
 /// Hides sources that would keep answers from coming back through this node.
 fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16]) {
     // A pod that reached itself would answer itself directly.
-    let itself = [address(SOURCE, 0), address(DESTINATION, 1), E::Lookup { set: OWN_PODS, from: 0, to: None }];
+    let itself = [
+        E::Address(Source, 0),
+        E::Address(Destination, transaction.width()),
+        E::Lookup { set: OWN_PODS, from: 0, to: None },
+    ];
     transaction.add_rule(chain, &[&itself[..], &[E::Masquerade]].concat());
     // The node connected to its own loopback address.
     let to_pods = [E::Meta { key: libc::NFT_META_OIFNAME, to: 4 }, E::Equal { from: 4, value: bridge }];
-    let from_loopback = is_in(SOURCE, LOOPBACK);
-    transaction.add_rule(chain, &[&to_pods[..], &from_loopback, &[E::Masquerade]].concat());
+    if transaction.family == Family::V4 {
+        transaction.add_rule(chain, &[&to_pods[..], &[E::Within(Source, Network::LOOPBACK), E::Masquerade]].concat());
+    }
     let mark = HIDE_CLIENT.to_ne_bytes();
     let is_marked = [
         E::Meta { key: libc::NFT_META_MARK, to: 0 },
@@ -213,7 +243,7 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
 
 /// Passes connections to one of a number of backends.
 ///
-/// Registers: the client in 0, the frontend in 1 to 3, the drawn number in 4, and the backend after it.
+/// Registers: the client, the frontend, the drawn number, the backend. With IPv6, that takes all 16.
 fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
     let name = chain_name(balance);
     transaction.create_chain(&name, None);
@@ -225,23 +255,47 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
         ];
         transaction.add_rule(&name, &mark);
     }
-    let key = [vec![address(SOURCE, 0)], frontend(balance.is_node_port, 1)].concat();
+    let width = transaction.width();
+    let (after_key, backend) = (2 * width + 2, 2 * width + 3);
+    let key = [vec![E::Address(Source, 0)], frontend(balance.is_node_port, width, width)].concat();
     if let Some(timeout_s) = balance.affinity_s {
         let last = [
-            E::Lookup { set: CLIENTS, from: 0, to: Some(4) },
-            E::Lookup { set: MEMBERS, from: 1, to: None },
-            E::Remember { map: CLIENTS, from: 0, value: 4, timeout_s },
-            E::Redirect { from: 4 },
+            E::Lookup { set: CLIENTS, from: 0, to: Some(after_key) },
+            E::Lookup { set: MEMBERS, from: width, to: None },
+            E::Remember { map: CLIENTS, from: 0, value: after_key, timeout_s },
+            E::Redirect { from: after_key },
         ];
         transaction.add_rule(&name, &[&key[..], &last].concat());
         // Its backend is gone, and renewing an entry does not change it.
         transaction.add_rule(&name, &[&key[..], &[E::Forget { map: CLIENTS, from: 0 }]].concat());
     }
     let first = first_choice(balance.origin);
-    let draw = [E::Random { first, count: balance.backends, to: 4 }, E::Lookup { set: CHOICES, from: 1, to: Some(5) }];
-    let remember = balance.affinity_s.map(|timeout_s| E::Remember { map: CLIENTS, from: 0, value: 5, timeout_s });
-    let rule: Vec<E<'_>> = key.into_iter().chain(draw).chain(remember).chain([E::Redirect { from: 5 }]).collect();
+    let draw = [
+        E::Random { first, count: balance.backends, to: after_key },
+        E::Lookup { set: CHOICES, from: width, to: Some(backend) },
+    ];
+    let remember = balance.affinity_s.map(|timeout_s| E::Remember { map: CLIENTS, from: 0, value: backend, timeout_s });
+    let rule: Vec<E<'_>> = key.into_iter().chain(draw).chain(remember).chain([E::Redirect { from: backend }]).collect();
     transaction.add_rule(&name, &rule);
+}
+
+/// Drops clients outside of a frontend's source ranges, with one lookup for each prefix length.
+fn create_filter(transaction: &mut Transaction<'_>, balance: &Balance, lengths: PrefixLengths) {
+    let (name, width) = (filter_name(balance, lengths), transaction.width());
+    transaction.create_chain(&name, None);
+    for length in lengths.iter() {
+        let number = u32::from(length).to_ne_bytes();
+        let mut rule = vec![E::Address(Source, 0), E::Prefix { register: 0, length }];
+        rule.extend(frontend(balance.is_node_port, width, width));
+        rule.extend([E::Constant { to: 2 * width + 2, value: &number }, E::Lookup { set: SOURCES, from: 0, to: None }]);
+        rule.push(E::Verdict(Verdict::Goto(chain_name(balance))));
+        transaction.add_rule(&name, &rule);
+    }
+    transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
+}
+
+fn filter_name(balance: &Balance, PrefixLengths(bits): PrefixLengths) -> String {
+    format!("{}-from-{bits:x}", chain_name(balance))
 }
 
 fn chain_name(balance: &Balance) -> String {
@@ -263,8 +317,8 @@ fn first_choice(origin: Origin) -> u32 {
     if origin == Origin::Inside { 0 } else { FIRST_OUTSIDE }
 }
 
-fn entries(elements: &[Element]) -> Vec<Entry> {
-    elements.iter().map(entry).collect()
+fn entries(family: Family, elements: &[Element]) -> Vec<Entry> {
+    elements.iter().filter(|element| element.family() == family).map(entry).collect()
 }
 
 fn entry(element: &Element) -> Entry {
@@ -274,6 +328,7 @@ fn entry(element: &Element) -> Entry {
             let verdict = match target {
                 Target::Refuse => Verdict::Goto(REFUSE.to_owned()),
                 Target::Drop => Verdict::Drop,
+                Target::Restricted(balance, lengths) => Verdict::Goto(filter_name(balance, *lengths)),
                 Target::Balance(balance) => Verdict::Goto(chain_name(balance)),
             };
             let map = if frontend.origin == Origin::Inside { INSIDE } else { OUTSIDE };
@@ -287,14 +342,18 @@ fn entry(element: &Element) -> Entry {
         Element::Member(frontend, backend) => {
             new(MEMBERS, [frontend_key(frontend), backend_key(backend)].concat(), ElementValue::Nothing)
         }
-        Element::ServiceAddress(address) => new(ADDRESSES, address.octets().to_vec(), ElementValue::Nothing),
-        Element::OwnPod(address) => new(OWN_PODS, [address.octets(), address.octets()].concat(), ElementValue::Nothing),
+        Element::Source(frontend, clients) => {
+            let length = u32::from(clients.prefix_length()).to_ne_bytes().to_vec();
+            new(SOURCES, [octets(clients.first()), frontend_key(frontend), length].concat(), ElementValue::Nothing)
+        }
+        Element::ServiceAddress(address) => new(ADDRESSES, octets(*address), ElementValue::Nothing),
+        Element::OwnPod(address) => new(OWN_PODS, octets(*address).repeat(2), ElementValue::Nothing),
     }
 }
 
-/// Each field takes a register.
+/// Each field fills whole registers.
 fn frontend_key(frontend: &Frontend) -> Vec<u8> {
-    [frontend.address.octets(), protocol_number(frontend.protocol), port_key(frontend.port)].concat()
+    [&octets(frontend.address)[..], &protocol_number(frontend.protocol), &port_key(frontend.port)].concat()
 }
 
 pub(super) fn protocol_number(protocol: Protocol) -> [u8; 4] {
@@ -307,7 +366,7 @@ pub(super) fn protocol_number(protocol: Protocol) -> [u8; 4] {
 }
 
 fn backend_key(backend: &Backend) -> Vec<u8> {
-    [backend.address.octets(), port_key(backend.port)].concat()
+    [&octets(backend.address)[..], &port_key(backend.port)].concat()
 }
 
 pub(super) fn port_key(port: u16) -> [u8; 4] {

@@ -212,7 +212,11 @@ impl Shim {
                 return;
             }
             Call::CreateSandbox(request) => self.create_sandbox(*request),
-            Call::ConfigureNetwork(address) => done(super::network::configure_pod(address)),
+            Call::ConfigureNetwork(addresses) => done(super::network::configure_pod(&addresses)),
+            Call::CompleteSandbox { plan, sandbox } => {
+                self.record(Record::Sandbox { plan, sandbox });
+                Answer::Done
+            }
             Call::StartContainer(plan) => match self.start(*plan) {
                 Ok(started) => Answer::Started(started),
                 Err(error) => Answer::NotStarted(error),
@@ -291,12 +295,11 @@ impl Shim {
             return Answer::Failed("this shim already has a sandbox".to_owned());
         }
         match ShimSandbox::create(&self.proof, self.driver.as_ref(), &request) {
-            Ok((sandbox, record, warnings)) => {
+            Ok((sandbox, warnings)) => {
                 if let Err(error) = self.watch_lease(&request) {
                     return Answer::Failed(format!("cannot watch the node's lease: {error}"));
                 }
                 self.sandbox = Some(sandbox);
-                self.state.apply(record);
                 Answer::SandboxCreated { warnings }
             }
             Err(error) => Answer::Failed(error),

@@ -2,15 +2,14 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::SystemTime;
 
 use rustix::thread::UnshareFlags;
 
 use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::container::{self, PodMounts, UserNamespace};
-use crate::runtime::journal::{FILE_NAME, Journal, Record};
+use crate::runtime::journal::{FILE_NAME, Journal};
 use crate::runtime::limits::POD_PIDS_MAX;
-use crate::runtime::plan::{CgroupLimits, NetworkMode, Sandbox, SandboxPlan};
+use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan};
 use crate::runtime::protocol::CreateSandbox;
 use crate::runtime::sys::{self, Child, SingleThreaded};
 use crate::runtime::sysctl;
@@ -34,14 +33,13 @@ const NETWORK_SYSCTLS: [(&str, &str); 2] =
     [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
 
 impl ShimSandbox {
-    /// Moves the shim into new linux namespaces and starts its journal. Returns the first record, and warnings about
-    /// limits that were not set.
+    /// Moves the shim into new linux namespaces and starts its journal. Returns warnings about limits that were not set.
     pub(super) fn create(
         proof: &SingleThreaded,
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
-    ) -> Result<(Self, Record, Vec<String>), String> {
-        let CreateSandbox { plan, state_dir, cgroup_parent, address, .. } = request;
+    ) -> Result<(Self, Vec<String>), String> {
+        let CreateSandbox { plan, state_dir, cgroup_parent, .. } = request;
         let context = |text: &'static str| move |error: io::Error| format!("{text}: {error}");
         let pid = std::process::id();
         let shims = cgroup::shim_path(cgroup_parent);
@@ -75,12 +73,8 @@ impl ShimSandbox {
         }
         let init = plan.share_pids.then(|| container::start_init(proof, &mounts)).transpose();
         let init = init.map_err(context("cannot create the shared PID namespace"))?;
-        let mut journal = Journal::create(&state_dir.join(FILE_NAME)).map_err(context("cannot create the journal"))?;
-        let ip = address.map(|address| address.address);
-        let sandbox = Sandbox { pod_uid: plan.pod_uid.clone(), ip, shim_pid: pid, created_at: SystemTime::now() };
-        let record = Record::Sandbox { plan: Box::new(plan.clone()), sandbox };
-        journal.append(&record).map_err(context("cannot write the journal"))?;
-        Ok((Self { pod_uid: plan.pod_uid.clone(), cgroup: pod_cgroup, mounts, init, journal }, record, warnings))
+        let journal = Journal::create(&state_dir.join(FILE_NAME)).map_err(context("cannot create the journal"))?;
+        Ok((Self { pod_uid: plan.pod_uid.clone(), cgroup: pod_cgroup, mounts, init, journal }, warnings))
     }
 }
 

@@ -8,6 +8,7 @@
 mod filter;
 mod mount;
 mod namespace;
+mod packet;
 mod process;
 
 use std::ffi::c_long;
@@ -18,6 +19,7 @@ pub(super) use mount::{MountAttributes, map_users_of_mount, set_mount_attributes
 pub use mount::{freeze_filesystem, thaw_filesystem};
 pub(super) use namespace::{unshare, unshare_cgroup};
 pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread};
+pub(super) use packet::bind_packet_socket;
 pub(super) use process::{
     Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, ignore_ended_children,
     join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,

@@ -10,7 +10,7 @@ fn shown((namespace, name): (&str, &str), service: Value, slices: &[Value]) -> S
     let name = ServiceName { namespace: namespace.to_owned(), name: name.to_owned() };
     let slices: Vec<EndpointSlice> =
         slices.iter().map(|slice| serde_json::from_value(slice.clone()).unwrap()).collect();
-    let dns = |port| Backend { address: Ipv4Addr::new(10, 1, 0, 1), port };
+    let dns = |port| Backend { address: IpAddr::from([10, 1, 0, 1]), port };
     let node = NodeView { name: "a".to_owned(), zone: Some("east".to_owned()), dns: Some((dns(53), dns(5353))) };
     let routes = routes(&name, &serde_json::from_value(service).unwrap(), slices.iter(), &node);
     let line = |(frontend, route): (&Frontend, &Route)| {

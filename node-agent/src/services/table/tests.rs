@@ -6,13 +6,13 @@ fn name(name: &str) -> ServiceName {
 }
 
 fn frontend(port: u16) -> Frontend {
-    let address = Ipv4Addr::new(10, 96, 0, 7);
+    let address = IpAddr::from([10, 96, 0, 7]);
     Frontend { origin: Origin::Inside, address, protocol: Protocol::Tcp, port }
 }
 
 /// One frontend with these backends on this node.
 fn routes(port: u16, backends: &[u8]) -> BTreeMap<Frontend, Route> {
-    let backend = |last: &u8| Backend { address: Ipv4Addr::new(10, 1, 0, *last), port: 80 };
+    let backend = |last: &u8| Backend { address: IpAddr::from([10, 1, 0, *last]), port: 80 };
     let backends: BTreeSet<Backend> = backends.iter().map(backend).collect();
     let route = Route { local: backends.clone(), backends, owner: Owner::Service, ..Route::default() };
     BTreeMap::from([(frontend(port), route)])
@@ -32,7 +32,7 @@ fn changes_are_small() {
 #[test]
 fn shared_elements_stay_until_the_last_use_ends() {
     let mut table = Table::default();
-    let pod = Element::OwnPod(Ipv4Addr::new(10, 1, 0, 2));
+    let pod = Element::OwnPod(IpAddr::from([10, 1, 0, 2]));
     table.update([(name("a"), routes(80, &[2])), (name("b"), routes(81, &[2]))]);
     let one = table.update([(name("a"), BTreeMap::new())]);
     assert!(!one.removed.contains(&pod), "{one:?}");
@@ -45,7 +45,7 @@ fn shared_elements_stay_until_the_last_use_ends() {
 fn the_first_service_has_an_address_that_several_claim() {
     let mut table = Table::default();
     table.update([(name("b"), routes(80, &[3]))]);
-    let choice = |last| Element::Choice(frontend(80), 0, Backend { address: Ipv4Addr::new(10, 1, 0, last), port: 80 });
+    let choice = |last| Element::Choice(frontend(80), 0, Backend { address: IpAddr::from([10, 1, 0, last]), port: 80 });
     let taken = table.update([(name("a"), routes(80, &[2]))]);
     assert!(taken.added.contains(&choice(2)) && taken.removed.contains(&choice(3)), "{taken:?}");
     let returned = table.update([(name("a"), BTreeMap::new())]);

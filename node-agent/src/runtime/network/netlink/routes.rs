@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use super::{CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, list};
-use crate::pod_network::Network;
+use kontiki_rules::network::{Network, octets};
+
+use super::{
+    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code, find, list,
+};
 
 /// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
 const PROTOCOL: u8 = 107;
@@ -27,32 +30,32 @@ const NEIGHBOUR_VNI: u16 = 7;
 /// An address of the machine.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::runtime::network) struct OwnAddress {
-    pub(in crate::runtime::network) address: Ipv4Addr,
-    pub(in crate::runtime::network) network: Network,
-    pub(in crate::runtime::network) interface: u32,
+    pub address: IpAddr,
+    pub network: Network,
+    pub interface: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime::network) enum Via {
     /// A neighbour on the link of this interface.
-    Neighbour(Ipv4Addr, u32),
+    Neighbour(IpAddr, u32),
     /// The other end of a tunnel, on this interface. Packets of the machine itself get the source address.
-    Tunnel { end: Ipv4Addr, interface: u32, source: Ipv4Addr },
+    Tunnel { end: Option<IpAddr>, interface: u32, source: IpAddr },
 }
 
 /// A route of one agent, which it recognizes by the metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime::network) struct Route {
-    pub(in crate::runtime::network) destination: Network,
-    pub(in crate::runtime::network) metric: u32,
+    pub destination: Network,
+    pub metric: u32,
 }
 
 /// One end of a tunnel, as the other one sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::runtime::network) struct Tunnel {
-    pub(in crate::runtime::network) mac: [u8; 6],
+    pub mac: [u8; 6],
     /// VXLAN's network identifier, of 24 bits.
-    pub(in crate::runtime::network) vni: u32,
+    pub vni: u32,
 }
 
 impl Netlink {
@@ -64,8 +67,7 @@ impl Netlink {
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<8>() else { return };
             let [_, prefix_length, _, _, interface @ ..] = *header;
-            let address =
-                attributes(rest).find(|(kind, _)| *kind == libc::IFA_LOCAL).and_then(|(_, value)| ipv4(value));
+            let address = attributes(rest).find(|(kind, _)| *kind == libc::IFA_LOCAL).and_then(|(_, value)| ip(value));
             found.extend(address.and_then(|address| {
                 let network = Network::new(address, prefix_length)?;
                 Some(OwnAddress { address, network, interface: u32::from_ne_bytes(interface) })
@@ -76,22 +78,30 @@ impl Netlink {
 
     /// The longest packet that an interface sends.
     pub(in crate::runtime::network) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
+        Ok(self.link_attribute(interface, libc::IFLA_MTU)?.as_deref().and_then(number))
+    }
+
+    pub(in crate::runtime::network) fn link_attribute(
+        &mut self,
+        interface: u32,
+        kind: u16,
+    ) -> io::Result<Option<Vec<u8>>> {
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
-        let mut mtu = None;
+        let mut value = None;
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
             if header[4..8] == interface.to_ne_bytes() {
-                mtu = attributes(rest).find(|(kind, _)| *kind == libc::IFLA_MTU).and_then(|(_, value)| number(value));
+                value = find(rest, &[kind]).map(<[u8]>::to_vec);
             }
         })?;
-        Ok(mtu)
+        Ok(value)
     }
 
     /// The routes with this metric that agents have made.
     pub(in crate::runtime::network) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
         let mut request = dump(libc::RTM_GETROUTE);
-        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        request.raw(&[0; 12]);
         let mut found = Vec::new();
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<12>() else { return };
@@ -100,7 +110,7 @@ impl Netlink {
             let value = |kind: u16| values.get(&kind).copied();
             if protocol == PROTOCOL && value(libc::RTA_PRIORITY).and_then(number) == Some(metric) {
                 let destination =
-                    value(libc::RTA_DST).and_then(ipv4).and_then(|first| Network::new(first, prefix_length));
+                    value(libc::RTA_DST).and_then(ip).and_then(|first| Network::new(first, prefix_length));
                 found.extend(destination.map(|destination| Route { destination, metric }));
             }
         })?;
@@ -109,15 +119,20 @@ impl Netlink {
 
     /// Replaces the route with the same destination and metric.
     pub(in crate::runtime::network) fn set_route(&mut self, route: Route, via: Via) -> io::Result<()> {
-        let mut request = encode(libc::RTM_NEWROUTE, CREATE_OR_REPLACE, route, matches!(via, Via::Tunnel { .. }));
+        let mut request = encode(
+            libc::RTM_NEWROUTE,
+            CREATE_OR_REPLACE,
+            route,
+            matches!(via, Via::Tunnel { end: Some(IpAddr::V4(_)), .. }),
+        );
         let (gateway, interface) = match via {
-            Via::Neighbour(address, interface) => (address, interface),
+            Via::Neighbour(address, interface) => (Some(address), interface),
             Via::Tunnel { end, interface, source } => {
-                request.attribute(libc::RTA_PREFSRC, &source.octets());
+                request.attribute(libc::RTA_PREFSRC, &octets(source));
                 (end, interface)
             }
         };
-        request.attribute(libc::RTA_GATEWAY, &gateway.octets());
+        gateway.inspect(|gateway| request.attribute(libc::RTA_GATEWAY, &octets(*gateway)));
         request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
         self.exchange(request)
     }
@@ -131,7 +146,7 @@ impl Netlink {
         &mut self,
         name: &str,
         own: Tunnel,
-        source: Option<Ipv4Addr>,
+        source: Option<IpAddr>,
         port: u16,
     ) -> io::Result<()> {
         let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
@@ -142,7 +157,7 @@ impl Netlink {
             info.nested(IFLA_INFO_DATA, |data| {
                 data.attribute(VXLAN_ID, &own.vni.to_ne_bytes());
                 if let Some(source) = source {
-                    data.attribute(VXLAN_LOCAL, &source.octets());
+                    data.attribute(VXLAN_LOCAL, &octets(source));
                 }
                 data.attribute(VXLAN_LEARNING, &[0]);
                 data.attribute(VXLAN_PORT, &port.to_be_bytes());
@@ -156,7 +171,7 @@ impl Netlink {
         &mut self,
         name: &str,
         own: Tunnel,
-        source: Option<Ipv4Addr>,
+        source: Option<IpAddr>,
         port: u16,
     ) -> io::Result<bool> {
         let Some(interface) = self.index(name)? else { return Ok(false) };
@@ -165,14 +180,13 @@ impl Netlink {
         let mut is_same = false;
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<16>() else { return };
-            let inner =
-                |bytes, wanted: u16| attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value);
-            let data = inner(rest, libc::IFLA_LINKINFO).and_then(|info| inner(info, IFLA_INFO_DATA));
+            let inner = |bytes, wanted| find(bytes, &[wanted]);
+            let data = find(rest, &[libc::IFLA_LINKINFO, IFLA_INFO_DATA]);
             if let Some(data) = data.filter(|_| header[4..8] == interface.to_ne_bytes()) {
                 let is_mac = inner(rest, libc::IFLA_ADDRESS) == Some(&own.mac);
                 let is_ours = inner(data, VXLAN_ID).and_then(number) == Some(own.vni);
                 let is_port = inner(data, VXLAN_PORT) == Some(&port.to_be_bytes());
-                is_same = is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ipv4) == source;
+                is_same = is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ip) == source;
             }
         })?;
         Ok(is_same)
@@ -184,21 +198,29 @@ impl Netlink {
         self.exchange(request)
     }
 
-    /// Sends what goes to `end` on a VXLAN interface to the machine with this address.
+    /// Adds a permanent entry, which no packet can change.
+    pub(in crate::runtime::network) fn set_neighbour(
+        &mut self,
+        interface: u32,
+        address: IpAddr,
+        mac: [u8; 6],
+    ) -> io::Result<()> {
+        let mut request = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, super::family(address).into(), interface);
+        request.attribute(NEIGHBOUR_ADDRESS, &octets(address));
+        request.attribute(NEIGHBOUR_MAC, &mac);
+        self.exchange(request)
+    }
+
+    /// Sends the frames for the other end on a VXLAN interface to the machine with this address.
     pub(in crate::runtime::network) fn set_tunnel(
         &mut self,
         interface: u32,
-        end: Ipv4Addr,
         other: Tunnel,
-        machine: Ipv4Addr,
+        machine: IpAddr,
     ) -> io::Result<()> {
-        let mut neighbour = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_INET, interface);
-        neighbour.attribute(NEIGHBOUR_ADDRESS, &end.octets());
-        neighbour.attribute(NEIGHBOUR_MAC, &other.mac);
-        self.exchange(neighbour)?;
-        let mut forwarding = self::neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_BRIDGE, interface);
+        let mut forwarding = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
-        forwarding.attribute(NEIGHBOUR_ADDRESS, &machine.octets());
+        forwarding.attribute(NEIGHBOUR_ADDRESS, &octets(machine));
         forwarding.attribute(NEIGHBOUR_VNI, &other.vni.to_ne_bytes());
         self.exchange(forwarding)
     }
@@ -206,24 +228,24 @@ impl Netlink {
     pub(in crate::runtime::network) fn delete_tunnel(
         &mut self,
         interface: u32,
-        end: Ipv4Addr,
+        end: IpAddr,
         other: Tunnel,
     ) -> io::Result<()> {
         let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         self.exchange(forwarding)?;
         let mut neighbour = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_INET, interface);
-        neighbour.attribute(NEIGHBOUR_ADDRESS, &end.octets());
+        neighbour.attribute(NEIGHBOUR_ADDRESS, &octets(end));
         self.exchange(neighbour)
     }
 
-    fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
+    pub(super) fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
         self.sequence += 1;
         list(&self.socket, &request.finish(self.sequence), each)
     }
 }
 
-fn dump(kind: u16) -> Encoder {
+pub(super) fn dump(kind: u16) -> Encoder {
     Encoder::unacknowledged(kind, libc::NLM_F_DUMP)
 }
 
@@ -232,11 +254,20 @@ fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
     let Route { destination, metric } = route;
     let mut request = Encoder::new(kind, flags);
     let (table, scope) = (libc::RT_TABLE_MAIN, libc::RT_SCOPE_UNIVERSE);
-    request.raw(&[family(libc::AF_INET), destination.prefix_length(), 0, 0, table, PROTOCOL, scope, libc::RTN_UNICAST]);
+    request.raw(&[
+        code(destination.family()),
+        destination.prefix_length(),
+        0,
+        0,
+        table,
+        PROTOCOL,
+        scope,
+        libc::RTN_UNICAST,
+    ]);
     // No address of the interface shares a network with the other end.
     let flags = if is_tunnel { ON_LINK } else { 0 };
     request.raw(&flags.to_ne_bytes());
-    request.attribute(libc::RTA_DST, &destination.first().octets());
+    request.attribute(libc::RTA_DST, &octets(destination.first()));
     request.attribute(libc::RTA_PRIORITY, &metric.to_ne_bytes());
     request
 }
@@ -256,8 +287,8 @@ fn family(family: i32) -> u8 {
     family.to_le_bytes()[0]
 }
 
-fn ipv4(bytes: &[u8]) -> Option<Ipv4Addr> {
-    Some(<[u8; 4]>::try_from(bytes).ok()?.into())
+fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 fn number(bytes: &[u8]) -> Option<u32> {

@@ -2,12 +2,12 @@
 //!
 //! They exchange data in registers of four bytes, numbered from 0 to 15.
 
+use kontiki_rules::network::{Family, Network, octets};
+
 use super::{DATA_VALUE, DATA_VERDICT, LIST_ELEMENT};
-use crate::runtime::network::netlink::Encoder;
+use crate::runtime::network::netlink::{Encoder, code};
 
 const DYNSET_DELETE: u32 = 2;
-/// The code of an ICMP message.
-const PORT_UNREACHABLE: u8 = 3;
 
 /// What becomes of a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +18,12 @@ pub(in crate::runtime::network) enum Verdict {
     Goto(String),
     /// Comes back if no rule of the chain has a verdict.
     Jump(String),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::runtime::network) enum Side {
+    Source,
+    Destination,
 }
 
 /// An instruction. `to` is the first register that it writes, `from` the first one that it reads.
@@ -36,9 +42,18 @@ pub(in crate::runtime::network) enum Expression<'a> {
     SetMark {
         from: u32,
     },
-    /// Bytes of the IP header, or of the one that follows it.
+    /// Takes one register with IPv4, and four with IPv6.
+    Address(Side, u32),
+    /// Clears the bits of an address after the prefix.
+    Prefix {
+        register: u32,
+        length: u8,
+    },
+    /// Continues with the next rule if the address is outside of the network. Uses the first registers.
+    Within(Side, Network),
+    Outside(Side, Network),
+    /// Bytes that follow the IP header.
     Header {
-        is_transport: bool,
         offset: u32,
         length: u32,
         to: u32,
@@ -102,7 +117,7 @@ pub(in crate::runtime::network) enum Expression<'a> {
         count: u32,
         to: u32,
     },
-    /// Changes the destination to the address and port in two registers.
+    /// Changes the destination to the address and port that start at a register.
     Redirect {
         from: u32,
     },
@@ -115,7 +130,7 @@ pub(in crate::runtime::network) enum Expression<'a> {
 
 impl Expression<'_> {
     /// The numbers are those of the attributes of each expression.
-    pub(super) fn encode(&self, out: &mut Encoder) {
+    pub(super) fn encode(&self, out: &mut Encoder, family: Family) {
         const ADDRESS_TYPE: u32 = 3;
         const OF_DESTINATION: u32 = 2;
         const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT.cast_unsigned();
@@ -130,21 +145,16 @@ impl Expression<'_> {
             Self::SetMark { from } => {
                 numbers(out, "meta", &[(2, libc::NFT_META_MARK.cast_unsigned()), (3, register(from))]);
             }
-            Self::Header { is_transport, offset, length, to } => {
-                let [network, transport] = [libc::NFT_PAYLOAD_NETWORK_HEADER, libc::NFT_PAYLOAD_TRANSPORT_HEADER];
-                let base = if is_transport { transport } else { network };
-                numbers(out, "payload", &[(1, register(to)), (2, base.cast_unsigned()), (3, offset), (4, length)]);
-            }
+            Self::Address(side, to) => load_address(out, family, side, to),
+            Self::Prefix { register, length } => keep_prefix(out, family, register, length),
+            Self::Within(side, network) => compare_network(out, side, libc::NFT_CMP_EQ, network),
+            Self::Outside(side, network) => compare_network(out, side, libc::NFT_CMP_NEQ, network),
+            Self::Header { offset, length, to } => load(out, libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length, to),
             Self::Connection { key, to } => numbers(out, "ct", &[(1, register(to)), (2, key.cast_unsigned())]),
             Self::DestinationType { to } => {
                 numbers(out, "fib", &[(1, register(to)), (2, ADDRESS_TYPE), (3, OF_DESTINATION)]);
             }
-            Self::Mask { register: of, mask, flip } => {
-                expression(out, "bitwise", &[(1, register(of)), (2, register(of)), (3, 4)], |data| {
-                    encode_data(data, 4, &mask.to_ne_bytes());
-                    encode_data(data, 5, &flip.to_ne_bytes());
-                });
-            }
+            Self::Mask { register, mask, flip } => bitwise(out, register, &mask.to_ne_bytes(), &flip.to_ne_bytes()),
             Self::Equal { from, value } => compare(out, from, libc::NFT_CMP_EQ, value),
             Self::Different { from, value } => compare(out, from, libc::NFT_CMP_NEQ, value),
             Self::InRange { from, first, last } => {
@@ -169,13 +179,14 @@ impl Expression<'_> {
                 numbers(out, "numgen", &[(1, register(to)), (2, count), (3, kind), (4, first)]);
             }
             Self::Redirect { from } => {
-                let (kind, family) = (libc::NFT_NAT_DNAT.cast_unsigned(), libc::AF_INET.cast_unsigned());
-                numbers(out, "nat", &[(1, kind), (2, family), (3, register(from)), (5, register(from + 1))]);
+                let (kind, port) = (libc::NFT_NAT_DNAT.cast_unsigned(), register(from + width(family)));
+                numbers(out, "nat", &[(1, kind), (2, code(family).into()), (3, register(from)), (5, port)]);
             }
             Self::Masquerade => numbers(out, "masq", &[]),
             Self::Refuse => {
                 let kind = libc::NFT_REJECT_ICMP_UNREACH.cast_unsigned();
-                expression(out, "reject", &[(1, kind)], |data| data.attribute(2, &[PORT_UNREACHABLE]));
+                let port_unreachable = if family == Family::V4 { 3 } else { 4 };
+                expression(out, "reject", &[(1, kind)], |data| data.attribute(2, &[port_unreachable]));
             }
             Self::Reset => numbers(out, "reject", &[(1, libc::NFT_REJECT_TCP_RST.cast_unsigned())]),
         }
@@ -243,34 +254,40 @@ pub(super) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
     });
 }
 
-/// Offsets of addresses in the IP header.
-pub(in crate::runtime::network) const SOURCE: u32 = 12;
-pub(in crate::runtime::network) const DESTINATION: u32 = 16;
-
-pub(in crate::runtime::network) fn address(offset: u32, to: u32) -> Expression<'static> {
-    Expression::Header { is_transport: false, offset, length: 4, to }
+/// The registers that an address takes.
+pub(super) fn width(family: Family) -> u32 {
+    u32::from(family.bits()) / 32
 }
 
-/// An IPv4 network, as it is compared with a register.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::runtime::network) struct Block {
-    pub(in crate::runtime::network) first: [u8; 4],
-    pub(in crate::runtime::network) mask: [u8; 4],
+fn load(out: &mut Encoder, base: i32, offset: u32, length: u32, to: u32) {
+    numbers(out, "payload", &[(1, register(to)), (2, base.cast_unsigned()), (3, offset), (4, length)]);
 }
 
-/// Whether one of the packet's addresses is in the network. Uses register 0.
-pub(in crate::runtime::network) fn is_in(offset: u32, block: &Block) -> [Expression<'_>; 3] {
-    let [load, mask] = network_of(offset, block);
-    [load, mask, Expression::Equal { from: 0, value: &block.first }]
+fn load_address(out: &mut Encoder, family: Family, side: Side, to: u32) {
+    let offset = match (family, side) {
+        (Family::V4, Side::Source) => 12,
+        (Family::V4, Side::Destination) => 16,
+        (Family::V6, Side::Source) => 8,
+        (Family::V6, Side::Destination) => 24,
+    };
+    load(out, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, 4 * width(family), to);
 }
 
-pub(in crate::runtime::network) fn is_outside(offset: u32, block: &Block) -> [Expression<'_>; 3] {
-    let [load, mask] = network_of(offset, block);
-    [load, mask, Expression::Different { from: 0, value: &block.first }]
+fn bitwise(out: &mut Encoder, of: u32, mask: &[u8], flip: &[u8]) {
+    expression(out, "bitwise", &[(1, register(of)), (2, register(of)), (3, mask.len() as u32)], |data| {
+        encode_data(data, 4, mask);
+        encode_data(data, 5, flip);
+    });
 }
 
-fn network_of(offset: u32, block: &Block) -> [Expression<'static>; 2] {
-    [address(offset, 0), Expression::Mask { register: 0, mask: u32::from_ne_bytes(block.mask), flip: 0 }]
+fn keep_prefix(out: &mut Encoder, family: Family, register: u32, length: u8) {
+    bitwise(out, register, &octets(family.mask(length)), &octets(family.unspecified()));
+}
+
+fn compare_network(out: &mut Encoder, side: Side, operator: i32, network: Network) {
+    load_address(out, network.family(), side, 0);
+    keep_prefix(out, network.family(), 0, network.prefix_length());
+    compare(out, 0, operator, &octets(network.first()));
 }
 
 /// The name of an interface, as it is in registers.

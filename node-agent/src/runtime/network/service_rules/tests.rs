@@ -1,10 +1,10 @@
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::*;
 
 #[test]
 fn keys_have_a_register_for_each_field() {
-    let address = Ipv4Addr::new(10, 96, 0, 7);
+    let address = IpAddr::from([10, 96, 0, 7]);
     let frontend = Frontend { origin: Origin::Outside, address, protocol: Protocol::Udp, port: 53 };
     assert_eq!(frontend_key(&frontend), [10, 96, 0, 7, 17, 0, 0, 0, 0, 53, 0, 0]);
     let entry = entry(&Element::Choice(frontend, 1, Backend { address, port: 5353 }));
