@@ -1,7 +1,7 @@
 //! `kontiki dev` as a child process, kubectl for it, and a busybox image.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
+use super::kubectls::{kubectls, minor_version};
 use super::{KONTIKI, Process, client, poll, succeed, text, wait_for};
 
 /// Deadline for everything that a user would wait for.
@@ -79,21 +80,10 @@ impl Dev {
         Kubectl { dev: self, program: client("kubectl"), home: self.dir.path().join("home") }
     }
 
-    /// Every installed kubectl: those on PATH, and `kubectl.1.NN` beside them.
+    /// Each of [`kubectls`].
     pub fn every_kubectl(&self) -> Vec<Kubectl<'_>> {
-        let path = std::env::var_os("PATH").unwrap();
-        let mut programs = BTreeSet::new();
-        for found in std::env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok()) {
-            let versions: Vec<PathBuf> = fs::read_dir(found.parent().unwrap())
-                .unwrap()
-                .map(|entry| entry.unwrap().path())
-                .filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("kubectl.1."))
-                .collect();
-            programs.extend(if versions.is_empty() { vec![found] } else { versions });
-        }
-        assert!(!programs.is_empty(), "kubectl must be installed: `cargo xtask setup`");
         let home = |program: &Path| self.dir.path().join(program.display().to_string().replace('/', "_"));
-        programs.into_iter().map(|program| Kubectl { dev: self, home: home(&program), program }).collect()
+        kubectls().into_iter().map(|program| Kubectl { dev: self, home: home(&program), program }).collect()
     }
 
     /// What `kontiki dev` has printed about a server or an agent.
@@ -184,10 +174,7 @@ impl Kubectl<'_> {
     /// The minor version, such as 33 for 1.33.
     #[track_caller]
     pub fn minor(&self) -> u32 {
-        let output = succeed(Command::new(&self.program).args(["version", "--client", "--output=json"]));
-        let version: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let minor = version["clientVersion"]["minor"].as_str().unwrap();
-        minor.trim_end_matches('+').parse().unwrap()
+        minor_version(&self.program)
     }
 
     /// Standard output of a command that succeeds without warnings.

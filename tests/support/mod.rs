@@ -1,6 +1,7 @@
 //! Shared by the suites: child processes that are killed on drop, free ports, polling with a deadline.
 
 pub mod dev;
+mod kubectls;
 pub mod load;
 pub mod machines;
 pub mod pki;

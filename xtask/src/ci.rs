@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::process::{Failure, cargo, on_path, path_with_tools, run, step, timed};
-use crate::{clients, dist, programs, setup, suites, vm};
+use crate::{clients, dist, runner, setup, suites, vm};
 
 /// The version that deny.toml is written for.
 const CARGO_DENY_VERSION: &str = "^0.20";
@@ -21,35 +21,18 @@ pub fn run_all() -> Result<(), Failure> {
     )?;
     timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;
-    tests(&[])?;
-    clients::test()?;
+    let clients = clients::prepare()?;
+    let variables = [suites::prepare()?, vec![clients.variable(), ("KONTIKI_EVERY_KUBECTL", "1".into())]].concat();
+    runner::run(|title| clients.can_run(title), &variables)?;
     step("packages");
     dist::test()?;
     vm::test_where_possible()
 }
 
-/// Suites that measure time, or check that the whole machine is as it was. They run without company.
-const ALONE: &[&str] = &["bench", "failover", "pods", "rolling_restart", "storm"];
-
-/// Runs all tests. Most suites wait for one program at a time, so one per core runs at once.
-pub fn tests(rest: &[String]) -> Result<(), Failure> {
-    let clients = suites::prepare()?;
-    if !rest.is_empty() {
-        return timed("tests", cargo("test").args(rest).envs(clients));
-    }
-    step("building the tests");
-    let programs = programs::build()?;
-    let (suites, libraries): (Vec<_>, Vec<_>) = programs
-        .iter()
-        .filter(|program| program.is_test && program.name != clients::SUITE)
-        .partition(|program| program.package.as_os_str().is_empty());
-    let (alone, together): (Vec<_>, Vec<_>) = suites.into_iter().partition(|suite| ALONE.contains(&&*suite.name));
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // The tests of a library already use every core.
-    let mut failed = programs::run_all(&libraries, 1, &[], &[]);
-    failed.extend(programs::run_all(&together, cores, &["--test-threads=1"], &clients));
-    failed.extend(programs::run_all(&alone, 1, &["--test-threads=1"], &clients));
-    if failed.is_empty() { Ok(()) } else { Err(Failure::new(format!("tests failed: {}", failed.join(", ")))) }
+/// `cargo xtask test [FILTER…]`
+pub fn tests(filters: &[String]) -> Result<(), Failure> {
+    let matches = |title: &str| filters.is_empty() || filters.iter().any(|filter| title.contains(filter));
+    runner::run(|title| matches(title) && !title.contains(clients::TESTS), &suites::prepare()?)
 }
 
 /// Checks licences, sources and banned crates. Advisories need a database from the network; run `cargo deny check

@@ -1,12 +1,12 @@
 //! `cargo xtask clients`: builds the clients that need Go or Node.js, and runs `tests/kubernetes/clients.rs` with them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, on_path, run, step, workspace, write};
-use crate::{programs, setup};
+use crate::{runner, setup};
 
-pub const SUITE: &str = "clients";
+pub const TESTS: &str = "kubernetes::clients::";
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
 const GO_PROGRAMS: [(&str, &str); 4] = [
@@ -17,28 +17,49 @@ const GO_PROGRAMS: [(&str, &str); 4] = [
 ];
 const JAVASCRIPT_CLIENT_VERSION: &str = "1.4.0";
 
-/// Runs the tests whose toolchain is installed, and names the others.
+pub struct Clients {
+    home: PathBuf,
+    /// Modules of tests whose toolchain is missing.
+    skipped: Vec<&'static str>,
+}
+
+impl Clients {
+    pub fn can_run(&self, title: &str) -> bool {
+        !self.skipped.iter().any(|module| title.contains(&format!("{TESTS}{module}::")))
+    }
+
+    pub fn variable(&self) -> (&'static str, PathBuf) {
+        ("KONTIKI_CLIENTS", self.home.clone())
+    }
+}
+
 pub fn test() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
+    let clients = prepare()?;
+    if clients.skipped == ["go", "javascript"] {
+        return Ok(());
+    }
+    runner::run(|title| title.contains(TESTS) && clients.can_run(title), &[clients.variable()])
+}
+
+/// Builds the clients whose toolchain is installed, and names the others.
+pub fn prepare() -> Result<Clients, Failure> {
     let home = cache().join("suites/clients");
     create_dir(&home)?;
-    let mut arguments = Vec::new();
+    let mut skipped = Vec::new();
     if on_path("go").is_some() {
         build_go(&home)?;
     } else {
         step("skipped Helm, client-go and controller-runtime: Go is not installed");
-        arguments.push("--skip=go::");
+        skipped.push("go");
     }
     if on_path("npm").is_some() {
         install_javascript(&home)?;
     } else {
         step("skipped the JavaScript client: Node.js is not installed");
-        arguments.push("--skip=javascript::");
+        skipped.push("javascript");
     }
-    let programs = programs::build()?;
-    let suite: Vec<_> = programs.iter().filter(|program| program.name == SUITE).collect();
-    let failed = programs::run_all(&suite, 1, &arguments, &[("KONTIKI_CLIENTS", home)]);
-    if failed.is_empty() { Ok(()) } else { Err(Failure::new("tests failed: clients")) }
+    Ok(Clients { home, skipped })
 }
 
 fn build_go(home: &Path) -> Result<(), Failure> {

@@ -17,6 +17,7 @@ mod process;
 mod programs;
 mod rocksdb;
 mod rootfs;
+mod runner;
 mod schema_table;
 mod setup;
 mod suites;
@@ -30,7 +31,7 @@ const USAGE: &str = "\
 cargo xtask <command>
 
   demo     set up what is missing, build, and show a command's way through a three-server cluster
-  test     set up what is missing, and run every test; arguments go to `cargo test`
+  test     set up what is missing, and run every test, or those whose names contain one of the arguments
   clients  test with Helm, client-go, controller-runtime and the JavaScript client (needs Go and Node.js)
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
   ci       what CI runs: format, lints, documentation, licences, tests, clients, packages, vm-test

@@ -1,8 +1,11 @@
 //! Test fixtures: etcd, a control plane, and all installed versions of kubectl.
 
 pub mod https;
+#[path = "../../../../tests/support/kubectls.rs"]
+mod kubectls;
 
-use std::collections::BTreeSet;
+pub use kubectls::kubectls;
+
 use std::io::Read;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -221,20 +224,4 @@ pub fn minor(kubectl: &Path) -> u32 {
     let version: serde_json::Value = serde_json::from_slice(&output.stdout).expect("parse kubectl's version");
     let minor = version["clientVersion"]["minor"].as_str().expect("kubectl has a minor version");
     minor.trim_end_matches('+').parse().expect("parse the minor version")
-}
-
-/// All installed versions of kubectl: those on the PATH, and the others in the same directory.
-pub fn kubectls() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").expect("PATH is set");
-    let mut all = BTreeSet::new();
-    for found in std::env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok()) {
-        let versions: Vec<PathBuf> = std::fs::read_dir(found.parent().expect("a file has a parent"))
-            .expect("read the directory")
-            .filter_map(|entry| Some(entry.ok()?.path()))
-            .filter(|path| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with("kubectl.1.")))
-            .collect();
-        all.extend(if versions.is_empty() { vec![found] } else { versions });
-    }
-    assert!(!all.is_empty(), "kubectl must be installed: `cargo xtask setup`");
-    all.into_iter().collect()
 }
