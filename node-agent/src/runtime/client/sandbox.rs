@@ -107,12 +107,10 @@ impl Inner {
     async fn make_sandbox(self: &Arc<Self>, plan: SandboxPlan, addresses: &[Address]) -> Result<Sandbox, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
         let listener = listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
-        let mut child = self
-            .program
-            .spawn(listener, &directory.join("shim.log"))
+        let (inner, log) = (Arc::clone(self), directory.join("shim.log"));
+        blocking(move || inner.program.spawn(&listener, &log))
+            .await
             .map_err(RuntimeError::io("cannot start a shim"))?;
-        // Reaps the process.
-        tokio::spawn(async move { child.wait().await });
         let connection = Connection::open(&directory, self.events.clone())
             .await
             .map_err(RuntimeError::io("cannot connect to the shim"))?;

@@ -2,25 +2,38 @@
 //!
 //! A container can reach its runtime's binary through `/proc/self/exe` and overwrite it (CVE-2019-5736). Here that is a
 //! memfd with write seals, as in runc. All shims share its pages, and the file on disk can be upgraded while they run.
-//! Without a `pre_exec` hook the standard library uses `posix_spawn`, whose cost does not grow with the agent's memory
-//! as `fork`'s does.
+//! The copy is executed once, as the zygote that forks the shims.
 
-use std::io;
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::fs::File;
+use std::io::{self, IoSlice, Read as _};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::FileExt as _;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::io::unix::AsyncFd;
-use tokio::process::{Child, Command};
 
 /// The shim's executable and arguments.
 #[derive(Debug)]
 pub(super) struct ShimProgram {
     copy: OwnedFd,
     arguments: Vec<String>,
+    /// Started with the first pod, and again if it has died.
+    zygote: Mutex<Option<Zygote>>,
+}
+
+#[derive(Debug)]
+struct Zygote {
+    process: Child,
+    socket: UnixStream,
 }
 
 impl ShimProgram {
@@ -31,16 +44,41 @@ impl ShimProgram {
             Some([]) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "the shim command is empty")),
             None => ("/proc/self/exe", vec!["shim".to_owned()]),
         };
-        Ok(Self { copy: sealed_copy(program)?, arguments })
+        Ok(Self { copy: sealed_copy(program)?, arguments, zygote: Mutex::default() })
     }
 
-    /// Passes `listener` as stdin and redirects stderr to `log`.
-    pub(super) fn spawn(&self, listener: OwnedFd, log: &Path) -> io::Result<Child> {
+    /// Starts a shim that accepts agents on `listener`. Blocking.
+    pub(super) fn spawn(&self, listener: &OwnedFd, log: &Path) -> io::Result<()> {
+        let log = File::options().create(true).append(true).open(log)?;
+        let descriptors = [listener.as_fd(), log.as_fd()];
+        let mut zygote = self.zygote.lock();
+        if zygote.as_ref().is_some_and(|zygote| zygote.send(descriptors).is_ok()) {
+            return Ok(());
+        }
+        zygote.insert(self.start_zygote()?).send(descriptors)
+    }
+
+    fn start_zygote(&self) -> io::Result<Zygote> {
+        let (socket, other_end) = UnixStream::pair()?;
         let mut command = Command::new(format!("/proc/self/fd/{}", self.copy.as_raw_fd()));
-        command.arg0("kontiki").args(&self.arguments);
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(log)?;
-        command.env_clear().env("RUST_BACKTRACE", "1");
-        command.stdin(Stdio::from(listener)).stdout(Stdio::null()).stderr(Stdio::from(log)).kill_on_drop(false).spawn()
+        command.arg0("kontiki").args(&self.arguments).env_clear();
+        Ok(Zygote { process: command.stdin(OwnedFd::from(other_end)).stdout(Stdio::null()).spawn()?, socket })
+    }
+}
+
+impl Zygote {
+    fn send(&self, descriptors: [BorrowedFd<'_>; 2]) -> io::Result<()> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(&self.socket, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?;
+        Ok(())
+    }
+}
+
+impl Drop for Zygote {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 
@@ -88,11 +126,24 @@ fn sealed_copy(program: &str) -> io::Result<OwnedFd> {
         Err(rustix::io::Errno::INVAL) => rustix::fs::memfd_create(c"kontiki-shim", flags)?,
         result => result?,
     };
-    let mut file = std::fs::File::from(copy);
-    io::copy(&mut std::fs::File::open(program)?, &mut file)?;
+    let mut file = File::from(copy);
+    let program = File::open(program)?;
+    io::copy(&mut (&program).take(loaded_size(&program).unwrap_or(u64::MAX)), &mut file)?;
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     rustix::fs::fcntl_add_seals(&file, seals)?;
     // `execve` fails with ETXTBSY while the file is open for writing.
-    let read_only = std::fs::File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let read_only = File::open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     Ok(read_only.into())
+}
+
+/// Where the last segment of a 64-bit ELF file ends. Symbols and debug information follow, and may be far larger.
+fn loaded_size(program: &File) -> Option<u64> {
+    let number = |offset: u64, length: usize| {
+        let mut bytes = [0; 8];
+        program.read_exact_at(&mut bytes[..length], offset).ok().map(|()| u64::from_le_bytes(bytes))
+    };
+    number(0, 6).filter(|start| start.to_le_bytes().starts_with(b"\x7fELF\x02\x01"))?;
+    let (table, entry_size, entries) = (number(0x20, 8)?, number(0x36, 2)?, number(0x38, 2)?);
+    let end = |entry: u64| Some(number(entry + 0x08, 8)? + number(entry + 0x20, 8)?);
+    (0..entries).try_fold(0, |size: u64, index| Some(size.max(end(table + index * entry_size)?)))
 }

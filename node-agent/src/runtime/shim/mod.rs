@@ -14,6 +14,7 @@ mod pids;
 mod running;
 mod sandbox;
 mod session;
+mod zygote;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,8 +24,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, EventData, EventFlags};
-use rustix::fs::{Mode, OFlags};
-use rustix::process::{DumpableBehavior, WaitId, WaitIdOptions};
+use rustix::process::{WaitId, WaitIdOptions};
 
 use super::cgroup::{self, CgroupDriver};
 use super::container;
@@ -40,20 +40,7 @@ use lease::LeaseWatch;
 use running::{Output, Running};
 use sandbox::ShimSandbox;
 use session::Session;
-
-/// Runs the shim and exits. The program must call it before it starts any thread.
-///
-/// Descriptor 0 is the listening socket for agents.
-pub fn shim_main() -> ! {
-    let code = match Shim::new().and_then(|mut shim| shim.run()) {
-        Ok(()) => 0,
-        Err(error) => {
-            warn(format_args!("{error}"));
-            1
-        }
-    };
-    std::process::exit(code)
-}
+pub use zygote::shim_main;
 
 const LISTENER: u64 = 0;
 const SESSION: u64 = 1;
@@ -83,20 +70,13 @@ struct Shim {
 }
 
 impl Shim {
-    fn new() -> io::Result<Self> {
-        let listener = sys::take_stdin()?;
-        // Descriptors that the agent inherited without close-on-exec must not reach containers.
+    fn new(listener: OwnedFd) -> io::Result<Self> {
         sys::close_all_but(listener.as_fd())?;
-        let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
-        rustix::stdio::dup2_stdin(&null)?;
         rustix::io::ioctl_fionbio(&listener, true)?;
         let proof = SingleThreaded::check()?;
         // Fails only for a process group leader.
         let _ = rustix::process::setsid();
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        // A container that sees this process must not ptrace it or open its /proc/<pid>/fd (CVE-2016-9962).
-        rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-        rustix::process::umask(Mode::from_raw_mode(0o077));
         let _ = rustix::thread::set_name(c"kontiki-shim");
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         epoll::add(&epoll, &listener, EventData::new_u64(LISTENER), EventFlags::IN)?;

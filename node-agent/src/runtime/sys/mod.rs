@@ -21,7 +21,7 @@ pub(super) use namespace::{unshare, unshare_cgroup};
 pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread};
 pub(super) use packet::bind_packet_socket;
 pub(super) use process::{
-    Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, ignore_ended_children,
+    Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, fork, ignore_ended_children,
     join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,
     watch_pidfd, watch_terminal,
 };

@@ -65,6 +65,18 @@ pub(in crate::runtime) fn clone3(
     }
 }
 
+/// Creates a child that calls `run`, with the default action for SIGCHLD, and exits with its result.
+pub(in crate::runtime) fn fork(_proof: &SingleThreaded, run: impl FnOnce() -> c_int) -> io::Result<()> {
+    // SAFETY: the calling thread is the only one, so no lock in the copy is held by a thread that does not exist there.
+    if check(unsafe { libc::fork() }.into())? == 0 {
+        // SAFETY: SIG_DFL installs no handler.
+        unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+        // A panic must not unwind into the parent's code.
+        exit_now(std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(101));
+    }
+    Ok(())
+}
+
 /// Creates a sibling: a child of the caller's parent, with the caller's privileges and filters. Returns its pid; `flags`
 /// and `run` are as in [`clone3`]. Only for a child of [`clone3`], which is single-threaded like its parent. Uses `clone`,
 /// because the containers' seccomp filters reject `clone3`.
