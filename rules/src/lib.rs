@@ -1,6 +1,7 @@
 //! Rules of Kubernetes that the control plane and the node agent share, as pure functions.
 
 pub mod annotations;
+pub mod gateway;
 pub mod ingress;
 pub mod load_balancer;
 pub mod names;

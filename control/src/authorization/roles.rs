@@ -217,6 +217,18 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             ("get list watch delete deletecollection", ANY, "*"),
         ],
     ),
+    (
+        "gateway-controller",
+        &[
+            (
+                "patch",
+                &["gateway.networking.k8s.io"],
+                "gatewayclasses/status gateways/status httproutes/status grpcroutes/status",
+            ),
+            ("create patch delete", CORE, "services secrets"),
+            EVENTS,
+        ],
+    ),
     ("token-cleaner", &[("delete", CORE, "secrets")]),
     ("generic-garbage-collector", &[("get list watch patch update delete", ANY, "*"), EVENTS]),
 ];

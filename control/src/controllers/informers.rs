@@ -26,9 +26,9 @@ use serde_json::Value;
 
 use self::cache::{Change, Index, ObjectCache, WatchEvent};
 use self::ownership::{OwnerGraph, Vertex};
-use super::object::{self, Object};
+use super::object::{self, Custom, Object};
 use super::resource::{Key, Resource, Served};
-use super::{pods, volumes};
+use super::{gateway, pods, volumes};
 
 pub mod cache;
 #[cfg(test)]
@@ -82,6 +82,8 @@ macro_rules! with_caches {
             RootCa, root_cas, ConfigMap, Resource::CONFIG_MAP;
             TokenSecret, token_secrets, Secret, Resource::SECRET;
             JoinToken, join_tokens, Secret, Resource::SECRET;
+            TlsSecret, tls_secrets, Secret, Resource::SECRET;
+            GatewaySecret, gateway_secrets, Secret, Resource::SECRET;
         }
     };
 }
@@ -94,6 +96,7 @@ macro_rules! define_messages {
         #[derive(Clone, Debug)]
         pub enum Watched {
             $($variant(WatchEvent<$type>),)*
+            Custom(Resource, WatchEvent<Custom>),
             /// Kinds that are only in the ownership graph.
             Other(Resource, WatchEvent<ObjectMeta>),
             /// All kinds that the server offers now.
@@ -106,6 +109,7 @@ macro_rules! define_messages {
         #[derive(Clone, Debug)]
         pub enum Changed {
             $($variant(Change<$type>),)*
+            Custom(Change<Custom>),
             /// An object of any kind, as the ownership graph has it.
             Vertex(Change<Vertex>),
         }
@@ -185,6 +189,10 @@ pub struct Cluster {
     pub root_cas: ObjectCache<ConfigMap>,
     pub token_secrets: ObjectCache<Secret>,
     pub join_tokens: ObjectCache<Secret>,
+    pub tls_secrets: ObjectCache<Secret>,
+    pub gateway_secrets: ObjectCache<Secret>,
+    /// The kinds of the Gateway API, once they are installed.
+    pub customs: BTreeMap<Resource, ObjectCache<Custom>>,
     /// Kinds that are only in the graph, and whether they have been listed.
     others: BTreeMap<Resource, bool>,
     pub graph: OwnerGraph,
@@ -233,6 +241,9 @@ impl Default for Cluster {
             root_cas: ObjectCache::default(),
             token_secrets: ObjectCache::default(),
             join_tokens: ObjectCache::default(),
+            tls_secrets: ObjectCache::default(),
+            gateway_secrets: ObjectCache::default(),
+            customs: BTreeMap::new(),
             others: BTreeMap::new(),
             graph,
             namespaced_kinds: None,
@@ -255,11 +266,15 @@ impl Cluster {
         let deletable = served.iter().filter(|kind| kind.deletable && kind.resource.namespaced);
         self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
         let is_served = |resource: &Resource| served.iter().any(|kind| kind.resource == *resource && kind.watchable);
+        self.customs.retain(|resource, _| is_served(resource));
         let mut removed = Vec::new();
         for (resource, _) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
             removed.extend(self.graph.remove_kind(&resource).into_iter().map(Changed::Vertex));
         }
         for resource in served.iter().filter(|kind| kind.watchable).map(|kind| &kind.resource) {
+            if gateway::reads(resource) {
+                self.customs.entry(resource.clone()).or_default();
+            }
             // The graph has the kinds that are cached in full from the start.
             if self.graph.add_kind(resource) {
                 self.others.entry(resource.clone()).or_default();
@@ -295,6 +310,10 @@ impl Cluster {
                     Watched::Usage(usage) => {
                         self.usage = usage;
                         Vec::new()
+                    }
+                    Watched::Custom(resource, event) => {
+                        let changes = self.customs.get_mut(&resource).map(|cache| cache.feed(event));
+                        changes.into_iter().flatten().map(Changed::Custom).collect()
                     }
                     Watched::Other(resource, event) => {
                         if let (WatchEvent::InitDone, Some(is_listed)) = (&event, self.others.get_mut(&resource)) {

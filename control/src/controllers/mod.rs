@@ -56,6 +56,7 @@ mod endpoint_slices;
 mod endpoints;
 mod ephemeral_volume;
 mod garbage_collector;
+mod gateway;
 mod history;
 mod ingress;
 mod job;
@@ -194,6 +195,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(endpoint_slices::Slices),
         Box::new(load_balancer::LoadBalancers { pool: config.load_balancer_pool.clone() }),
         Box::new(ingress::Ingresses),
+        Box::new(gateway::Gateways),
         Box::new(node::NodeHealth::new(config)),
         Box::new(node::Evictions::new(config)),
         Box::new(persistent_volume::PersistentVolumes),

@@ -87,6 +87,14 @@ pub trait Object {
     }
 }
 
+/// An object of a custom resource.
+#[derive(Clone, Debug)]
+pub struct Custom {
+    pub metadata: ObjectMeta,
+    pub spec: Value,
+    pub status: Value,
+}
+
 macro_rules! objects {
     ($($type:ty),* $(,)?) => {
         $(impl Object for $type {
@@ -102,6 +110,7 @@ objects!(
     ConfigMap,
     ControllerRevision,
     CronJob,
+    Custom,
     DaemonSet,
     Deployment,
     ReplicaSet,

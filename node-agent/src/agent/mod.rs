@@ -32,6 +32,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::wait::await_condition;
@@ -183,32 +184,39 @@ impl Agent {
             let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
-                let (dns, view) = self.listen_for_dns().await;
-                let router = Router::new(view, self.service_rules(range));
-                let pods = pods::Pods::new(context, restored, evictions, pressures_now).run(
-                    self.client.clone(),
-                    &config.node_name,
-                    events,
+                let pods = pods::Pods::new(context, restored, evictions, pressures_now);
+                tokio::join!(
+                    pods.run(self.client.clone(), &config.node_name, events),
+                    policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
+                    self.serve_network(&node, range, &network, &services, host_ports),
                 );
-                let dns = async {
-                    if let Some(dns) = dns {
-                        dns.serve(services.clone(), &config.cluster_domain).await;
-                    }
-                };
-                let routes = async {
-                    if let Some(range) = range.filter(|_| config.network != Mode::Cni) {
-                        pod_network::follow(self.client.clone(), config, &node, range, &network).await;
-                    }
-                };
-                let policies = policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods);
-                let ingress = ingress::serve(self.client.clone(), config, services.clone());
-                let services = services.follow(self.client.clone(), router, host_ports);
-                tokio::join!(services, routes, policies, pods, dns, ingress);
             };
             tokio::join!(lease.keep(), pods, reporter.keep_reporting(), evictor.run());
         };
         tokio::join!(work, recording, server.serve(), usage.keep_sampling());
         Ok(())
+    }
+
+    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes. Never returns.
+    async fn serve_network(
+        &self,
+        node: &Node,
+        ranges: Option<Networks>,
+        outcome: &watch::Sender<Outcome>,
+        services: &Arc<Services>,
+        host_ports: mpsc::Receiver<services::Routes>,
+    ) {
+        let (config, client) = (&self.config, || self.client.clone());
+        let (dns, view) = self.listen_for_dns().await;
+        let routed = ranges.filter(|_| config.network != Mode::Cni);
+        let gateways = |address| ingress::gateways::serve(client(), address, services.clone());
+        tokio::join!(
+            services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
+            ingress::serve(client(), config, services.clone()),
+            OptionFuture::from(self.runtime.gateway().map(gateways)),
+            OptionFuture::from(dns.map(|dns| dns.serve(services.clone(), &config.cluster_domain))),
+            OptionFuture::from(routed.map(|ranges| pod_network::follow(client(), config, node, ranges, outcome))),
+        );
     }
 
     fn service_rules(&self, ranges: Option<Networks>) -> ServiceRules {
@@ -239,7 +247,7 @@ impl Agent {
             None
         });
         let dns = listener.as_ref().and_then(|listener| listener.backends().ok());
-        (listener, NodeView { name: self.config.node_name.clone(), zone: None, dns })
+        (listener, NodeView { name: self.config.node_name.clone(), dns, ..NodeView::default() })
     }
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.

@@ -21,7 +21,7 @@ use crate::io::node_ports::NodePorts;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY, WATCH_TIMEOUT_S};
 use crate::runtime::{ServiceRules, announce};
 use crate::services::objects::{Entry, Objects};
-use crate::services::routes::{NodeView, Route, routes};
+use crate::services::routes::{GatewayPorts, NodeView, Route, routes};
 use crate::services::table::Table;
 use crate::services::{Frontend, ServiceName, load_balancer};
 
@@ -30,6 +30,7 @@ use crate::services::{Frontend, ServiceName, load_balancer};
 pub struct Services {
     objects: RwLock<Objects>,
     listed: watch::Sender<Listed>,
+    pub(super) gateways: watch::Sender<GatewayPorts>,
 }
 
 /// Which lists have arrived completely.
@@ -47,7 +48,7 @@ enum Change {
 impl Services {
     #[cfg(test)]
     pub fn of(objects: Objects) -> Arc<Self> {
-        Arc::new(Self { objects: RwLock::new(objects), listed: watch::Sender::default() })
+        Arc::new(Self { objects: RwLock::new(objects), ..Self::default() })
     }
 
     /// All Services. Waits for the first complete list.
@@ -102,6 +103,7 @@ impl Services {
         let services = services.map(|event| event.map(|event| Change::Service(Box::new(event))));
         let events = stream::select(services, slices.map(|event| event.map(|event| Change::Slice(Box::new(event)))));
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));
+        let mut gateways = self.gateways.subscribe();
         loop {
             let retry = async {
                 match router.is_current {
@@ -117,6 +119,7 @@ impl Services {
                     router.node.zone = node.labels().get("topology.kubernetes.io/zone").cloned();
                     (Vec::new(), Vec::new())
                 }
+                _ = gateways.changed() => (Vec::new(), Vec::new()),
                 () = retry => (Vec::new(), Vec::new()),
             };
             let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on services");
@@ -124,6 +127,10 @@ impl Services {
             let mut changed = self.apply(changes);
             if zone != router.node.zone {
                 self.read(|objects| changed.extend(objects.iter().map(|(name, _)| name.clone())));
+            }
+            if *gateways.borrow() != router.node.gateways {
+                let old = std::mem::replace(&mut router.node.gateways, gateways.borrow().clone());
+                changed.extend(old.keys().chain(router.node.gateways.keys()).map(|(name, _)| name.clone()));
             }
             let listed = *self.listed.borrow();
             self.read(|objects| changed.iter().for_each(|name| router.update_load_balancer(name, objects.get(name))));

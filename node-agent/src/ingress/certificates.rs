@@ -69,12 +69,16 @@ pub fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey,
         let data = secret.data.as_ref().and_then(|data| data.get(name));
         data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {name}"))
     };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(field("tls.crt")?).collect();
+    from_pem(field("tls.crt")?, field("tls.key")?, provider)
+}
+
+pub fn from_pem(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
     if chain.is_empty() {
         return Err("tls.crt has no certificate".to_owned());
     }
-    let key = PrivateKeyDer::from_pem_slice(field("tls.key")?).map_err(|error| format!("tls.key: {error}"))?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("tls.key: {error}"))?;
     CertifiedKey::from_der(chain, key, provider).map_err(|error| error.to_string())
 }
 

@@ -1,16 +1,22 @@
-//! Ingresses: which Service answers an HTTP request from outside.
+//! Ingresses and Gateways: which Service answers an HTTP request from outside.
 //!
-//! [`table`] finds the backend for a host and path, [`endpoints`] the pods behind it, [`certificates`] the certificate for
+//! [`table`] finds the backend for a host and path, [`gateway`] does so for a Gateway, [`endpoints`] the pods behind it, [`certificates`] the certificate for
 //! a host name, and [`forwarding`] says how a request changes on its way. All of it is pure; [`io::ingress`](crate::io::ingress)
 //! moves the bytes, and [`agent`](crate::agent) follows the API.
 
 pub mod certificates;
 pub mod endpoints;
 pub mod forwarding;
+pub mod gateway;
 pub mod host;
 pub mod table;
 
+use std::time::Duration;
+
+use http::uri::Authority;
+use http::{HeaderMap, StatusCode};
 use k8s_openapi::api::networking::v1::Ingress;
+use kontiki_rules::gateway::Filter;
 use kube::ResourceExt as _;
 
 use crate::services::ServiceName;
@@ -24,6 +30,38 @@ pub enum Backend {
     },
     /// An object of another kind, which nothing here can serve.
     Resource,
+}
+
+/// How a request is passed on.
+#[derive(Debug)]
+pub struct Forward {
+    pub backend: Backend,
+    /// Replaces the host that the client has named.
+    pub host: Option<Authority>,
+    pub filters: Vec<Filter>,
+    pub is_grpc: bool,
+    /// Until the headers of the response.
+    pub timeout: Option<Duration>,
+}
+
+impl Forward {
+    #[must_use]
+    pub fn to(backend: Backend) -> Self {
+        Self { backend, host: None, filters: Vec::new(), is_grpc: false, timeout: None }
+    }
+}
+
+/// A response of the proxy itself.
+#[derive(Debug)]
+pub enum Reply {
+    Refuse(StatusCode, &'static str),
+    Redirect(StatusCode, Box<HeaderMap>),
+}
+
+impl From<table::AmbiguousPath> for Reply {
+    fn from(_: table::AmbiguousPath) -> Self {
+        Self::Refuse(StatusCode::BAD_REQUEST, "the path has the segment . or ..")
+    }
 }
 
 /// Refers to a port of a Service.

@@ -62,10 +62,7 @@ impl Table {
 
     /// The backend for a request. `path` is as the client has sent it.
     pub fn find(&self, host: &str, path: &str) -> Result<Option<&Backend>, AmbiguousPath> {
-        let path = decode(path);
-        if path.split('/').any(|segment| matches!(segment, "." | "..")) {
-            return Err(AmbiguousPath);
-        }
+        let path = plain_path(path)?;
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
         let found = rules.find(|rule| rule.matches(&path)).map(|rule| &rule.backend);
         Ok(found.or_else(|| self.0.matching(host).find_map(|rules| rules.default.as_ref())))
@@ -103,8 +100,14 @@ fn backend(backend: &IngressBackend, namespace: &str) -> Backend {
     Backend::Service { name, port }
 }
 
+/// The path that rules are compared with.
+pub(super) fn plain_path(path: &str) -> Result<Cow<'_, str>, AmbiguousPath> {
+    let path = decode(path);
+    if path.split('/').any(|segment| matches!(segment, "." | "..")) { Err(AmbiguousPath) } else { Ok(path) }
+}
+
 /// Replaces `%2e` and the like, since backends do so too. Otherwise, `/%61dmin` would get around a rule for `/admin`.
-fn decode(path: &str) -> Cow<'_, str> {
+pub(super) fn decode(path: &str) -> Cow<'_, str> {
     if !path.contains('%') {
         return path.into();
     }

@@ -18,7 +18,11 @@ pub struct NodeView {
     pub zone: Option<String>,
     /// This node's DNS server, over UDP and TCP.
     pub dns: Option<(Backend, Backend)>,
+    pub gateways: GatewayPorts,
 }
+
+/// Where the proxy of this node listens for the ports of Services that belong to Gateways.
+pub type GatewayPorts = BTreeMap<(ServiceName, u16), Backend>;
 
 /// Whose address a [`Frontend`] has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,8 +67,9 @@ pub fn routes<'a>(
         let family = Family::of(cluster_ip);
         let protocol = Protocol::parse(port.protocol.as_deref());
         let Ok(number) = u16::try_from(port.port) else { continue };
-        let endpoints = match node.dns {
-            Some(dns) if family == Family::V4 && is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
+        let endpoints = match (node.dns, node.gateways.get(&(name.clone(), number))) {
+            (_, Some(proxy)) if family == Family::V4 && protocol == Protocol::Tcp => Endpoints::own(Some(*proxy)),
+            (Some(dns), _) if family == Family::V4 && is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
             _ => Endpoints::of(name, port, family, slices.clone(), node).nearest(spec),
         };
         let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
@@ -135,8 +140,7 @@ fn own_dns((udp, tcp): (Backend, Backend), protocol: Protocol, port: i32) -> End
         Protocol::Udp => udp,
         _ => tcp,
     };
-    let own = BTreeSet::from_iter((port == DNS_PORT).then_some(backend));
-    Endpoints { all: own.clone(), local: own, ..Endpoints::default() }
+    Endpoints::own((port == DNS_PORT).then_some(backend))
 }
 
 /// The endpoints that get connections.
@@ -148,6 +152,11 @@ struct Endpoints {
 }
 
 impl Endpoints {
+    /// A server in the agent itself.
+    fn own(backend: Option<Backend>) -> Self {
+        Self { all: BTreeSet::from_iter(backend), local: BTreeSet::from_iter(backend), ..Self::default() }
+    }
+
     fn of<'a>(
         name: &ServiceName,
         port: &ServicePort,

@@ -214,7 +214,7 @@ fn policies_see_the_pods_behind_services() {
         let endpoint = json!({"addresses": [cluster.address("db").to_string()], "nodeName": "n"});
         let slice = json!({"addressType": "IPv4", "ports": [{"port": PORT}], "endpoints": [endpoint]});
         let slice = serde_json::from_value(slice).unwrap();
-        let node = NodeView { name: "n".into(), zone: None, dns: None };
+        let node = NodeView { name: "n".into(), ..NodeView::default() };
         let routes = routes(&name, &serde_json::from_value(service).unwrap(), [&slice].into_iter(), &node);
         cluster.route(name, routes);
         cluster.connect("web", frontend, 80, PATIENCE).unwrap();

@@ -50,7 +50,7 @@ impl Cluster {
                 serde_json::from_value(slice).unwrap()
             })
             .collect();
-        let node = NodeView { name: "n".into(), zone: None, dns: None };
+        let node = NodeView { name: "n".into(), ..NodeView::default() };
         let routes = routes(&name, &service, slices.iter(), &node);
         self.table.update([(name, routes)])
     }

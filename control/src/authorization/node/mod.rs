@@ -7,6 +7,8 @@ mod pods;
 
 pub use pods::{BoundPods, Referent, first_reference};
 
+use kontiki_rules::gateway;
+
 use super::roles::{BUILT_IN, NODE_ROLE};
 use super::{Attributes, Decision, ResourceRequest, rbac};
 
@@ -18,6 +20,7 @@ pub const LEASES: &str = "kube-node-lease";
 pub fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Decision {
     let Attributes::Resource(resource) = request else { return denied("") };
     match (resource.group, resource.resource, resource.subresource) {
+        ("", "secrets", "") if lists_gateways(resource) => Decision::Allowed,
         ("", "secrets", "") => authorize_read(node, resource, Referent::Secret, pods),
         ("", "configmaps", "") => authorize_read(node, resource, Referent::ConfigMap, pods),
         ("", "persistentvolumeclaims", "") if resource.verb == "get" => {
@@ -35,6 +38,12 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Deci
         _ if BUILT_IN.role(NODE_ROLE).iter().any(|rule| rbac::allows(rule, request)) => Decision::Allowed,
         _ => denied(""),
     }
+}
+
+/// Every node serves every Gateway.
+fn lists_gateways(request: &ResourceRequest<'_>) -> bool {
+    let is_pinned = request.fields.is_some_and(|fields| fields.pinned("type") == Some(gateway::SECRET_TYPE));
+    is_pinned && request.namespace == gateway::SECRET_NAMESPACE && matches!(request.verb, "list" | "watch")
 }
 
 fn denied(why: &str) -> Decision {

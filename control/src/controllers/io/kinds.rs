@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::discovery;
 use super::untyped::Untyped;
-use super::watch::{Subscribers, WatchBackoff, watch_metadata};
+use super::watch::{Subscribers, WatchBackoff, watch_discovered};
 use crate::controllers::informers::Watched;
 use crate::controllers::limits;
 use crate::controllers::resource::Resource;
@@ -39,7 +39,11 @@ pub async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscrib
                 watches.retain(|resource, _| watched.contains(resource));
                 for resource in watched {
                     watches.entry(resource).or_insert_with_key(|resource| {
-                        AbortOnDropHandle::new(tokio::spawn(watch_metadata(&client, resource, subscribers.clone())))
+                        AbortOnDropHandle::new(tokio::spawn(watch_discovered(
+                            client.clone(),
+                            resource.clone(),
+                            subscribers.clone(),
+                        )))
                     });
                 }
                 retries = WatchBackoff::default();

@@ -8,6 +8,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use crate::controllers::object::Custom;
 use crate::controllers::resource::Resource;
 
 /// An object of any kind, without `managedFields`.
@@ -19,6 +20,10 @@ pub struct Untyped {
 }
 
 impl Untyped {
+    pub fn into_custom(mut self) -> Custom {
+        Custom { metadata: self.metadata, spec: self.fields["spec"].take(), status: self.fields["status"].take() }
+    }
+
     pub fn read<K>(self) -> serde_json::Result<K>
     where
         K: kube::Resource + DeserializeOwned,

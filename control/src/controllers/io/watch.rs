@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use kontiki_rules::gateway::{SECRET_NAMESPACE, SECRET_TYPE};
 use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::utils::Backoff;
@@ -16,8 +17,8 @@ use tokio::task::JoinSet;
 use super::untyped::Untyped;
 use crate::controllers::informers::cache::WatchEvent;
 use crate::controllers::informers::{ROOT_CA, TOKEN_SECRET, Watched, with_kinds};
-use crate::controllers::limits;
 use crate::controllers::resource::Resource;
+use crate::controllers::{gateway, limits};
 use crate::join::token;
 
 /// Receivers of the watch events.
@@ -68,24 +69,35 @@ pub fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>
     with_kinds!(watch_all);
     let root_ca = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
     watch(&Resource::CONFIG_MAP, root_ca, |event| Ok(Watched::RootCa(read(event)?)));
-    let tokens = watcher::Config::default().fields(&format!("type={TOKEN_SECRET}"));
-    watch(&Resource::SECRET, tokens, |event| Ok(Watched::TokenSecret(read(event)?)));
-    let tokens = format!("type={},metadata.namespace={}", token::SECRET_TYPE, token::NAMESPACE);
-    watch(&Resource::SECRET, watcher::Config::default().fields(&tokens), |event| Ok(Watched::JoinToken(read(event)?)));
+    let secrets: [(String, Read); 4] = [
+        (TOKEN_SECRET.to_owned(), |event| Ok(Watched::TokenSecret(read(event)?))),
+        ("kubernetes.io/tls".to_owned(), |event| Ok(Watched::TlsSecret(read(event)?))),
+        (format!("{},metadata.namespace={}", token::SECRET_TYPE, token::NAMESPACE), |event| {
+            Ok(Watched::JoinToken(read(event)?))
+        }),
+        (format!("{SECRET_TYPE},metadata.namespace={SECRET_NAMESPACE}"), |event| {
+            Ok(Watched::GatewaySecret(read(event)?))
+        }),
+    ];
+    for (selector, read) in secrets {
+        watch(&Resource::SECRET, watcher::Config::default().fields(&format!("type={selector}")), read);
+    }
 }
 
-/// Watches the metadata of a kind.
-pub fn watch_metadata(
-    client: &Client,
-    resource: &Resource,
-    subscribers: Subscribers,
-) -> impl Future<Output = ()> + Send + use<> {
-    let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
-    let resource = resource.clone();
-    let read = move |event: Event<PartialObjectMeta<Untyped>>| {
-        Ok(Watched::Other(resource.clone(), map(event, |object| Ok(object.metadata))?))
+/// Watches the metadata of a kind that discovery has found, and its whole objects if a controller reads them.
+pub async fn watch_discovered(client: Client, resource: Resource, subscribers: Subscribers) {
+    let whole = async {
+        if gateway::reads(&resource) {
+            let api = Api::<Untyped>::all_with(client.clone(), &resource);
+            let read =
+                |event| Ok(Watched::Custom(resource.clone(), map(event, |object: Untyped| Ok(object.into_custom()))?));
+            Box::pin(pump(watcher::watcher(api, watcher::Config::default()), read, subscribers.clone())).await;
+        }
     };
-    pump(watcher::watcher(api, watcher::Config::default()), read, subscribers)
+    let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), &resource);
+    let metadata = |object: PartialObjectMeta<Untyped>| Ok(object.metadata);
+    let read = |event| Ok(Watched::Other(resource.clone(), map(event, metadata)?));
+    tokio::join!(whole, pump(watcher::watcher(api, watcher::Config::default()), read, subscribers.clone()));
 }
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;

@@ -3,6 +3,7 @@
 //! The proxy listens only while there is an Ingress for it. So a cluster with another Ingress controller keeps its ports.
 
 mod certificates;
+pub mod gateways;
 mod sockets;
 
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::config::AgentConfig;
 use super::services::Services;
 use crate::ingress::certificates::Certificates;
 use crate::ingress::table::Table;
-use crate::io::ingress::{Proxy, fallback_certificate, tls};
+use crate::io::ingress::{Proxy, Rules, fallback_certificate, tls};
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
 use certificates::Keeper;
 use sockets::Sockets;
@@ -46,7 +47,7 @@ pub async fn serve(client: Client, config: &AgentConfig, services: Arc<Services>
     let certificates = watch::Sender::new(Arc::new(Certificates::new([], &Default::default(), fallback.clone())));
     let shutdown = CancellationToken::new();
     let _ends_connections = shutdown.clone().drop_guard();
-    let proxy = Proxy::new(table.subscribe(), services.clone(), shutdown);
+    let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services.clone(), shutdown);
     let sockets = Sockets::new(client.clone(), config, proxy, tls(certificates.subscribe()));
     let keeper = Keeper::new(client.clone(), fallback, certificates);
     // Requests that arrive earlier would get an error.
@@ -59,8 +60,8 @@ pub async fn serve(client: Client, config: &AgentConfig, services: Arc<Services>
 }
 
 async fn follow(client: Client, served: &watch::Sender<Served>, table: &watch::Sender<Arc<Table>>) {
-    let (ingresses, ingress_changes) = mirror::<Ingress>(&client);
-    let (classes, class_changes) = mirror::<IngressClass>(&client);
+    let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(client.clone()), "");
+    let (classes, class_changes) = mirror(Api::<IngressClass>::all(client), "");
     let changes = stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
     while changes.next().await.is_some() {
@@ -91,14 +92,14 @@ where
     store.wait_until_ready().now_or_never().is_some_and(|ready| ready.is_ok())
 }
 
-/// All objects of a kind, and a stream that yields when they have changed.
-fn mirror<K>(client: &Client) -> (Store<K>, impl Stream<Item = ()> + use<K>)
+/// The objects that a field selector matches, and a stream that yields when they have changed.
+fn mirror<K>(api: Api<K>, fields: &str) -> (Store<K>, impl Stream<Item = ()> + use<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let (store, writer) = reflector::store();
-    let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S);
-    let events = watcher(Api::<K>::all(client.clone()), config).backoff(ApiBackoff::default());
+    let config = watcher::Config::default().fields(fields).timeout(WATCH_TIMEOUT_S);
+    let events = watcher(api, config).backoff(ApiBackoff::default());
     let changes = reflector(writer, events).filter_map(async |event| match event {
         // Until a list is complete, the store has the objects of the previous one.
         Ok(watcher::Event::Init | watcher::Event::InitApply(_)) => None,

@@ -29,11 +29,12 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::ingress::certificates::Certificates;
 use crate::ingress::forwarding::Client;
+use crate::ingress::gateway::GatewayPort;
 use crate::limits::{
     API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE,
     TLS_HANDSHAKE_TIMEOUT,
 };
-pub use proxy::Proxy;
+pub use proxy::{Proxy, Rules};
 
 const TIMEOUTS: Timeouts =
     Timeouts { first_request: INGRESS_FIRST_REQUEST_TIMEOUT, idle: Some(INGRESS_IDLE_TIMEOUT), unread: None };
@@ -55,10 +56,27 @@ impl ResolvesServerCert for Resolver {
     }
 }
 
+#[derive(Debug)]
+struct GatewayResolver(watch::Receiver<GatewayPort>);
+
+impl ResolvesServerCert for GatewayResolver {
+    fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.borrow().certificate(client.server_name().unwrap_or_default())
+    }
+}
+
 /// Accepts HTTPS with the current certificates.
 #[must_use]
 pub fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
-    let resolver = Arc::new(Resolver(certificates));
+    acceptor(Arc::new(Resolver(certificates)))
+}
+
+#[must_use]
+pub fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
+    acceptor(Arc::new(GatewayResolver(port)))
+}
+
+fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
     let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     TlsAcceptor::from(Arc::new(config))

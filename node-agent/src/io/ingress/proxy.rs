@@ -1,11 +1,13 @@
 //! Answers one request: finds the pod, passes the request on, and returns its response.
 
 use std::future::poll_fn;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
+use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
@@ -18,14 +20,35 @@ use tokio_util::sync::CancellationToken;
 
 use super::pods::Pods;
 use crate::agent::services::Services;
-use crate::ingress::endpoints::endpoints;
+use crate::ingress::endpoints::{Endpoints, Protocol, endpoints};
 use crate::ingress::forwarding::{self, Client};
-use crate::ingress::table::{AmbiguousPath, Table};
+use crate::ingress::gateway::{GatewayPort, change_headers};
+use crate::ingress::table::Table;
+use crate::ingress::{Forward, Reply};
 
 type Body = Either<Incoming, Full<Bytes>>;
 
+/// What a port serves.
+#[derive(Clone)]
+pub enum Rules {
+    Ingresses(watch::Receiver<Arc<Table>>),
+    Gateway(watch::Receiver<GatewayPort>),
+}
+
+impl Rules {
+    fn route(&self, host: &str, request: &mut Parts) -> Result<Forward, Reply> {
+        match self {
+            Self::Gateway(port) => port.borrow().route(host, request, rand::random()),
+            Self::Ingresses(table) => match table.borrow().find(host, request.uri.path())? {
+                Some(backend) => Ok(Forward::to(backend.clone())),
+                None => Err(Reply::Refuse(StatusCode::NOT_FOUND, "no Ingress has a rule for this host and path")),
+            },
+        }
+    }
+}
+
 pub struct Proxy {
-    table: watch::Receiver<Arc<Table>>,
+    rules: Rules,
     services: Arc<Services>,
     pods: Pods,
     pub(super) gate: Arc<Gate>,
@@ -34,9 +57,10 @@ pub struct Proxy {
 
 impl Proxy {
     #[must_use]
-    pub fn new(table: watch::Receiver<Arc<Table>>, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
-        let gate = Gate::new(Limits::of_process());
-        Arc::new(Self { table, services, pods: Pods::default(), gate, shutdown })
+    pub fn new(rules: Rules, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
+        // The limits are those of the process, however many ports it serves.
+        static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
+        Arc::new(Self { rules, services, pods: Pods::default(), gate: GATE.clone(), shutdown })
     }
 
     pub(super) async fn answer(
@@ -77,21 +101,35 @@ impl Proxy {
             Err(why) => return refuse(StatusCode::BAD_REQUEST, why),
         };
         let host = authority.as_ref().map_or("", |authority| authority.host());
-        let backend = match self.table.borrow().find(host, parts.uri.path()) {
-            Ok(Some(backend)) => backend.clone(),
-            Ok(None) => return refuse(StatusCode::NOT_FOUND, "no Ingress has a rule for this host and path"),
-            Err(AmbiguousPath) => return refuse(StatusCode::BAD_REQUEST, "the path has the segment . or .."),
+        let Forward { backend, host, filters, is_grpc, timeout } = match self.rules.route(host, &mut parts) {
+            Ok(forward) => forward,
+            Err(Reply::Refuse(status, why)) => return refuse(status, why),
+            Err(Reply::Redirect(status, headers)) => {
+                let mut response = Response::new(Either::Right(Full::default()));
+                (*response.status_mut(), *response.headers_mut()) = (status, *headers);
+                return response;
+            }
         };
         let random = rand::random();
         let found = self.services.read(|objects| endpoints(objects, &backend, client.address, random));
         let endpoints = match found {
+            Ok(endpoints) if is_grpc => Endpoints { protocol: Protocol::Http2, ..endpoints },
             Ok(endpoints) => endpoints,
             Err(why) => return refuse(StatusCode::SERVICE_UNAVAILABLE, why),
         };
-        forwarding::prepare(&mut parts, authority.as_ref(), client, endpoints.protocol);
-        match self.pods.send(&endpoints, Request::from_parts(parts, Either::Left(body))).await {
-            Ok(response) => self.pass_back(response, upgraded_client, place),
-            Err(failure) => {
+        forwarding::prepare(&mut parts, host.or(authority).as_ref(), client, endpoints.protocol);
+        change_headers(&mut parts.headers, filters.iter().flat_map(|filter| &filter.request_header_modifier));
+        let sending = self.pods.send(&endpoints, Request::from_parts(parts, Either::Left(body)));
+        match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), sending).await {
+            Ok(Ok(mut response)) => {
+                change_headers(
+                    response.headers_mut(),
+                    filters.iter().flat_map(|filter| &filter.response_header_modifier),
+                );
+                self.pass_back(response, upgraded_client, place)
+            }
+            Err(_) => refuse(StatusCode::GATEWAY_TIMEOUT, "the route's timeout has passed"),
+            Ok(Err(failure)) => {
                 tracing::debug!(%failure, ?backend, "a request to an Ingress failed");
                 match failure.is_timeout() {
                     true => refuse(StatusCode::GATEWAY_TIMEOUT, "the backend takes too long"),

@@ -53,7 +53,7 @@ impl World {
         let certificates = Certificates::new([&ingress], &secrets, fallback_certificate().unwrap());
         let table = watch::Sender::new(Arc::new(Table::new([&ingress])));
         let services = Services::of(objects(port, pods, app_protocol));
-        let proxy = Proxy::new(table.subscribe(), services, CancellationToken::new());
+        let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services, CancellationToken::new());
         let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
         let (mut addresses, mut serving) = (Vec::new(), Vec::new());
         for tls in [None, Some(tls)] {

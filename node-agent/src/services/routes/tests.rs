@@ -11,7 +11,12 @@ fn shown((namespace, name): (&str, &str), service: Value, slices: &[Value]) -> S
     let slices: Vec<EndpointSlice> =
         slices.iter().map(|slice| serde_json::from_value(slice.clone()).unwrap()).collect();
     let dns = |port| Backend { address: IpAddr::from([10, 1, 0, 1]), port };
-    let node = NodeView { name: "a".to_owned(), zone: Some("east".to_owned()), dns: Some((dns(53), dns(5353))) };
+    let node = NodeView {
+        gateways: GatewayPorts::new(),
+        name: "a".to_owned(),
+        zone: Some("east".to_owned()),
+        dns: Some((dns(53), dns(5353))),
+    };
     let routes = routes(&name, &serde_json::from_value(service).unwrap(), slices.iter(), &node);
     let line = |(frontend, route): (&Frontend, &Route)| {
         let Frontend { origin, address, protocol, port } = frontend;
