@@ -20,8 +20,6 @@ const TOKEN_LIFETIME_S: i64 = 3600;
 
 /// The directory of links to persistent volumes.
 const CLAIMS: &str = "kontiki~claim";
-/// The same for local ones.
-const LOCAL_CLAIMS: &str = "kontiki~local-claim";
 
 /// Issued tokens with their renewal time, by volume and path.
 pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
@@ -45,11 +43,6 @@ pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) {
     }
 }
 
-/// Whether one of the prepared volumes is a local PersistentVolume, which ties the pod to this node.
-pub fn has_local(files: &Files, pod: &Pod) -> bool {
-    files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), LOCAL_CLAIMS, "").exists()
-}
-
 /// Locates a volume of the pod on the node.
 pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -64,8 +57,7 @@ pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
         return Some(Place::Path(source.path.clone().into()));
     }
     if let Some((_, is_read_only)) = claim::claim_of(pod, volume) {
-        let path =
-            [LOCAL_CLAIMS, CLAIMS].iter().find_map(|links| files.volume_dir(uid, links, name).read_link().ok())?;
+        let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
         return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
     }
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
@@ -115,14 +107,19 @@ fn fs_group(pod: &Pod) -> Option<u32> {
     group.and_then(|group| u32::try_from(group).ok())
 }
 
-/// Prepares the volume that the claim is bound to, and a link by which [`place`] finds it, even without the API.
-async fn prepare_claim(
-    context: &Arc<Context>,
-    pod: &Pod,
-    volume: &Volume,
-    name: &str,
-    is_read_only: bool,
-) -> Result<(), String> {
+/// Whether the pod has a local PersistentVolume, which ties it to this node.
+pub async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        if let Some((name, _)) = claim::claim_of(pod, volume)
+            && let Source::Local(_) = claim_source(context, pod, volume, &name).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn claim_source(context: &Context, pod: &Pod, volume: &Volume, name: &str) -> Result<Source, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let found = context.api.claim(namespace, name).await;
     let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
@@ -131,14 +128,23 @@ async fn prepare_claim(
     let found = context.api.volume(name).await;
     let found = found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
     let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
-    let source = claim::source(&claim, &persistent).map_err(|error| error.to_string())?;
+    claim::source(&claim, &persistent).map_err(|error| error.to_string())
+}
 
+/// Prepares the volume that the claim is bound to, and a link by which [`place`] finds it, even without the API.
+async fn prepare_claim(
+    context: &Arc<Context>,
+    pod: &Pod,
+    volume: &Volume,
+    name: &str,
+    is_read_only: bool,
+) -> Result<(), String> {
+    let source = claim_source(context, pod, volume, name).await?;
     let group = fs_group(pod).filter(|_| !is_read_only);
     let context_of = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let policy = context_of.and_then(|context| context.fs_group_change_policy.as_deref());
     let if_needed = policy == Some("OnRootMismatch");
-    let links = if matches!(source, Source::Local(_)) { LOCAL_CLAIMS } else { CLAIMS };
-    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), links, &volume.name);
+    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
     let own = context.files.persistent_dir();
     blocking(move || {
         let path = match source {

@@ -419,23 +419,29 @@ async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), Runt
     context.containers.remove_container(key).await
 }
 
-/// Whether the pod must never run twice: those of a StatefulSet have an identity.
-fn is_exclusive(pod: &Pod) -> bool {
-    pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true))
+/// The period of the node's lease that the pod is limited to, if it must never run twice.
+async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
+    let has_identity =
+        pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true));
+    // Ending a pod that cannot run elsewhere would gain nothing.
+    if !has_identity || volumes::has_local(context, pod).await? {
+        return Ok(None);
+    }
+    // If the cluster replaces the pod after the second step, the period of the first one is over.
+    let period = context.containers.lease_period();
+    match context.api.is_wanted(pod).await {
+        Ok(true) => Ok(Some(period)),
+        Ok(false) => Err("the pod is being replaced".to_owned()),
+        Err(error) => Err(format!("cannot confirm the pod: {error}")),
+    }
 }
 
 async fn create_sandbox(context: Arc<Context>, pod: Arc<Pod>) -> Input {
     let mut plan = start::sandbox_plan(&context, &pod);
-    // Ending a pod that cannot run elsewhere would gain nothing.
-    if is_exclusive(&pod) && !volumes::has_local(&context.files, &pod) {
-        // If the cluster replaces the pod after the second step, the period of the first one is over.
-        plan.lease_period = Some(context.containers.lease_period());
-        match context.api.is_wanted(&pod).await {
-            Ok(true) => {}
-            Ok(false) => return Input::SandboxFailed { message: "the pod is being replaced".to_owned() },
-            Err(error) => return Input::SandboxFailed { message: format!("cannot confirm the pod: {error}") },
-        }
-    }
+    plan.lease_period = match lease_period(&context, &pod).await {
+        Ok(period) => period,
+        Err(message) => return Input::SandboxFailed { message },
+    };
     let addresses = match context.containers.create_sandbox(plan).await {
         Ok(sandbox) => sandbox.ips(),
         Err(error) => return Input::SandboxFailed { message: error.to_string() },
