@@ -4,3 +4,5 @@
 pub const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
 /// On a Node: where the directories of persistent volumes go.
 pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
+/// On a Node: the network of its link, on which it accepts packets for its pods. Empty if the link drops them.
+pub const LINK: &str = "kontiki/link";

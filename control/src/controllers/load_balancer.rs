@@ -61,8 +61,8 @@ impl Controller for LoadBalancers {
         let wanted = outcome.clone().unwrap_or_default();
         let old = service.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         let announced = old.iter().find(|condition| condition.type_ == ANNOUNCED);
-        let announce =
-            (!self.pool.is_empty() && !wanted.is_empty()).then(|| announcement(cluster, service, announced, now));
+        let pooled = wanted.first().filter(|_| !self.pool.is_empty()).and_then(|address| address.parse().ok());
+        let announce = pooled.map(|address| announcement(&pool::announcers(cluster, service, address), announced, now));
         let mut plan = Plan::nothing();
         if ingress(service) != wanted || announced != announce.as_ref() {
             let points: Vec<Value> = wanted.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
@@ -117,8 +117,8 @@ impl LoadBalancers {
 }
 
 /// Keeps the current node while it qualifies, because a move ends connections.
-fn announcement(cluster: &Cluster, service: &Service, old: Option<&Condition>, now: Timestamp) -> Condition {
-    let mut messages: Vec<String> = pool::announcers(cluster, service).into_iter().map(announced_by).collect();
+fn announcement(nodes: &[&str], old: Option<&Condition>, now: Timestamp) -> Condition {
+    let mut messages: Vec<String> = nodes.iter().copied().map(announced_by).collect();
     let (status, reason) = if messages.is_empty() { ("False", "NoNode") } else { ("True", "NodeChosen") };
     if messages.is_empty() {
         messages.push("no ready node can serve the address".to_owned());

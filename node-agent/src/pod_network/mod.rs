@@ -8,10 +8,8 @@ pub mod link;
 pub mod objects;
 pub mod routes;
 
+pub use kontiki_rules::annotations::LINK;
 pub use kontiki_rules::network::{Family, Network, Networks};
 
-/// Annotation of a Node with the network of its link, on which it accepts packets for its pods. Empty if the link drops
-/// them.
-pub const LINK: &str = "kontiki/link";
 /// Annotation of a Node with its public key for WireGuard, in base64.
 pub const WIREGUARD_KEY: &str = "kontiki/wireguard-key";

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kontiki_rules::annotations::LINK;
 use kontiki_rules::network::Network;
 use sha2::{Digest as _, Sha256};
 
@@ -41,8 +42,10 @@ pub fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result
 }
 
 /// The nodes that can take the traffic of a Service. Each Service has its own order, which spreads the load.
-pub fn announcers<'a>(cluster: &'a Cluster, service: &Service) -> Vec<&'a str> {
-    let mut names: Vec<&str> = nodes(cluster).map(|node| node.name()).collect();
+pub fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) -> Vec<&'a str> {
+    let is_on_link =
+        |node: &Node| node.annotation(LINK).and_then(Network::parse).is_none_or(|link| link.contains(address));
+    let mut names: Vec<&str> = nodes(cluster).filter(|node| is_on_link(node)).map(|node| node.name()).collect();
     if service.spec.iter().any(|spec| spec.external_traffic_policy.as_deref() == Some("Local")) {
         let slices = cluster.endpoint_slices.in_namespace(service.namespace());
         let slices = slices.filter(|slice| service_of(slice) == Some(service.key()));
