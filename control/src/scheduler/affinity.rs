@@ -6,31 +6,62 @@ use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PreferredSchedulingTerm,
 };
 
+use super::view::topology::Topology;
+use super::view::{Candidate, ClusterView, NodeId};
 use crate::controllers::object::Object;
+
+/// [`accepts`] for many nodes. It looks labels up in topologies, because reading a node costs several cache misses.
+#[derive(Debug)]
+pub struct Selection<'a> {
+    domains: Vec<(&'a Topology, Option<usize>)>,
+    /// The pod, if the domains do not cover all that it requires.
+    unindexed: Option<&'a Pod>,
+}
+
+impl<'a> Selection<'a> {
+    #[must_use]
+    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+        let domain = |(key, value): (&String, &String)| {
+            view.cached_topology(key).map(|topology| (topology, topology.domain_of_value(value)))
+        };
+        let domains: Vec<_> = selector(pod).filter_map(domain).collect();
+        let is_covered = domains.len() == selector(pod).count() && required(pod).is_none();
+        Self { domains, unindexed: (!is_covered).then_some(pod) }
+    }
+
+    /// Whether the topologies alone rule the node out.
+    #[must_use]
+    pub fn excludes(&self, node: NodeId) -> bool {
+        self.domains.iter().any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
+    }
+
+    #[must_use]
+    pub fn accepts(&self, found: Candidate<'_>) -> bool {
+        !self.excludes(found.id) && self.unindexed.is_none_or(|pod| accepts(pod, found.node))
+    }
+}
+
+/// The labels of `spec.nodeSelector`.
+pub fn selector(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
+    pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten())
+}
+
+fn required(pod: &Pod) -> Option<&NodeSelector> {
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+    affinity.required_during_scheduling_ignored_during_execution.as_ref()
+}
 
 /// Whether the pod has a node selector or required affinity at all.
 #[must_use]
 pub fn is_selective(pod: &Pod) -> bool {
-    let Some(spec) = &pod.spec else { return false };
-    let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
-    spec.node_selector.iter().flatten().next().is_some()
-        || affinity.is_some_and(|a| a.required_during_scheduling_ignored_during_execution.is_some())
+    selector(pod).next().is_some() || required(pod).is_some()
 }
 
 /// Whether the node satisfies the pod's node selector and required affinity.
 #[must_use]
 pub fn accepts(pod: &Pod, node: &Node) -> bool {
-    let Some(spec) = &pod.spec else { return true };
-    let labels = node.metadata.labels.as_ref();
-    let has = |(key, value): (&String, &String)| labels.and_then(|l| l.get(key)) == Some(value);
-    if !spec.node_selector.iter().flatten().all(has) {
-        return false;
-    }
-    let affinity = spec.affinity.as_ref().and_then(|a| a.node_affinity.as_ref());
-    match affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()) {
-        Some(required) => satisfies(required, node),
-        None => true,
-    }
+    selector(pod).all(|(key, value)| node.label(key) == Some(value))
+        && required(pod).is_none_or(|required| satisfies(required, node))
 }
 
 /// Whether the node matches one of the selector's terms. They are alternatives, so an empty list matches no node.
@@ -54,12 +85,12 @@ fn is_empty(term: &NodeSelectorTerm) -> bool {
 
 /// An empty term matches nothing.
 fn matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let name = BTreeMap::from([("metadata.name".to_owned(), node.name().to_owned())]);
+    let name = || BTreeMap::from([("metadata.name".to_owned(), node.name().to_owned())]);
     let none = BTreeMap::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
     !is_empty(term)
         && term.match_expressions.iter().flatten().all(|r| matches_requirement(r, labels))
-        && term.match_fields.iter().flatten().all(|r| matches_requirement(r, &name))
+        && term.match_fields.iter().flatten().all(|r| matches_requirement(r, &name()))
 }
 
 fn matches_requirement(requirement: &NodeSelectorRequirement, values: &BTreeMap<String, String>) -> bool {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::filter::Refusal;
 use super::incoming::Incoming;
 use super::limits;
 use super::profile::Profile;
@@ -40,12 +41,19 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     let enough = compared(nodes, view.profiles.of(pod));
     let mut candidates = Vec::new();
     let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
+    let mut count = |refusal: Refusal| {
+        refusal.reasons.into_iter().for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
+    };
+    // Their reasons only matter if no node is left.
+    let mut excluded = Vec::new();
     for position in visits(nodes, tie) {
+        if incoming.info.selection.excludes(view.id_at(position)) {
+            excluded.push(position);
+            continue;
+        }
         let found = view.node_at(position);
         match incoming.refusal(found) {
-            Some(refusal) => {
-                refusal.reasons.into_iter().for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
-            }
+            Some(refusal) => count(refusal),
             None => candidates.push(found),
         }
         if candidates.len() >= enough {
@@ -53,6 +61,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
         }
     }
     if candidates.is_empty() {
+        excluded.into_iter().filter_map(|position| incoming.refusal(view.node_at(position))).for_each(count);
         return Decision::Unschedulable { message: message(nodes, &refusals) };
     }
     let scores = scores(&incoming, &candidates);

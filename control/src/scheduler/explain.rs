@@ -102,7 +102,7 @@ fn summary(pod: &Pod) -> String {
 /// The scheduler's reasons, with what the node lacks.
 fn reasons(info: &PodInfo<'_>, found: Candidate<'_>, refusal: Refusal) -> Vec<String> {
     let details = details(info, found);
-    if !details.is_empty() && filter::refusal(info, found.node, found.view).is_some() {
+    if !details.is_empty() && filter::refusal(info, found).is_some() {
         return details;
     }
     let plain = |reason: &str| reason.strip_prefix("node(s) ").unwrap_or(reason).to_owned();
@@ -115,7 +115,7 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
     if found.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         details.push("is cordoned".to_owned());
     }
-    let taints = untolerated(info, found.node, &["NoSchedule", "NoExecute"]);
+    let taints = untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]);
     let others = taints.filter(|taint| taint.key != "node.kubernetes.io/unschedulable");
     details.extend(others.map(|taint| format!("has the taint {}, which the pod does not tolerate", shown(taint))));
     details.extend(missing_labels(info.pod, found.node));

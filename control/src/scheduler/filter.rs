@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
-use super::affinity;
+use super::affinity::Selection;
 use super::resources::Request;
 use super::view::node::{HostPort, NodeView, host_ports};
+use super::view::{Candidate, ClusterView};
 use crate::controllers::node::tolerates;
 use crate::controllers::object::Object;
 
@@ -15,15 +16,14 @@ use crate::controllers::object::Object;
 pub struct PodInfo<'a> {
     pub pod: &'a Pod,
     pub request: Request,
-    pub tolerations: &'a [Toleration],
+    pub selection: Selection<'a>,
     ports: Vec<HostPort>,
 }
 
 impl<'a> PodInfo<'a> {
     #[must_use]
-    pub fn of(pod: &'a Pod) -> Self {
-        let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
-        Self { pod, request: Request::of(pod), tolerations, ports: host_ports(pod) }
+    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+        Self { pod, request: Request::of(pod), selection: Selection::of(pod, view), ports: host_ports(pod) }
     }
 }
 
@@ -50,20 +50,20 @@ impl Refusal {
 
 /// Why the pod cannot run on the node, apart from its volumes and other pods.
 #[must_use]
-pub fn refusal(info: &PodInfo<'_>, node: &Node, view: &NodeView) -> Option<Refusal> {
-    let spec = info.pod.spec.as_ref()?;
+pub fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
+    let (Candidate { node, view, .. }, spec) = (found, info.pod.spec.as_ref()?);
     if view.is_restricted {
         if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
             return Some(Refusal::always("node(s) were unschedulable"));
         }
-        if untolerated(info, node, &["NoSchedule", "NoExecute"]).next().is_some() {
+        if untolerated(info.pod, node, &["NoSchedule", "NoExecute"]).next().is_some() {
             return Some(Refusal::always("node(s) had untolerated taint(s)"));
         }
     }
     if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
         return Some(Refusal::always("node(s) didn't match the requested node name"));
     }
-    if affinity::is_selective(info.pod) && !affinity::accepts(info.pod, node) {
+    if !info.selection.accepts(found) {
         return Some(Refusal::always("node(s) didn't match Pod's node affinity/selector"));
     }
     if info.ports.iter().any(|port| view.ports().any(|taken| taken.conflicts(port))) {
@@ -72,19 +72,23 @@ pub fn refusal(info: &PodInfo<'_>, node: &Node, view: &NodeView) -> Option<Refus
     shortages(info, view)
 }
 
+fn tolerations(pod: &Pod) -> impl Iterator<Item = &Toleration> {
+    pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten())
+}
+
 fn tolerates_unschedulable(info: &PodInfo<'_>) -> bool {
     let taint =
         Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Taint::default() };
-    info.tolerations.iter().any(|t| tolerates(t, &taint))
+    tolerations(info.pod).any(|t| tolerates(t, &taint))
 }
 
 /// Taints with these effects that the pod does not tolerate.
-pub fn untolerated<'a>(info: &'a PodInfo<'_>, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
+pub fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
     let taints = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
     taints
         .iter()
         .filter(|taint| effects.contains(&taint.effect.as_str()))
-        .filter(|taint| !info.tolerations.iter().any(|t| tolerates(t, taint)))
+        .filter(|taint| !tolerations(pod).any(|t| tolerates(t, taint)))
 }
 
 /// One message for each resource that the node lacks.

@@ -32,7 +32,7 @@ impl<'a> Incoming<'a> {
     /// Why the pod cannot run anywhere yet.
     pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Result<Self, String> {
         let volumes = view.storage.of_pod(pod, |claim| view.is_claim_in_use(claim))?;
-        let info = PodInfo::of(pod);
+        let info = PodInfo::of(pod, view);
         let (spread, surroundings) = (Spread::of(&info, view), Surroundings::of(pod, view));
         Ok(Self { view, info, volumes, spread, surroundings })
     }
@@ -66,7 +66,7 @@ impl<'a> Incoming<'a> {
     }
 
     fn check(&self, found: Candidate<'_>, changed: &NodeView) -> Option<Refusal> {
-        filter::refusal(&self.info, found.node, changed)
+        filter::refusal(&self.info, Candidate { view: changed, ..found })
             .or_else(|| self.view.storage.limit_refusal(self.info.pod, changed))
             .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
             .or_else(|| self.spread.refusal(found.id))

@@ -25,6 +25,7 @@ pub struct Resources {
 
 impl Resources {
     /// The amount of a resource, 0 by default.
+    #[inline]
     #[must_use]
     pub fn get(&self, name: &str) -> i64 {
         match USUAL.iter().position(|usual| *usual == name) {

@@ -45,7 +45,7 @@ fn normalized(values: Vec<i64>) -> impl Iterator<Item = i64> {
 }
 
 fn soft_taints(info: &PodInfo<'_>, found: &Candidate<'_>) -> i64 {
-    if found.view.is_restricted { signed(untolerated(info, found.node, &["PreferNoSchedule"]).count()) } else { 0 }
+    if found.view.is_restricted { signed(untolerated(info.pod, found.node, &["PreferNoSchedule"]).count()) } else { 0 }
 }
 
 /// Prefers nodes near pods with affinity, and far from those with anti-affinity.
@@ -92,6 +92,9 @@ fn image_locality(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<
     let specs = incoming.info.pod.spec.iter();
     let containers = specs.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
     let images: Vec<_> = containers.map(|container| incoming.view.images.sizes(container.image.as_ref()?)).collect();
+    if images.iter().all(Option::is_none) {
+        return vec![0; candidates.len()];
+    }
     let (most, nodes) = (IMAGE_SIZE_MAX * signed(images.len().max(1)), signed(incoming.view.node_count()));
     let score = |found: &Candidate<'_>| {
         let present =

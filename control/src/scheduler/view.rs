@@ -19,7 +19,7 @@ use super::neighbours::{Look, Rule, Term};
 use super::profile::Profiles;
 use super::resources::Request;
 use super::volumes::Storage;
-use super::{limits, resources};
+use super::{affinity, limits, resources};
 use crate::controllers::informers::cache::ObjectCache;
 use crate::controllers::object::Object;
 use crate::controllers::pods;
@@ -106,6 +106,12 @@ impl ClusterView {
         (0..self.existing.len()).map(|position| self.node_at(position))
     }
 
+    /// Like [`Self::node_at`], without reading the node.
+    #[must_use]
+    pub fn id_at(&self, position: usize) -> NodeId {
+        self.existing[position]
+    }
+
     /// The node at this position in the order of names.
     ///
     /// # Panics
@@ -150,10 +156,12 @@ impl ClusterView {
     /// The domains of a label. Those that pods on nodes refer to are at hand; others have to be computed.
     #[must_use]
     pub fn topology(&self, key: &str) -> Cow<'_, Topology> {
-        match self.topologies.get(key) {
-            Some(known) => Cow::Borrowed(known),
-            None => Cow::Owned(self.compute_topology(key)),
-        }
+        self.cached_topology(key).map_or_else(|| Cow::Owned(self.compute_topology(key)), Cow::Borrowed)
+    }
+
+    #[must_use]
+    pub fn cached_topology(&self, key: &str) -> Option<&Topology> {
+        self.topologies.get(key)
     }
 
     fn compute_topology(&self, key: &str) -> Topology {
@@ -164,7 +172,8 @@ impl ClusterView {
 
     /// Keeps the topologies at hand that the pod refers to.
     fn remember_topologies(&mut self, pod: &Pod) {
-        for key in super::neighbours::topology_keys(pod) {
+        let selected = affinity::selector(pod).map(|(key, _)| key.as_str());
+        for key in super::neighbours::topology_keys(pod).chain(selected) {
             if !self.topologies.contains_key(key) && self.topologies.len() < limits::TOPOLOGIES_KEPT_MAX {
                 self.topologies.insert(key.to_owned(), self.compute_topology(key));
             }

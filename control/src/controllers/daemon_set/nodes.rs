@@ -10,7 +10,7 @@ use super::{Changes, View, event};
 use crate::controllers::object::Object;
 use crate::controllers::{limits, pods};
 use crate::scheduler::affinity;
-use crate::scheduler::filter::{PodInfo, untolerated};
+use crate::scheduler::filter::untolerated;
 
 /// Conditions of a node that daemons have to live with.
 const TOLERATED: [(&str, &str); 6] = [
@@ -40,9 +40,8 @@ pub fn probe(template: &PodTemplateSpec) -> Pod {
 
 #[must_use]
 pub fn fit(probe: &Pod, node: &Node) -> Fit {
-    let info = PodInfo::of(probe);
     let is_chosen = pods::node_name(probe).is_none_or(|name| name == node.name()) && affinity::accepts(probe, node);
-    let tolerates = |effects: &[&str]| untolerated(&info, node, effects).next().is_none();
+    let tolerates = |effects: &[&str]| untolerated(probe, node, effects).next().is_none();
     let stays = is_chosen && tolerates(&["NoExecute"]);
     Fit { starts: stays && tolerates(&["NoSchedule"]), stays }
 }

@@ -205,3 +205,25 @@ fn a_part_of_a_large_cluster_is_compared() {
         assert_eq!(compared(nodes, &Profile::default()), expected, "{nodes} nodes");
     }
 }
+
+/// Only the first pod makes the scheduler read the nodes' labels.
+#[test]
+fn node_selectors_follow_labels_that_change() {
+    super::script::check(
+        "node a disk=hdd
+         node b disk=ssd
+         node c
+         pod first select=disk:ssd
+         pod second select=disk:ssd
+         node a disk=ssd
+         node b
+         pod third select=disk:ssd
+         pod fourth select=disk:hdd",
+        expect_test::expect![[r"
+            first: b
+            second: b
+            third: a
+            fourth: 0/3 nodes are available: 3 node(s) didn't match Pod's node affinity/selector.
+        "]],
+    );
+}

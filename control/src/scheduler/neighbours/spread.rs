@@ -64,7 +64,7 @@ impl Constraint {
 
     fn includes(&self, info: &PodInfo<'_>, found: &Candidate<'_>) -> bool {
         (self.ignores_affinity || affinity::accepts(info.pod, found.node))
-            && (self.ignores_taints || untolerated(info, found.node, &["NoSchedule", "NoExecute"]).next().is_none())
+            && (self.ignores_taints || untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]).next().is_none())
     }
 }
 

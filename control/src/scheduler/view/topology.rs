@@ -22,6 +22,12 @@ impl Topology {
         self.of_nodes.get(node.index()).copied().flatten()
     }
 
+    /// The domain of the nodes with this label value, if there are any.
+    #[must_use]
+    pub fn domain_of_value(&self, value: &str) -> Option<usize> {
+        self.numbers.get(value).copied()
+    }
+
     /// All domains are below this number.
     #[must_use]
     pub fn domain_end(&self) -> usize {
