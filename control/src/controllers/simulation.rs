@@ -3,6 +3,8 @@
 //! Each run is repeated twice: with a crash after every write, and with an old leader that repeats every plan from a stale
 //! cache. All three must end with the same number of objects.
 
+mod tests;
+
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -45,7 +47,7 @@ impl Simulation {
     /// Changes a stored object.
     pub fn edit(&mut self, resource: &Resource, key: &Key, patch: &Value) {
         let mut object = self.get(resource, key).expect("the object exists");
-        merge(&mut object, patch);
+        json_patch::merge(&mut object, patch);
         self.put(resource, object);
     }
 
@@ -164,18 +166,4 @@ impl Simulation {
 
 fn name(target: &Target) -> String {
     format!("{} {}", target.resource.kind, target.key.name)
-}
-
-/// Applies a JSON merge patch.
-fn merge(object: &mut Value, patch: &Value) {
-    let (Value::Object(object), Value::Object(patch)) = (&mut *object, patch) else {
-        *object = patch.clone();
-        return;
-    };
-    for (key, value) in patch {
-        match value {
-            Value::Null => drop(object.remove(key)),
-            value => merge(object.entry(key.clone()).or_insert(Value::Null), value),
-        }
-    }
 }

@@ -1,0 +1,65 @@
+//! Several controllers take turns on one application, each with the faults of [`Simulation::settle`].
+
+use super::*;
+use crate::controllers::informers::fixture::at;
+use crate::controllers::{ControllersConfig, controllers};
+
+/// Settles every key of every controller, until a whole round writes nothing.
+fn settle_all(simulation: &mut Simulation) {
+    let controllers = controllers(&ControllersConfig { unreachable_toleration_s: Some(0), ..Default::default() });
+    for _ in 0..30 {
+        let before = (simulation.version, simulation.census());
+        for controller in &controllers {
+            let mut keys = Vec::new();
+            for change in simulation.cluster.all_objects() {
+                controller.affected(&simulation.cluster, &change, &mut keys);
+            }
+            for key in std::collections::BTreeSet::from_iter(keys) {
+                simulation.settle(controller.as_ref(), &key);
+            }
+        }
+        if (simulation.version, simulation.census()) == before {
+            return;
+        }
+    }
+    panic!("the controllers do not settle");
+}
+
+#[test]
+fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_leaders() {
+    let (key, metadata, labels) =
+        (Key::new("a", "web"), json!({"name": "web", "namespace": "a"}), json!({"app": "web"}));
+    let template =
+        |image| json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": image}]}});
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
+    let deployment =
+        json!({"replicas": 3, "selector": {"matchLabels": labels}, "template": template("1"), "strategy": strategy});
+    let service = json!({"type": "LoadBalancer", "selector": labels, "ports": [{"port": 80, "targetPort": 80}]});
+    let node = json!({"conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+    let mut simulation = Simulation::new([
+        json!({"kind": "Namespace", "metadata": {"name": "a"}}),
+        json!({"kind": "Node", "metadata": {"name": "n"}, "status": node}),
+        json!({"kind": "Deployment", "metadata": metadata, "spec": deployment}),
+        json!({"kind": "Service", "metadata": {"name": "web", "namespace": "a", "uid": "service"}, "spec": service}),
+    ]);
+    let images = |simulation: &Simulation| {
+        String::from_iter(
+            simulation.cluster.pods.iter().filter_map(|pod| pod.spec.as_ref()?.containers[0].image.clone()),
+        )
+    };
+    settle_all(&mut simulation);
+    assert_eq!(images(&simulation), "111");
+    assert_eq!((simulation.cluster.service_accounts.len(), simulation.cluster.endpoints.len()), (1, 1));
+    simulation.edit(&Resource::DEPLOYMENT, &key, &json!({"spec": {"template": template("2")}}));
+    settle_all(&mut simulation);
+    assert_eq!(images(&simulation), "222");
+    simulation.now = at(60);
+    simulation.cluster.record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
+    settle_all(&mut simulation);
+    assert_eq!(images(&simulation), "");
+    assert_eq!(
+        simulation.get(&Resource::SERVICE, &key).unwrap()["status"]["loadBalancer"],
+        json!({}),
+        "the node is dead"
+    );
+}
