@@ -210,3 +210,23 @@ fn one_change_among_thousands_of_services_is_fast() {
         assert!(single[10] < Duration::from_millis(50), "{single:?}");
     });
 }
+
+#[test]
+fn sctp_associations_reach_the_endpoint() {
+    use rustix::net::sockopt::{Timeout, set_socket_timeout};
+    use rustix::net::{AddressFamily, SocketType, bind, connect, ipproto, listen, socket};
+    Cluster::run(|mut cluster| {
+        let open = || socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::SCTP));
+        let Ok(listener) = open() else {
+            assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "the kernel has no SCTP");
+            return eprintln!("this kernel has no SCTP; `cargo xtask vm-test` runs this test");
+        };
+        // SCTP does not associate a loopback address with another one.
+        let endpoint = SocketAddr::from(([10, 96, 0, 1], 8080));
+        bind(&listener, &endpoint).and_then(|()| listen(&listener, 1)).unwrap();
+        cluster.set(&spec(&json!({"ports": [{"port": 80, "protocol": "SCTP"}]})), &[endpoint]);
+        let client = open().unwrap();
+        set_socket_timeout(&client, Timeout::Send, Some(Duration::from_secs(10))).unwrap();
+        connect(client, &SocketAddr::from((ADDRESS, 80))).unwrap();
+    });
+}

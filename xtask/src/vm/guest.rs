@@ -32,6 +32,7 @@ const LATE_MODULES: &[&str] = &[
     "nft_numgen",
     "nft_reject_ipv4",
     "nft_reject_ipv6",
+    "sctp",
     "vxlan",
     "wireguard",
 ];

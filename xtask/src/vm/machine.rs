@@ -26,7 +26,8 @@ pub fn run(kernel: &Kernel, guest: &Guest) -> Result<(), Failure> {
         }
         step("KVM does not work here: emulating");
     }
-    let emulated = ["-accel", "tcg,thread=multi", "-cpu", "max"];
+    // No AVX, which is slow to emulate.
+    let emulated = ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"];
     boot(kernel, guest, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
 }
 
@@ -43,7 +44,13 @@ fn boot(
         .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
         .args(accelerator)
         .args(["-smp", "2", "-m", "2048", "-nic", "none", "-display", "none", "-monitor", "none", "-no-reboot"])
-        .args(["-serial", "stdio", "-append", "console=ttyS0 quiet panic=-1", "-kernel"])
+        .args([
+            "-serial",
+            "stdio",
+            "-append",
+            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests",
+            "-kernel",
+        ])
         .arg(&kernel.image)
         .arg("-initrd")
         .arg(&guest.initramfs)
