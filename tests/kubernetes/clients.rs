@@ -13,6 +13,8 @@ fn clients() -> PathBuf {
 
 mod go {
     use super::*;
+    use crate::support::images::image_of;
+    use crate::support::machines::{KUBECONFIG, Machine, Network};
 
     /// Runs Helm in the cluster's directory. Any warning fails the test.
     #[track_caller]
@@ -48,6 +50,41 @@ mod go {
             assert!(kubectl.refused(&["get", &deployment]).contains("NotFound"));
         }
         dev.stop();
+    }
+
+    #[test]
+    fn the_conformance_suite_of_the_gateway_api_passes() {
+        const FEATURES: &str = "--supported-features=Gateway,ReferenceGrant,HTTPRoute,GRPCRoute,GatewayPort8080,\
+            GatewayHTTPListenerIsolation,HTTPRouteMethodMatching,HTTPRouteQueryParamMatching,HTTPRouteHostRewrite,\
+            HTTPRoutePathRewrite,HTTPRoutePathRedirect,HTTPRoutePortRedirect,HTTPRouteSchemeRedirect,\
+            HTTPRouteResponseHeaderModification,HTTPRouteBackendRequestHeaderModification,HTTPRouteRequestTimeout,\
+            HTTPRouteBackendTimeout,HTTPRouteBackendProtocolH2C,HTTPRouteBackendProtocolWebSocket,HTTPRouteParentRefPort";
+        let dir = tempfile::tempdir().unwrap();
+        let mut network = Network::enter().unwrap();
+        let [server, node] = ["server", "node"].map(|name| Machine::boot(&mut network, dir.path(), name));
+        let read = |path: PathBuf| std::fs::read_to_string(path).unwrap();
+        // The echo server also stands in for the DNS server, which only the tests of UDPRoutes would use.
+        let manifests = read(read(clients().join("gateway-manifests")).into());
+        let names = Vec::from_iter(manifests.lines().filter_map(|line| line.trim().strip_prefix("image: ")));
+        let image = image_of(dir.path(), &names, &[("echo-basic", clients().join("echo"))]);
+        node.succeed(&format!("kontiki image import {}", image.display()));
+        node.spawn_agent(&server.create_cluster("--load-balancer-pool 10.0.0.128/26 --node-grace 60")[1]);
+        let definitions = read(clients().join("gateway-definitions"));
+        server.kubectl(&format!("create -f {definitions}"));
+        server.kubectl("wait --for=condition=Established crd --all");
+        server.apply(
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: GatewayClass\nmetadata: {name: kontiki}\n\
+             spec: {controllerName: kontiki/gateway}",
+        );
+        let suite = format!(
+            "{} --gateway-class=kontiki {FEATURES} --cleanup-base-resources=false",
+            clients().join("gateway").display()
+        );
+        let output =
+            server.run(&format!("KUBECONFIG={KUBECONFIG} {suite} -test.v -test.parallel=16 -test.timeout=10m 2>&1"));
+        let log = text(&output.stdout);
+        let passed = log.matches("\n    --- PASS").count();
+        assert!(output.status.success() && passed >= 50, "{log}\n{passed} tests passed");
     }
 
     #[test]

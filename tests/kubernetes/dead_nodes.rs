@@ -5,7 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::support::dev::{TIMEOUT, busybox_image};
+use crate::support::dev::TIMEOUT;
+use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
 use crate::support::wait_for;
 
@@ -77,7 +78,7 @@ fn trials(fail: fn(&Machine), repair: fn(&Machine)) {
         );
         // The agent must not restart the old database when it is back.
         repair(machine);
-        cluster.await_node(dead);
+        cluster.server.await_node(dead);
         assert_eq!(cluster.turns().len(), trial + 2, "the database ran on both nodes at once");
     }
 }
@@ -92,32 +93,22 @@ impl Cluster {
     /// The second node joins once all pods run on the first.
     fn start(network: &mut Network, dir: &Path) -> Self {
         let [server, nodes @ ..] = ["server", NODES[0], NODES[1]].map(|name| Machine::boot(network, dir, name));
-        let join = format!("{} --image busybox={}", server.create_cluster()[1], busybox_image(dir).display());
+        let join = format!("{} --image busybox={}", server.create_cluster("")[1], busybox_image(dir).display());
         let cluster = Self { nodes, server, beats: dir.join("beats") };
         cluster.nodes[0].spawn_agent(&join);
-        cluster.await_node(NODES[0]);
-        cluster
-            .kubectl(&format!("create -f - <<'END'{}END", WORKLOADS.replace("BEATS", cluster.beats.to_str().unwrap())));
+        cluster.server.await_node(NODES[0]);
+        cluster.server.apply(&WORKLOADS.replace("BEATS", cluster.beats.to_str().unwrap()));
         cluster.await_web_servers(NODES[0]);
         cluster.await_database(NODES[0]);
         cluster.nodes[1].spawn_agent(&join);
-        cluster.await_node(NODES[1]);
+        cluster.server.await_node(NODES[1]);
         cluster
-    }
-
-    fn kubectl(&self, arguments: &str) -> String {
-        self.server.succeed(&format!("KUBECONFIG=/var/lib/kontiki/server/admin.kubeconfig kubectl {arguments}"))
-    }
-
-    fn await_node(&self, node: &str) {
-        let get = format!("get node {node} --ignore-not-found -o jsonpath={{.metadata.name}}{{.spec.taints}}");
-        wait_for(&format!("{node} to have no taints"), TIMEOUT, || (self.kubectl(&get) == node).then_some(()));
     }
 
     fn await_web_servers(&self, node: &str) {
         let get = format!("get pods -l app=web --field-selector=spec.nodeName={node},status.phase=Running -o name");
         wait_for(&format!("web servers on {node}"), TIMEOUT, || {
-            (self.kubectl(&get).lines().count() == 2).then_some(())
+            (self.server.kubectl(&get).lines().count() == 2).then_some(())
         });
     }
 

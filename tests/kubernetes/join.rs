@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
 
-use crate::support::dev::{TIMEOUT, busybox_image};
+use crate::support::dev::TIMEOUT;
+use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
 use crate::support::pki::Authority;
 use crate::support::{KONTIKI, Process, client, free_ports, poll, succeed, text, wait_for};
@@ -37,7 +38,7 @@ fn machines_join_with_the_printed_commands() {
     let machines = ["first", "second", "third"].map(|name| Machine::boot(&mut network, dir.path(), name));
     let [first, second, third] = &machines;
 
-    let lines = first.create_cluster();
+    let lines = first.create_cluster("");
     second.spawn("server", &lines[0]);
     third.spawn_agent(&lines[1]);
     await_output(first, &format!("{KUBECTL} get nodes --no-headers"), |out| {

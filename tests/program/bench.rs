@@ -91,7 +91,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
 #[test]
 fn the_kubernetes_benchmarks_run_and_clean_up() {
     let (dir, images) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let image = format!("--image={}", crate::support::dev::busybox_image(images.path()).display());
+    let image = format!("--image={}", crate::support::images::busybox_image(images.path()).display());
     for (words, last) in [
         (&["api", "--shrink=500"][..], "memory of servers with these ConfigMaps"),
         (&["pods", "--shrink=25", &image], "memory of agents with 6 pods in all"),

@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -12,6 +11,7 @@ use std::time::Duration;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
+use super::images::busybox_image;
 use super::kubectls::{kubectls, minor_version};
 use super::{KONTIKI, Process, client, poll, succeed, text, wait_for};
 
@@ -227,22 +227,4 @@ impl Kubectl<'_> {
             self.run(&["describe", object])
         );
     }
-}
-
-/// Builds a root filesystem with busybox, as a tar file.
-pub fn busybox_image(dir: &Path) -> PathBuf {
-    let root = dir.join("busybox");
-    for folder in ["bin", "etc", "tmp", "root"] {
-        fs::create_dir_all(root.join(folder)).unwrap();
-    }
-    fs::copy("/bin/busybox", root.join("bin/busybox")).expect("busybox-static: `cargo xtask setup` installs it");
-    let applets = succeed(Command::new("/bin/busybox").arg("--list"));
-    for applet in text(&applets.stdout).lines().filter(|applet| *applet != "busybox") {
-        symlink("busybox", root.join("bin").join(applet)).unwrap();
-    }
-    fs::write(root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n").unwrap();
-    fs::write(root.join("etc/group"), "root:x:0:\nnogroup:x:65534:\n").unwrap();
-    let archive = dir.join("busybox.tar");
-    succeed(Command::new("tar").arg("-cf").arg(&archive).arg("-C").arg(&root).arg("."));
-    archive
 }

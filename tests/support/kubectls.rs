@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The oldest and the newest of those on PATH and of `kubectl.1.NN` beside them; all with `KONTIKI_EVERY_KUBECTL`.
+/// The oldest and the newest of those on PATH, of the one that xtask has built, and of `kubectl.1.NN` beside them; all with `KONTIKI_EVERY_KUBECTL`.
 pub fn kubectls() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap();
     let mut by_version = BTreeMap::new();
-    for found in std::env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok()) {
+    let built = std::env::var_os("KONTIKI_CLIENTS").map(PathBuf::from);
+    for found in
+        std::env::split_paths(&path).chain(built).filter_map(|folder| folder.join("kubectl").canonicalize().ok())
+    {
         by_version.entry(minor_version(&found)).or_insert_with(|| found.clone());
         for entry in std::fs::read_dir(found.parent().unwrap()).unwrap().flatten() {
             let minor = entry

@@ -11,6 +11,9 @@ use super::{KONTIKI, Process, text, wait_for};
 use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
 
+/// On a server.
+pub const KUBECONFIG: &str = "/var/lib/kontiki/server/admin.kubeconfig";
+
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned processes.
 const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
                     && busybox ip route add default via 10.0.0.1 && touch \"$1/up\" && while true; do sleep 1000 & wait; done";
@@ -101,13 +104,30 @@ impl Machine {
     }
 
     /// Starts the first server, and returns the commands that it prints: for servers, and for agents.
-    pub fn create_cluster(&self) -> Vec<String> {
-        self.spawn("server", "kontiki server");
+    pub fn create_cluster(&self, flags: &str) -> Vec<String> {
+        self.spawn("server", &format!("kontiki server {flags}"));
         wait_for("the first server to print the commands", TIMEOUT, || {
             let printed = self.printed("server");
             let lines = printed.lines().map(str::trim).filter(|line| line.starts_with("kontiki ")).map(str::to_owned);
             Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
         })
+    }
+
+    /// Runs kubectl on a server.
+    #[track_caller]
+    pub fn kubectl(&self, arguments: &str) -> String {
+        self.succeed(&format!("KUBECONFIG={KUBECONFIG} kubectl {arguments}"))
+    }
+
+    #[track_caller]
+    pub fn apply(&self, manifest: &str) {
+        self.kubectl(&format!("apply --server-side -f - <<'END'\n{manifest}\nEND"));
+    }
+
+    /// On a server: waits until a node has joined and takes pods.
+    pub fn await_node(&self, node: &str) {
+        let get = format!("get node {node} --ignore-not-found -o jsonpath={{.metadata.name}}{{.spec.taints}}");
+        wait_for(&format!("{node} to have no taints"), TIMEOUT, || (self.kubectl(&get) == node).then_some(()));
     }
 
     /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be almost full.

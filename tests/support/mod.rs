@@ -1,6 +1,7 @@
 //! Shared by the suites: child processes that are killed on drop, free ports, polling with a deadline.
 
 pub mod dev;
+pub mod images;
 mod kubectls;
 pub mod load;
 pub mod machines;
@@ -77,9 +78,17 @@ pub fn wait_for<T>(what: &str, limit: Duration, answer: impl FnMut() -> Option<T
     answer
 }
 
+/// Polls until the text is as expected. Fails the test with the last one.
+#[track_caller]
+pub fn await_eq(mut actual: impl FnMut() -> String, expected: &str) {
+    if poll(dev::TIMEOUT, || (actual() == expected).then_some(())).is_none() {
+        assert_eq!(actual(), expected);
+    }
+}
+
 /// Like [`wait_for`], but returns `None` after `limit`.
 pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + limit;
+    let (first, deadline) = (Instant::now(), Instant::now() + limit);
     loop {
         let start = Instant::now();
         let answer = answer();
@@ -87,7 +96,8 @@ pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option
             return answer;
         }
         // Running kubectl back to back would take a core away from the cluster under test.
-        std::thread::sleep((2 * start.elapsed()).clamp(Duration::from_millis(5), Duration::from_millis(200)));
+        let pause = (2 * start.elapsed()).clamp(Duration::from_millis(5), Duration::from_millis(200));
+        std::thread::sleep(if first.elapsed().as_secs() < 6 { pause } else { 8 * pause });
     }
 }
 

@@ -3,18 +3,29 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cache, create_dir, on_path, run, step, workspace, write};
+use crate::process::{Failure, cache, create_dir, on_path, output, run, step, workspace, write};
 use crate::{runner, setup};
 
 pub const TESTS: &str = "kubernetes::clients::";
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 4] = [
+const GO_PROGRAMS: [(&str, &str); 7] = [
     ("everyday", "./everyday"),
     ("operator", "./operator"),
+    ("kubectl", "./kubectl"),
+    ("gateway", "./gateway"),
+    ("echo", "sigs.k8s.io/gateway-api/conformance/echo-basic"),
     ("helm3", "helm.sh/helm/v3/cmd/helm"),
     ("helm4", "helm.sh/helm/v4/cmd/helm"),
 ];
+/// Files that tell the tests where data is, with its module and path.
+const GO_DATA: [(&str, &str, &str); 2] = [
+    ("gateway-definitions", "sigs.k8s.io/gateway-api", "config/crd/standard"),
+    ("gateway-manifests", "sigs.k8s.io/gateway-api/conformance", "base/manifests.yaml"),
+];
+/// kubectl learns its version from the linker.
+const LINKER_FLAGS: &str = "-ldflags=-s -w -X k8s.io/component-base/version.gitMajor=1 \
+    -X k8s.io/component-base/version.gitMinor=37 -X k8s.io/component-base/version.gitVersion=v1.37.2";
 const JAVASCRIPT_CLIENT_VERSION: &str = "1.4.0";
 
 pub struct Clients {
@@ -64,12 +75,18 @@ pub fn prepare() -> Result<Clients, Failure> {
 
 fn build_go(home: &Path) -> Result<(), Failure> {
     step("building Helm and the Go clients (about four minutes on two cores the first time)");
+    let module = workspace().join("tests/kubernetes/clients/go");
     GO_PROGRAMS.iter().try_for_each(|(name, package)| {
         let mut go = Command::new("go");
         // The operator runs in an image without a C library. Skipping optimisation shortens the build.
-        go.current_dir(workspace().join("tests/kubernetes/clients/go")).env("CGO_ENABLED", "0");
-        go.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]);
+        go.current_dir(&module).env("CGO_ENABLED", "0");
+        go.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", LINKER_FLAGS]);
         run(go.arg("-o").arg(home.join(name)).arg(package))
+    })?;
+    GO_DATA.iter().try_for_each(|(name, dependency, path)| {
+        let directory =
+            output(Command::new("go").current_dir(&module).args(["list", "-m", "-f", "{{.Dir}}", dependency]))?;
+        write(&home.join(name), &format!("{}/{path}", directory.trim()))
     })
 }
 

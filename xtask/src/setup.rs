@@ -77,6 +77,25 @@ const IP: Need = Need {
     present: || on_path("ip").is_some(),
     unpack_only: false,
 };
+const NFT: Need = Need {
+    what: "nft (drops packets between machines)",
+    package: "nftables",
+    present: || Path::new("/usr/sbin/nft").is_file(),
+    unpack_only: false,
+};
+const CNI: Need = Need {
+    what: "CNI plugins",
+    package: "containernetworking-plugins",
+    present: || Path::new("/usr/lib/cni/ptp").is_file(),
+    unpack_only: false,
+};
+/// `redis-check-rdb` is the server under another name. The package `redis-server` would start a service.
+const REDIS: Need = Need {
+    what: "Redis (the database of the guestbook)",
+    package: "redis-tools",
+    present: || on_path("redis-check-rdb").is_some(),
+    unpack_only: false,
+};
 const PROTOC: Need = Need {
     what: "protoc (builds the test suite of the etcd-client crate)",
     package: "protobuf-compiler",
@@ -104,7 +123,7 @@ pub const DEMO: &[&[Need]] = &[COMPILERS, &[KUBECTL, DEBOOTSTRAP]];
 pub const PACKAGES: &[&[Need]] = &[COMPILERS, &[DEBOOTSTRAP]];
 /// Needed for the tests.
 pub const ALL: &[&[Need]] =
-    &[COMPILERS, &[DEBIANS_KUBECTL, ETCDCTL, ETCD, BUSYBOX, MKE2FS, IP, PROTOC, PROTOC_TYPES, PYTHON]];
+    &[COMPILERS, &[DEBIANS_KUBECTL, ETCDCTL, ETCD, BUSYBOX, MKE2FS, IP, NFT, CNI, REDIS, PROTOC, PROTOC_TYPES, PYTHON]];
 /// Needed for `vm-test`.
 pub const VM: &[&[Need]] = &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]];
 
