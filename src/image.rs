@@ -1,16 +1,20 @@
 //! `kontiki image`: manages the images of a node agent, which may be running.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_node_agent::image::import::import;
+use kontiki_node_agent::image::mirror::Mirror;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
-use kontiki_node_agent::image::{Image, Images as _};
+use kontiki_node_agent::image::{Image, pull_with_progress};
 use kontiki_node_agent::io::directory::make_private;
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -22,6 +26,21 @@ pub struct Arguments {
     data_dir: PathBuf,
 }
 
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Registries {
+    /// Try this mirror before the registry. Repeatable.
+    #[arg(long, value_name = "REGISTRY=HOST[:PORT][/PATH]")]
+    registry_mirror: Vec<Mirror>,
+}
+
+impl Registries {
+    pub fn open_store(&self, data_dir: &Path) -> Result<PullingStore> {
+        let store = PullingStore::open(&store_dir(data_dir)).context("cannot open the image store")?;
+        Ok(store.with_mirrors(self.registry_mirror.clone()))
+    }
+}
+
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Action {
     /// Pull an image from its registry, before a pod needs it.
@@ -30,6 +49,8 @@ enum Action {
         /// Credentials, as `docker login` writes them to ~/.docker/config.json.
         #[arg(long, value_name = "FILE")]
         docker_config: Option<PathBuf>,
+        #[command(flatten)]
+        registries: Registries,
     },
     /// Import an OCI layout, a docker archive or a root filesystem as a tar file.
     Import {
@@ -72,7 +93,7 @@ pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
     Ok(())
 }
 
-fn pull(data_dir: &Path, name: &str, docker_config: Option<&Path>) -> Result<Image> {
+fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Result<Image> {
     let credentials = match docker_config {
         Some(path) => {
             let text = std::fs::read(path).with_context(|| format!("--docker-config {}", path.display()))?;
@@ -80,17 +101,16 @@ fn pull(data_dir: &Path, name: &str, docker_config: Option<&Path>) -> Result<Ima
         }
         None => Vec::new(),
     };
-    open(data_dir)?;
-    let images = PullingStore::open(&store_dir(data_dir)).context("cannot open the image store")?;
+    let report = |progress| eprintln!("pulling {name}: {progress}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(images.pull(name, &credentials))?)
+    Ok(runtime.block_on(pull_with_progress(images, name, &credentials, PROGRESS_INTERVAL, report))?)
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let store = open(&arguments.data_dir)?;
     match &arguments.action {
-        Action::Pull { name, docker_config } => {
-            let image = pull(&arguments.data_dir, name, docker_config.as_deref())?;
+        Action::Pull { name, docker_config, registries } => {
+            let image = pull(&registries.open_store(&arguments.data_dir)?, name, docker_config.as_deref())?;
             println!("{} {}", image.repo_tags.join(","), image.id);
         }
         Action::Import { path, name } => {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess};
 use kontiki_node_agent::eviction::threshold::{self, Thresholds};
-use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::pod_network::routes::Mode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -86,6 +85,8 @@ pub struct Arguments {
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     image: Vec<String>,
+    #[command(flatten)]
+    registries: image::Registries,
     /// Remove all pods on shutdown, instead of leaving them running for the next agent.
     #[arg(long)]
     remove_pods_at_exit: bool,
@@ -137,8 +138,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         if arguments.only_remove_pods {
             return agent::remove_pods(&config).await.context("node agent");
         }
-        let images =
-            PullingStore::open(&image::store_dir(&arguments.data_dir)).context("cannot open the image store")?;
+        let images = arguments.registries.open_store(&arguments.data_dir)?;
         let ended = agent::run(config.clone(), Arc::new(images), shutdown).await.context("node agent");
         if arguments.remove_pods_at_exit {
             agent::remove_pods(&config).await.context("node agent")?;

@@ -8,6 +8,8 @@
 
 #[path = "images/artifacts.rs"]
 mod artifacts;
+#[path = "images/downloads.rs"]
+mod downloads;
 #[path = "images/import.rs"]
 mod import;
 #[path = "images/pull.rs"]

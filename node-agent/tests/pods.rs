@@ -101,6 +101,10 @@ impl Images for Busybox {
         Err(PullError::Unreachable("no registry".to_owned()))
     }
 
+    fn progress(&self, _: &str, _: &[Credential]) -> Option<kontiki_node_agent::image::Progress> {
+        None
+    }
+
     async fn list(&self) -> Vec<Image> {
         Vec::new()
     }

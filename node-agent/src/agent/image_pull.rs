@@ -10,13 +10,15 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::Timestamp;
 
 use super::context::Context;
-use crate::image::{Access, Credential, Image, Origin, PullError};
+use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pull_with_progress};
 use crate::pod::go_duration::go_duration;
 use crate::pod::machine::{ImageRef, Note};
 use crate::pod::pull_secrets;
 
 /// How long to wait for the registry if the image was imported.
 const IMPORTED_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between the Events about a long pull.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The reason and message of a container that waits for its image.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,7 +83,8 @@ pub async fn ensure_image(
         (Decision::Pull, present) => {
             record(false, "Pulling", format!("Pulling image \"{name}\""));
             let started = Timestamp::now();
-            match pull(context, pod, &name, present).await {
+            let report = |progress| record(false, "Pulling", format!("Pulling image \"{name}\": {progress}"));
+            match pull(context, pod, &name, present, report).await {
                 Ok((image, true)) => {
                     let took = go_duration(Timestamp::now().duration_since(started));
                     let size = image.size_bytes;
@@ -121,10 +124,11 @@ async fn pull(
     pod: &Pod,
     name: &str,
     present: Option<Image>,
+    report: impl Fn(Progress),
 ) -> Result<(Image, bool), PullError> {
     let imported = present.filter(|image| image.origin == Origin::Imported);
     let credentials = pull_credentials(context, pod).await;
-    let pull = context.images.pull(name, &credentials);
+    let pull = pull_with_progress(&*context.images, name, &credentials, PROGRESS_INTERVAL, report);
     match imported {
         None => pull.await.map(|image| (image, true)),
         Some(imported) => match tokio::time::timeout(IMPORTED_TIMEOUT, pull).await {

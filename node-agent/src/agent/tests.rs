@@ -166,6 +166,10 @@ impl Images for Fakes {
         Err(PullError::Unreachable("no such host".to_owned()))
     }
 
+    fn progress(&self, _: &str, _: &[Credential]) -> Option<crate::image::Progress> {
+        None
+    }
+
     async fn list(&self) -> Vec<Image> {
         Vec::new()
     }

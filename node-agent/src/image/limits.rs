@@ -31,3 +31,5 @@ pub const REDIRECTS_MAX: usize = 5;
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails a layer download that makes no progress.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often one layer download resumes after a broken connection.
+pub const RESUMES_MAX: usize = 10;

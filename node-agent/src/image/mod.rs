@@ -5,6 +5,7 @@
 //! image does not, as with any kubelet.
 
 pub mod import;
+pub mod mirror;
 pub mod pull;
 pub mod reference;
 pub mod store;
@@ -12,12 +13,15 @@ pub mod store;
 mod archive;
 mod credentials;
 mod digest;
+mod download;
 mod layer;
 mod limits;
 mod oci;
 mod registry;
 
+use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -92,6 +96,36 @@ impl PullError {
     }
 }
 
+/// How far a pull is, in bytes of compressed layers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub done: u64,
+    pub total: u64,
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.1} of {:.1} MB", self.done as f64 / 1e6, self.total as f64 / 1e6)
+    }
+}
+
+/// Pulls an image, and reports the progress at every `interval`.
+pub async fn pull_with_progress(
+    images: &dyn Images,
+    reference: &str,
+    credentials: &[Credential],
+    interval: Duration,
+    report: impl Fn(Progress),
+) -> Result<Image, PullError> {
+    let mut pull = images.pull(reference, credentials);
+    loop {
+        match tokio::time::timeout(interval, &mut pull).await {
+            Ok(result) => return result,
+            Err(_) => images.progress(reference, credentials).into_iter().for_each(&report),
+        }
+    }
+}
+
 /// The local image store and the registries behind it.
 #[async_trait]
 pub trait Images: Send + Sync {
@@ -102,6 +136,8 @@ pub trait Images: Send + Sync {
     /// Resolves a reference at its registry and downloads missing layers. Concurrent pulls of one reference are
     /// coalesced.
     async fn pull(&self, reference: &str, credentials: &[Credential]) -> Result<Image, PullError>;
+    /// Of a pull in flight, once its size is known.
+    fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress>;
     /// All local images, for the Node's status.
     async fn list(&self) -> Vec<Image>;
     /// Removes images by id, with the layers that no other image uses. Containers must not need them any more.

@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
-use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::OnceCell;
@@ -15,14 +14,28 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use super::credentials::matching;
 use super::digest::HashingReader;
-use super::limits::{LAYER_BYTES_MAX, LAYERS_MAX, PARALLEL_LAYERS, STALL_TIMEOUT};
+use super::download::download;
+use super::limits::{LAYER_BYTES_MAX, LAYERS_MAX, PARALLEL_LAYERS};
+use super::mirror::Mirror;
 use super::oci::{self, Descriptor, Index, Manifest};
 use super::reference::Reference;
 use super::registry::{ManifestBytes, Registry, Session};
 use super::store::{ImageStore, Record};
-use super::{Access, Credential, Image, Images, Origin, PullError};
+use super::{Access, Credential, Image, Images, Origin, Progress, PullError};
 
-type SharedPull = Arc<OnceCell<Result<Image, PullError>>>;
+#[derive(Debug, Default)]
+struct Pull {
+    result: OnceCell<Result<Image, PullError>>,
+    progress: Mutex<Progress>,
+}
+
+impl Pull {
+    fn advance(&self, bytes: u64) {
+        let mut progress = self.progress.lock();
+        progress.done = progress.done.saturating_add(bytes);
+    }
+}
+
 /// Includes the credentials, so that one pod's wrong password does not fail another pod's pull.
 type PullKey = (Reference, Vec<Credential>);
 /// Registry and diffID.
@@ -33,8 +46,9 @@ type LayerKey = (String, String);
 pub struct PullingStore {
     store: Arc<ImageStore>,
     registry: Registry,
+    mirrors: Vec<Mirror>,
     /// Pulls in flight, shared by all pods that need the image.
-    pulls: Mutex<HashMap<PullKey, SharedPull>>,
+    pulls: Mutex<HashMap<PullKey, Arc<Pull>>>,
     /// One lock per layer in flight, so that images that share a layer download it once. Per registry, because a
     /// registry that stalls must not block pulls from another one.
     layers: Mutex<HashMap<LayerKey, Weak<tokio::sync::Mutex<()>>>>,
@@ -45,11 +59,46 @@ impl PullingStore {
     /// If the store cannot be opened or TLS cannot be set up.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let store = Arc::new(ImageStore::open(dir)?);
-        Ok(Self { store, registry: Registry::new()?, pulls: Mutex::default(), layers: Mutex::default() })
+        Ok(Self {
+            store,
+            registry: Registry::new()?,
+            mirrors: Vec::new(),
+            pulls: Mutex::default(),
+            layers: Mutex::default(),
+        })
     }
 
-    async fn pull_now(&self, reference: &Reference, credentials: &[Credential]) -> Result<Image, PullError> {
-        let (session, manifest_digest, manifest) = self.resolve_with(reference, credentials).await?;
+    /// Pulls try the mirrors in this order, and then the registry itself.
+    #[must_use]
+    pub fn with_mirrors(self, mirrors: Vec<Mirror>) -> Self {
+        Self { mirrors, ..self }
+    }
+
+    async fn pull_now(
+        &self,
+        reference: &Reference,
+        credentials: &[Credential],
+        pull: &Arc<Pull>,
+    ) -> Result<Image, PullError> {
+        for mirror in &self.mirrors {
+            let Some(source) = mirror.locate(reference) else { continue };
+            match self.pull_from(&source, reference, credentials, pull).await {
+                Ok(image) => return Ok(image),
+                Err(error) => tracing::warn!(%source, %error, "cannot pull from a mirror"),
+            }
+        }
+        self.pull_from(reference, reference, credentials, pull).await
+    }
+
+    /// Stores `source` as `reference`. A mirror gets only the credentials that name it.
+    async fn pull_from(
+        &self,
+        source: &Reference,
+        reference: &Reference,
+        credentials: &[Credential],
+        pull: &Arc<Pull>,
+    ) -> Result<Image, PullError> {
+        let (session, manifest_digest, manifest) = self.resolve_with(source, credentials).await?;
         let config_digest = manifest.config.digest.as_str();
         let config = session.document(config_digest).await?;
         let parsed = oci::parse_config(&config).map_err(PullError::Failed)?;
@@ -61,15 +110,18 @@ impl PullingStore {
         }
         let store = self.store.clone();
         let _guard = blocking(move || store.protect_layers()).await?;
+        let size_bytes = layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
+        *pull.progress.lock() = Progress { done: 0, total: size_bytes };
         let wanted = parsed.diff_ids.iter().zip(layers);
-        let fetches: Vec<_> =
-            wanted.map(|(diff_id, layer)| self.fetch_layer(&session, reference, layer, diff_id.clone())).collect();
+        let fetches: Vec<_> = wanted
+            .map(|(diff_id, layer)| self.fetch_layer(&session, source, layer, diff_id.clone(), pull.clone()))
+            .collect();
         futures::stream::iter(fetches).buffer_unordered(PARALLEL_LAYERS).try_collect::<()>().await?;
         let record = Record {
             repo_digests: vec![format!("{}@{manifest_digest}", reference.name())],
             diff_ids: parsed.diff_ids,
             config: parsed.config,
-            size_bytes: layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add),
+            size_bytes,
             origin: Origin::Pulled,
             access: Access::of(session.credential()),
         };
@@ -78,17 +130,17 @@ impl PullingStore {
     }
 
     /// Fetches the manifest with the first credential that the registry accepts, most specific first.
-    async fn resolve_with<'a>(
-        &'a self,
-        reference: &'a Reference,
-        credentials: &'a [Credential],
-    ) -> Result<(Session<'a>, String, Manifest), PullError> {
+    async fn resolve_with(
+        &self,
+        reference: &Reference,
+        credentials: &[Credential],
+    ) -> Result<(Arc<Session>, String, Manifest), PullError> {
         let mut left = matching(reference, credentials).into_iter();
         let mut credential = left.next();
         loop {
             let session = self.registry.session(reference, credential);
             match resolve(&session, reference).await {
-                Ok((manifest_digest, manifest)) => return Ok((session, manifest_digest, manifest)),
+                Ok((manifest_digest, manifest)) => return Ok((Arc::new(session), manifest_digest, manifest)),
                 Err(PullError::Refused(_)) if left.len() > 0 => credential = left.next(),
                 Err(error) => return Err(error),
             }
@@ -97,21 +149,20 @@ impl PullingStore {
 
     async fn fetch_layer(
         &self,
-        session: &Session<'_>,
+        session: &Arc<Session>,
         reference: &Reference,
         layer: &Descriptor,
         diff_id: String,
+        pull: Arc<Pull>,
     ) -> Result<(), PullError> {
         let (blob, size) = (layer.digest.to_string(), layer.size);
         let lock = self.layer_lock(&reference.registry, &diff_id).lock_owned().await;
         if self.store.has_layer(&diff_id) {
+            pull.advance(size);
             return Ok(());
         }
-        let frames = session.blob(&blob).await?.into_body().into_data_stream();
-        let frames = tokio_stream::StreamExt::timeout(frames, STALL_TIMEOUT).map(|frame| match frame {
-            Ok(frame) => frame.map_err(io::Error::other),
-            Err(_) => Err(io::Error::other(format!("the registry sent no data for {} s", STALL_TIMEOUT.as_secs()))),
-        });
+        let frames = download(session.clone(), blob.clone()).await?;
+        let frames = frames.inspect_ok(move |bytes| pull.advance(bytes.len() as u64));
         let reader = SyncIoBridge::new(StreamReader::new(Box::pin(frames)));
         let store = self.store.clone();
         blocking(move || {
@@ -168,8 +219,8 @@ impl Images for PullingStore {
         let reference = parse(text)?;
         let key = (reference.clone(), credentials.to_vec());
         let shared = self.pulls.lock().entry(key.clone()).or_default().clone();
-        let result = shared.get_or_init(|| async {
-            self.pull_now(&reference, credentials).await.map_err(|error| error.with_reference(&reference))
+        let result = shared.result.get_or_init(|| async {
+            self.pull_now(&reference, credentials, &shared).await.map_err(|error| error.with_reference(&reference))
         });
         let result = result.await.clone();
         let mut pulls = self.pulls.lock();
@@ -177,6 +228,11 @@ impl Images for PullingStore {
             pulls.remove(&key);
         }
         result
+    }
+
+    fn progress(&self, reference: &str, credentials: &[Credential]) -> Option<Progress> {
+        let progress = *self.pulls.lock().get(&(parse(reference).ok()?, credentials.to_vec()))?.progress.lock();
+        (progress.total > 0).then_some(progress)
     }
 
     async fn list(&self) -> Vec<Image> {
@@ -197,7 +253,7 @@ impl Images for PullingStore {
 
 /// Fetches the manifest for this machine, directly or through an index. Returns the digest of the first document, which
 /// users see and pin.
-async fn resolve(session: &Session<'_>, reference: &Reference) -> Result<(String, Manifest), PullError> {
+async fn resolve(session: &Session, reference: &Reference) -> Result<(String, Manifest), PullError> {
     let first = session.manifest(reference.version()).await?;
     let document: Value = parse_json(&first)?;
     if document.get("manifests").is_none() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, WWW_AUTHENTICATE};
+use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE};
 use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
 use hyper::body::Incoming;
@@ -36,10 +36,10 @@ pub struct Registry {
 }
 
 /// Requests for one image, with the authorization that the registry granted.
-pub struct Session<'a> {
-    registry: &'a Registry,
-    reference: &'a Reference,
-    credential: Option<&'a Credential>,
+pub struct Session {
+    registry: Registry,
+    reference: Reference,
+    credential: Option<Credential>,
     authorization: tokio::sync::Mutex<Option<String>>,
 }
 
@@ -59,8 +59,13 @@ impl Registry {
         Ok(Self { client: Client::builder(TokioExecutor::new()).build(https) })
     }
 
-    pub fn session<'a>(&'a self, reference: &'a Reference, credential: Option<&'a Credential>) -> Session<'a> {
-        Session { registry: self, reference, credential, authorization: tokio::sync::Mutex::new(None) }
+    pub fn session(&self, reference: &Reference, credential: Option<&Credential>) -> Session {
+        Session {
+            registry: self.clone(),
+            reference: reference.clone(),
+            credential: credential.cloned(),
+            authorization: tokio::sync::Mutex::new(None),
+        }
     }
 }
 
@@ -81,14 +86,14 @@ fn tls() -> std::io::Result<rustls::ClientConfig> {
     Ok(verified.with_no_client_auth())
 }
 
-impl Session<'_> {
+impl Session {
     pub fn credential(&self) -> Option<&Credential> {
-        self.credential
+        self.credential.as_ref()
     }
 
     /// Fetches the manifest or index of a tag or digest, and verifies a digest.
     pub async fn manifest(&self, version: &str) -> Result<ManifestBytes, PullError> {
-        let response = self.get(&format!("manifests/{version}"), MANIFEST_TYPES).await?;
+        let response = self.get(&format!("manifests/{version}"), MANIFEST_TYPES, 0).await?;
         let bytes = document(response).await?;
         let got = digest::of(&bytes);
         if version.starts_with("sha256:") && version != got {
@@ -99,7 +104,7 @@ impl Session<'_> {
 
     /// Fetches and verifies a small blob.
     pub async fn document(&self, blob_digest: &str) -> Result<Bytes, PullError> {
-        let bytes = document(self.blob(blob_digest).await?).await?;
+        let bytes = document(self.blob(blob_digest, 0).await?).await?;
         let got = digest::of(&bytes);
         if got == blob_digest {
             Ok(bytes)
@@ -108,19 +113,19 @@ impl Session<'_> {
         }
     }
 
-    /// Streams a blob, which the caller verifies.
-    pub async fn blob(&self, blob_digest: &str) -> Result<Response<Incoming>, PullError> {
-        self.get(&format!("blobs/{blob_digest}"), "*/*").await
+    /// Streams a blob, which the caller verifies. The registry may ignore `offset`.
+    pub async fn blob(&self, blob_digest: &str, offset: u64) -> Result<Response<Incoming>, PullError> {
+        self.get(&format!("blobs/{blob_digest}"), "*/*", offset).await
     }
 
-    async fn get(&self, path: &str, accept: &str) -> Result<Response<Incoming>, PullError> {
+    async fn get(&self, path: &str, accept: &str, offset: u64) -> Result<Response<Incoming>, PullError> {
         let scheme = if self.reference.is_loopback() { "http" } else { "https" };
         let url = format!("{scheme}://{}/v2/{}/{path}", self.reference.host(), self.reference.repository);
-        let (mut response, is_registry) = self.send(&url, accept).await?;
+        let (mut response, is_registry) = self.send(&url, accept, offset).await?;
         // A redirect target must not choose where credentials are sent (CVE-2020-15157).
         if is_registry && response.status() == StatusCode::UNAUTHORIZED {
             self.authorize(&url, response.headers()).await?;
-            (response, _) = self.send(&url, accept).await?;
+            (response, _) = self.send(&url, accept, offset).await?;
         }
         match response.status() {
             status if status.is_success() => Ok(response),
@@ -133,13 +138,16 @@ impl Session<'_> {
     }
 
     /// Follows redirects, sending credentials only to the registry. Also returns whether the registry itself responded.
-    async fn send(&self, url: &str, accept: &str) -> Result<(Response<Incoming>, bool), PullError> {
+    async fn send(&self, url: &str, accept: &str, offset: u64) -> Result<(Response<Incoming>, bool), PullError> {
         let home: Uri = url.parse().map_err(|error| PullError::Failed(format!("{url}: {error}")))?;
         let mut target = home.clone();
         for _ in 0..=REDIRECTS_MAX {
-            check_target(self.reference, &target)?;
+            check_target(&self.reference, &target)?;
             let is_registry = (target.scheme(), target.authority()) == (home.scheme(), home.authority());
             let mut request = Request::builder().method(Method::GET).uri(target.clone()).header(ACCEPT, accept);
+            if offset > 0 {
+                request = request.header(RANGE, format!("bytes={offset}-"));
+            }
             if is_registry && let Some(authorization) = self.authorization.lock().await.as_deref() {
                 request = request.header(AUTHORIZATION, authorization);
             }
@@ -156,7 +164,7 @@ impl Session<'_> {
     /// Answers an authentication challenge, with a token from the registry's token service or with the password.
     async fn authorize(&self, url: &str, headers: &HeaderMap) -> Result<(), PullError> {
         let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-        let basic = self.credential.map(|credential| {
+        let basic = self.credential().map(|credential| {
             let pair = format!("{}:{}", credential.username, credential.password);
             format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
         });
@@ -164,7 +172,7 @@ impl Session<'_> {
             Some(Challenge::Basic) => basic,
             Some(Challenge::Bearer { realm, service, scope }) => {
                 let target = realm.parse().map_err(|error| PullError::Failed(format!("{realm}: {error}")))?;
-                check_target(self.reference, &target)?;
+                check_target(&self.reference, &target)?;
                 let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.reference.repository));
                 Some(self.registry.token(&realm, service.as_deref(), &scope, basic.as_deref()).await?)
             }

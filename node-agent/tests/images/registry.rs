@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
-use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION, WWW_AUTHENTICATE};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION, RANGE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -30,6 +30,8 @@ pub(crate) enum Fault {
     Status(u16),
     /// The connection breaks after half of the bytes.
     Truncated,
+    /// Like `Truncated`, but a request for the rest succeeds.
+    Interrupted,
     /// Nothing follows half of the bytes.
     Stalled,
     /// Other contents.
@@ -139,7 +141,7 @@ impl Registry {
                 let challenge = format!(r#"Bearer realm="http://{}/stolen""#, self.0.address);
                 (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, challenge)]).into_response()
             }
-            (Some(Fault::Truncated), Some(bytes)) => {
+            (Some(Fault::Truncated | Fault::Interrupted), Some(bytes)) => {
                 let half = Bytes::from(bytes[..bytes.len() / 2].to_vec());
                 let broken = futures::stream::iter([half]).map(Ok).chain(futures::stream::once(async {
                     // Lets the sent bytes arrive before the connection breaks.
@@ -213,6 +215,12 @@ async fn storage(State(registry): State<Registry>, Path(digest): Path<String>, h
     }
     tokio::time::sleep(LATENCY).await;
     let found = registry.0.content.lock().blobs.get(&digest).cloned();
+    if let Some(range) = headers.get(RANGE)
+        && registry.0.content.lock().faults.get(&digest) == Some(&Fault::Interrupted)
+    {
+        let offset = range.to_str().unwrap().strip_prefix("bytes=").unwrap().strip_suffix('-').unwrap();
+        return (StatusCode::PARTIAL_CONTENT, found.unwrap().split_off(offset.parse().unwrap())).into_response();
+    }
     registry.respond(&digest, found)
 }
 
