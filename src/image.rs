@@ -9,8 +9,9 @@ use kontiki_node_agent::image::mirror::Mirror;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
-use kontiki_node_agent::image::{Image, pull_with_progress};
+use kontiki_node_agent::image::{Image, Origin, pull_with_progress};
 use kontiki_node_agent::io::directory::make_private;
+use kontiki_node_agent::io::pinned_images;
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 
@@ -66,8 +67,14 @@ enum Action {
         #[arg(long, default_value = "text", value_parser = ["text", "json"])]
         output: String,
     },
-    /// Remove an image by name, and the layers that no other image uses.
+    /// Remove an image by name, and the layers that no other image or pod uses.
     Remove { name: String },
+    /// Remove the pulled images that no pod uses.
+    Prune {
+        /// Also remove imported images, which no registry may have.
+        #[arg(long)]
+        all: bool,
+    },
 }
 
 /// The image store of an agent with this data directory.
@@ -108,6 +115,7 @@ fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Resu
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let store = open(&arguments.data_dir)?;
+    let pinned = || pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use");
     match &arguments.action {
         Action::Pull { name, docker_config, registries } => {
             let image = pull(&registries.open_store(&arguments.data_dir)?, name, docker_config.as_deref())?;
@@ -136,7 +144,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
         Action::Remove { name } => {
             let reference = Reference::parse(name).map_err(|what| anyhow::anyhow!("{name:?}: {what}"))?;
-            anyhow::ensure!(store.remove(&reference)?, "no image named {reference}");
+            anyhow::ensure!(store.remove(&reference, &pinned()?)?, "no image named {reference}");
+        }
+        Action::Prune { all } => {
+            let (mut images, pinned) = (store.list()?, pinned()?);
+            images.retain(|image| (*all || image.origin == Origin::Pulled) && !pinned.contains(&image.id));
+            store.remove_images(&images.iter().map(|image| image.id.clone()).collect::<Vec<_>>())?;
+            images.iter().for_each(|image| println!("removed {} {}", image.repo_tags.join(","), image.id));
         }
     }
     Ok(())

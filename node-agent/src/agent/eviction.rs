@@ -13,10 +13,10 @@ use crate::eviction::threshold::{Resource, Shortage};
 use crate::eviction::{ContainerUse, Eviction, PodUse, images, message, ranking, storage};
 use crate::image::Images;
 use crate::io::availability::Availability;
-use crate::io::disk_usage;
 use crate::io::files::Files;
 use crate::io::recorder::Recorder;
 use crate::io::usage::UsageMonitor;
+use crate::io::{disk_usage, pinned_images};
 use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE};
 use crate::pod::backoff::after;
 use crate::pod::machine::Note;
@@ -95,7 +95,9 @@ impl Evictor {
         if !shortages.iter().any(|shortage| shortage.resource.pressure() == Pressure::Disk) {
             return shortages;
         }
-        let unused = images::unused(&self.images.list().await, &self.pod_table.all());
+        let mut unused = images::unused(&self.images.list().await, &self.pod_table.all());
+        let pinned = pinned_images::list(&self.config.data_dir);
+        unused.retain(|id| pinned.as_ref().is_ok_and(|pinned| !pinned.contains(id)));
         if unused.is_empty() {
             return shortages;
         }

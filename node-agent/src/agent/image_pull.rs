@@ -11,6 +11,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::context::Context;
 use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pull_with_progress};
+use crate::io::pinned_images;
 use crate::pod::go_duration::go_duration;
 use crate::pod::machine::{ImageRef, Note};
 use crate::pod::pull_secrets;
@@ -53,8 +54,24 @@ fn policy(container: &Container) -> &str {
     container.image_pull_policy.as_deref().filter(|policy| !policy.is_empty()).unwrap_or(default)
 }
 
-/// Returns the local image or pulls it, and records Events about it.
+/// Provides the image, which then stays until the pod ends.
 pub async fn ensure_image(
+    context: &Arc<Context>,
+    pod: &Pod,
+    container: &Container,
+    field_path: Option<String>,
+) -> Result<Image, NoImage> {
+    let image = find_or_pull(context, pod, container, field_path).await?;
+    let (files, uid) = (context.files.clone(), pod.metadata.uid.clone().unwrap_or_default());
+    let pin = move || match pinned_images::pin(&files, &uid, &image.id) {
+        Ok(()) => Ok(image),
+        Err(error) => Err(format!("cannot record the use of the image: {error}")),
+    };
+    super::blocking(pin).await.map_err(|message| NoImage { reason: "ErrImagePull", message })
+}
+
+/// Returns the local image or pulls it, and records Events about it.
+async fn find_or_pull(
     context: &Arc<Context>,
     pod: &Pod,
     container: &Container,

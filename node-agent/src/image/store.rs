@@ -13,7 +13,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -169,12 +169,12 @@ impl ImageStore {
     }
 
     /// Removes a name, its image if that was the last name, and layers that no image uses any more. Returns whether the
-    /// name existed.
-    pub fn remove(&self, reference: &Reference) -> io::Result<bool> {
+    /// name existed. `pinned` images only lose the name.
+    pub fn remove(&self, reference: &Reference, pinned: &BTreeSet<String>) -> io::Result<bool> {
         let name = reference.to_string();
         let known = self.change(|index| match &reference.digest {
-            None => index.names.remove(&name).map(|id| index.remove_unreachable(&id)).is_some(),
-            Some(digest) => index.remove_digest(&format!("{}@{digest}", reference.name())),
+            None => index.names.remove(&name).map(|id| index.remove_unreachable(&id, pinned)).is_some(),
+            Some(digest) => index.remove_digest(&format!("{}@{digest}", reference.name()), pinned),
         })?;
         self.clean()?;
         Ok(known)
@@ -354,20 +354,22 @@ impl ImageStore {
 
 impl Index {
     /// Removes the image `id` if it has no names left, and others that have neither name nor digest.
-    fn remove_unreachable(&mut self, id: &str) {
+    fn remove_unreachable(&mut self, id: &str, pinned: &BTreeSet<String>) {
         let Self { names, images } = self;
         images.retain(|other, record| {
-            names.values().any(|named| named == other) || (other != id && !record.repo_digests.is_empty())
+            pinned.contains(other)
+                || names.values().any(|named| named == other)
+                || (other != id && !record.repo_digests.is_empty())
         });
     }
 
-    fn remove_digest(&mut self, digest: &str) -> bool {
+    fn remove_digest(&mut self, digest: &str, pinned: &BTreeSet<String>) -> bool {
         let found = self.images.iter_mut().find(|(_, record)| record.repo_digests.iter().any(|known| known == digest));
         let Some((id, record)) = found else { return false };
         record.repo_digests.retain(|known| known != digest);
         let id = id.clone();
         if self.images[&id].repo_digests.is_empty() {
-            self.remove_unreachable(&id);
+            self.remove_unreachable(&id, pinned);
         }
         true
     }

@@ -20,6 +20,7 @@ pub mod kubelet_api;
 pub mod log_file;
 pub mod machine;
 pub mod node_ports;
+pub mod pinned_images;
 pub mod recorder;
 pub mod removal;
 mod unverified_tls;

@@ -44,7 +44,7 @@ fn a_process_sees_changes_by_another() {
         let image = add(&command, &Artifact::one_file("file", name.as_bytes()), &name);
         assert_eq!(agent.find(&reference(&name)).unwrap(), Some(image));
     }
-    assert!(command.remove(&reference("app:0")).unwrap());
+    assert!(command.remove(&reference("app:0"), &[].into()).unwrap());
     assert_eq!(agent.find(&reference("app:0")).unwrap(), None);
     assert_eq!(agent.list().unwrap().len(), 19);
 }
@@ -77,14 +77,14 @@ fn removing_the_last_name_deletes_unused_layers() {
     add(&store, &with("one"), "one:1");
     add(&store, &with("one"), "one:again");
     let two = add(&store, &with("two"), "two:1");
-    assert!(store.remove(&reference("one:1")).unwrap());
+    assert!(store.remove(&reference("one:1"), &[].into()).unwrap());
     assert_eq!((store.list().unwrap().len(), entries(&dir.path().join("layers"))), (2, 3));
-    assert!(store.remove(&reference("one:again")).unwrap());
+    assert!(store.remove(&reference("one:again"), &[].into()).unwrap());
     assert_eq!(store.list().unwrap(), std::slice::from_ref(&two));
     assert_eq!(entries(&dir.path().join("layers")), 2);
     assert!(two.layers.iter().all(|layer| layer.is_dir()));
-    assert!(!store.remove(&reference("one:1")).unwrap(), "already removed");
-    assert!(store.remove(&reference("two:1")).unwrap());
+    assert!(!store.remove(&reference("one:1"), &[].into()).unwrap(), "already removed");
+    assert!(store.remove(&reference("two:1"), &[].into()).unwrap());
     assert_eq!((entries(&dir.path().join("layers")), entries(&dir.path().join("staging"))), (0, 0));
 }
 
@@ -97,8 +97,8 @@ fn a_name_moves_to_the_newer_image() {
     assert_eq!(store.find(&reference("app:1")).unwrap().unwrap().id, new.id);
     assert!(old.layers[0].is_dir(), "running containers still need the old layers");
     // The old image has no name left, so the next removal deletes it.
-    store.remove(&reference("absent:1")).unwrap();
-    store.remove(&reference("app:1")).unwrap();
+    store.remove(&reference("absent:1"), &[].into()).unwrap();
+    store.remove(&reference("app:1"), &[].into()).unwrap();
     assert!(store.list().unwrap().is_empty());
     assert_eq!(entries(&dir.path().join("layers")), 0);
 }
@@ -112,13 +112,13 @@ fn a_removal_keeps_layers_that_are_being_added() {
     let guard = agent.protect_layers().unwrap();
     let layer = agent.add_layer(&tar(&[("new", b"x")])[..], None).unwrap();
     let staged = agent.unpack(&tar(&[("newer", b"x")])[..]).unwrap();
-    assert!(command.remove(&reference("app:1")).unwrap());
+    assert!(command.remove(&reference("app:1"), &[].into()).unwrap());
     ImageStore::open(dir.path()).unwrap();
     assert!(agent.has_layer(&layer.diff_id));
     let newer = agent.keep(staged, None).unwrap();
     assert!(agent.has_layer(&newer.diff_id));
     drop(guard);
-    command.remove(&reference("app:1")).unwrap();
+    command.remove(&reference("app:1"), &[].into()).unwrap();
     assert_eq!(entries(&dir.path().join("layers")), 0, "no image uses the layers");
 }
 
