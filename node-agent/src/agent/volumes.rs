@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
 use super::blocking;
 use super::context::Context;
-use crate::io::files::Files;
+use super::image_pull::ensure_image;
+use crate::io::files::{Files, write_text};
 use crate::io::volumes;
 use crate::pod::claim::{self, Source};
 use crate::pod::volume::{self, Place};
@@ -20,6 +21,8 @@ const TOKEN_LIFETIME_S: i64 = 3600;
 
 /// The directory of links to persistent volumes.
 const CLAIMS: &str = "kontiki~claim";
+/// The directory of files that list the layers of image volumes.
+const IMAGES: &str = "kontiki~image";
 
 /// Issued tokens with their renewal time, by volume and path.
 pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
@@ -60,6 +63,10 @@ pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
         let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
         return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
     }
+    if volume.image.is_some() {
+        let layers = std::fs::read(files.volume_dir(uid, IMAGES, name)).ok()?;
+        return serde_json::from_slice(&layers).ok().map(Place::Image);
+    }
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
     if is_secret {
         return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
@@ -78,6 +85,9 @@ async fn prepare_volume(
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let failed = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
         return prepare_claim(context, pod, volume, &name, is_read_only).await.map_err(failed);
+    }
+    if let Some(source) = &volume.image {
+        return prepare_image(context, pod, &volume.name, source).await;
     }
     let group = fs_group(pod);
     let place = place(&context.files, pod, &volume.name)
@@ -100,6 +110,27 @@ async fn prepare_volume(
         volumes::write_atomically(&path, &contents, group).map(drop).map_err(|error| with_path(&path, &error))
     })
     .await
+}
+
+/// Resolves the image once per pod, so that all its containers see the same files even if the tag moves.
+async fn prepare_image(
+    context: &Arc<Context>,
+    pod: &Pod,
+    name: &str,
+    source: &ImageVolumeSource,
+) -> Result<(), String> {
+    if place(&context.files, pod, name).is_some() {
+        return Ok(());
+    }
+    let wanted = Container {
+        image: source.reference.clone(),
+        image_pull_policy: source.pull_policy.clone(),
+        ..Container::default()
+    };
+    let image = ensure_image(context, pod, &wanted, None).await.map_err(|none| none.message)?;
+    let layers = serde_json::to_string(&image.layers).map_err(|error| error.to_string())?;
+    let path = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), IMAGES, name);
+    blocking(move || write_text(&path, &layers).map_err(|error| with_path(&path, &error))).await
 }
 
 fn fs_group(pod: &Pod) -> Option<u32> {

@@ -204,6 +204,8 @@ pub enum Place {
     ReadOnly(PathBuf),
     /// Name of a tmpfs in the pod's sandbox.
     Memory(String),
+    /// The layers of an image; read-only.
+    Image(Vec<PathBuf>),
 }
 
 /// The volume mounts of a container. `place` locates a volume by name; `env` expands `subPathExpr`.
@@ -225,12 +227,13 @@ fn resolve_mount(mount: &VolumeMount, place: Option<Place>, env: &[(String, Stri
     {
         return Err(VolumeError::Path(path.clone()));
     }
-    let read_only = mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_));
+    let read_only = mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_) | Place::Image(_));
     let source = match (place, sub_path) {
         (Place::Path(root) | Place::ReadOnly(root), None) => MountSource::Bind(root),
         (Place::Path(root) | Place::ReadOnly(root), Some(sub_path)) => {
             MountSource::BindBelow { root, sub_path: sub_path.into() }
         }
+        (Place::Image(layers), sub_path) => MountSource::Image { layers, sub_path: sub_path.map(PathBuf::from) },
         (Place::Memory(name), sub_path) => MountSource::SandboxTmpfs { name, sub_path: sub_path.map(PathBuf::from) },
     };
     let propagation = match mount.mount_propagation.as_deref() {

@@ -232,6 +232,8 @@ pub enum MountSource {
     Tmpfs(TmpfsPlan),
     /// One of [`SandboxPlan::tmpfs`].
     SandboxTmpfs { name: String, sub_path: Option<PathBuf> },
+    /// The merged layers of an image, lowest first.
+    Image { layers: Vec<PathBuf>, sub_path: Option<PathBuf> },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, OFlags, ResolveFlags};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
-    open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
+    fsmount, fsopen, move_mount, open_tree,
 };
 use rustix::process::{Resource, Rlimit};
 use rustix::thread::Gid;
@@ -23,7 +23,7 @@ use super::{overlay, seccomp, user};
 use crate::io::confined::open_confined;
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::{ContainerPlan, MountSource, Propagation, TmpfsPlan};
-use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes};
+use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes, unshare_mounts_of_thread};
 
 /// Used if neither the image nor the pod sets `PATH`.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -215,13 +215,13 @@ fn candidates(argv0: &str, env: &[String]) -> Result<Vec<CString>, StartError> {
 
 fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMount>, StartError> {
     let mut prepared = Vec::new();
-    for mount in &plan.mounts {
+    for (index, mount) in plan.mounts.iter().enumerate() {
         let target = target(&mount.destination)?;
         if target.is_root() {
             return Err(StartError::new(Stage::Plan, "a volume cannot be mounted on /"));
         }
-        let tree = source_tree(&mount.source, pod_mounts, plan.privileged)
-            .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
+        let scratch = plan.scratch_dir.join(&plan.id).join(format!("volume-{index}"));
+        let tree = source_tree(&mount.source, &scratch, pod_mounts, plan.privileged)
             .and_then(|tree| set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged))
             .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
         prepared.push(prepared_mount(tree, target)?);
@@ -254,12 +254,14 @@ fn describe_mount(mount: &crate::runtime::plan::Mount) -> String {
         MountSource::BindBelow { root, sub_path } => root.join(sub_path).display().to_string(),
         MountSource::Tmpfs(_) => "tmpfs".to_owned(),
         MountSource::SandboxTmpfs { name, .. } => name.clone(),
+        MountSource::Image { .. } => "an image".to_owned(),
     };
     format!("cannot mount {source} on {}", mount.destination.display())
 }
 
-fn source_tree(source: &MountSource, pod_mounts: &PodMounts, privileged: bool) -> io::Result<OwnedFd> {
-    match source {
+fn source_tree(source: &MountSource, scratch: &Path, pod_mounts: &PodMounts, privileged: bool) -> io::Result<OwnedFd> {
+    let tree = match source {
+        MountSource::Image { layers, sub_path } => return image_tree(layers, sub_path.as_deref(), scratch, pod_mounts),
         MountSource::Bind(path) => clone_tree(path),
         MountSource::BindBelow { root, sub_path } => clone_below(root, sub_path),
         MountSource::Tmpfs(plan) => tmpfs(plan, privileged),
@@ -267,7 +269,27 @@ fn source_tree(source: &MountSource, pod_mounts: &PodMounts, privileged: bool) -
             None => clone_tree(PodMounts::volume(name)),
             Some(sub_path) => clone_below(PodMounts::volume(name).as_ref(), sub_path),
         })?,
-    }
+    };
+    mapped(tree?, pod_mounts.users.as_ref())
+}
+
+/// Mounted like a container's root, which works for a single layer and maps the pod's users.
+fn image_tree(
+    layers: &[PathBuf],
+    sub_path: Option<&Path>,
+    scratch: &Path,
+    pod_mounts: &PodMounts,
+) -> io::Result<OwnedFd> {
+    let tree = overlay::mount_writable(layers, scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
+    // A missing `sub_path` is an error, not a new directory.
+    set_mount_attributes(tree.as_fd(), MountAttributes { set: libc::MOUNT_ATTR_RDONLY, ..MountAttributes::default() })?;
+    let Some(sub_path) = sub_path else { return Ok(tree) };
+    // Only an attached mount can be cloned.
+    unshare_mounts_of_thread()?;
+    let attached = move_mount(&tree, c"", CWD, scratch, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
+    let part = attached.map_err(io::Error::from).and_then(|()| clone_below(scratch, sub_path));
+    pod_mounts.node.enter()?;
+    part
 }
 
 const CLONE: OpenTreeFlags =

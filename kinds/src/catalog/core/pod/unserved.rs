@@ -51,7 +51,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("Volume", "gcePersistentDisk", NO_VOLUME),
     ("Volume", "gitRepo", NO_VOLUME),
     ("Volume", "glusterfs", NO_VOLUME),
-    ("Volume", "image", NO_VOLUME),
     ("Volume", "iscsi", NO_VOLUME),
     ("Volume", "nfs", NO_VOLUME),
     ("Volume", "photonPersistentDisk", NO_VOLUME),
