@@ -2,6 +2,7 @@
 
 pub mod annotations;
 pub mod gateway;
+pub mod images;
 pub mod ingress;
 pub mod load_balancer;
 pub mod names;

@@ -6,7 +6,7 @@ pub mod node_restriction;
 use kontiki_kinds::admission::{
     Plugin, certificate_subject_restriction::CertificateSubjectRestriction, default_ingress_class::DefaultIngressClass,
     default_storage_class::DefaultStorageClass, default_toleration_seconds::DefaultTolerationSeconds,
-    limit_ranger::LimitRanger, persistent_volume_claim_resize::PersistentVolumeClaimResize,
+    host_image::HostImage, limit_ranger::LimitRanger, persistent_volume_claim_resize::PersistentVolumeClaimResize,
     pod_resize_validator::PodResizeValidator, pod_security::PodSecurity, priority::Priority,
     runtime_class::RuntimeClass, service_account::ServiceAccount,
     storage_object_in_use_protection::StorageObjectInUseProtection, taint_nodes_by_condition::TaintNodesByCondition,
@@ -25,6 +25,7 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &PodSecurity,
     &Priority,
     &DefaultTolerationSeconds,
+    &HostImage,
     &DefaultStorageClass,
     &StorageObjectInUseProtection,
     &PersistentVolumeClaimResize,

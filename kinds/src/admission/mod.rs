@@ -8,6 +8,7 @@ pub mod default_ingress_class;
 pub mod default_storage_class;
 pub mod default_toleration_seconds;
 pub mod dynamic;
+pub mod host_image;
 pub mod limit_ranger;
 pub mod persistent_volume_claim_resize;
 pub mod pod_resize_validator;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::images::HOST_IMAGE;
 
 use super::context::Context;
 use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pull_with_progress};
@@ -61,6 +62,9 @@ pub async fn ensure_image(
     container: &Container,
     field_path: Option<String>,
 ) -> Result<Image, NoImage> {
+    if container.image.as_deref() == Some(HOST_IMAGE) {
+        return host_image(pod);
+    }
     let image = find_or_pull(context, pod, container, field_path).await?;
     let (files, uid) = (context.files.clone(), pod.metadata.uid.clone().unwrap_or_default());
     let pin = move || match pinned_images::pin(&files, &uid, &image.id) {
@@ -68,6 +72,16 @@ pub async fn ensure_image(
         Err(error) => Err(format!("cannot record the use of the image: {error}")),
     };
     super::blocking(pin).await.map_err(|message| NoImage { reason: "ErrImagePull", message })
+}
+
+/// Only for a pod that policies have allowed to read the node. Any pod can change its images later, but not its volumes.
+fn host_image(pod: &Pod) -> Result<Image, NoImage> {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    if !volumes.any(|volume| volume.host_path.as_ref().is_some_and(|source| source.path == "/")) {
+        let message = format!("the image {HOST_IMAGE} is only for pods with the hostPath volume /");
+        return Err(NoImage { reason: "InvalidImageName", message });
+    }
+    Ok(Image { id: HOST_IMAGE.to_owned(), layers: vec!["/".into()], ..Image::default() })
 }
 
 /// Returns the local image or pulls it, and records Events about it.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::images::HOST_IMAGE;
 use kube::ResourceExt as _;
 use rand::RngCore as _;
 
@@ -220,7 +221,7 @@ fn assemble(
         attempt: start.attempt,
         layers: image.layers.clone(),
         scratch_dir: context.files.scratch_dir(),
-        read_only_root: privileges.read_only_root,
+        read_only_root: privileges.read_only_root || image.id == HOST_IMAGE,
         argv,
         env: env.into_iter().map(|(key, value)| format!("{key}={value}")).collect(),
         cwd: if cwd.is_empty() { PathBuf::from("/") } else { cwd.into() },
