@@ -23,7 +23,7 @@ pub struct Arguments {
     #[command(subcommand)]
     action: Action,
     /// The node agent's data directory.
-    #[arg(long, default_value = "/var/lib/kontiki/node-agent", global = true)]
+    #[arg(long, default_value = crate::node_agent::DATA_DIR, global = true)]
     data_dir: PathBuf,
 }
 

@@ -20,6 +20,7 @@ use credentials::Credentials;
 
 /// The kubelet's port, at which API servers connect.
 const PORT: u16 = 10250;
+pub const DATA_DIR: &str = "/var/lib/kontiki/node-agent";
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -32,9 +33,12 @@ pub struct Arguments {
     /// Credentials and API servers, instead of joining with a token; created by `kontiki kubeconfig --node NAME`.
     #[arg(long, conflicts_with = "join")]
     kubeconfig: Option<PathBuf>,
-    /// Directory for pod volumes, images and logs.
-    #[arg(long, default_value = "/var/lib/kontiki/node-agent")]
+    /// Directory for pod volumes and images.
+    #[arg(long, default_value = DATA_DIR)]
     data_dir: PathBuf,
+    /// Directory for container logs, in `pods` and `containers` [default: /var/log, or inside a custom --data-dir].
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
     /// Directory for sockets and journals of running pods; must be on a tmpfs.
     #[arg(long, default_value = "/run/kontiki/node-agent")]
     run_dir: PathBuf,
@@ -168,6 +172,10 @@ impl Arguments {
         config.lease_duration = Duration::from_secs(self.lease_duration);
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
+        // Other data directories are for several agents on one machine.
+        let usual_log_dir = (self.data_dir.as_os_str() == DATA_DIR).then(|| "/var/log".into());
+        config.log_dir =
+            self.log_dir.as_ref().map(std::path::absolute).transpose().context("--log-dir")?.or(usual_log_dir);
         config.network = self.network;
         config.cni.config_dir.clone_from(&self.cni_conf_dir);
         config.cni.bin_dir.clone_from(&self.cni_bin_dir);

@@ -1,5 +1,5 @@
-//! Simulated machines on a common network. Each has its own network, host name, `/var/lib`, `/run` and processes, which
-//! are removed on drop.
+//! Simulated machines on a common network. Each has its own network, host name, `/var/lib`, `/var/log`, `/run` and
+//! processes, which are removed on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -16,6 +16,7 @@ pub const KUBECONFIG: &str = "/var/lib/kontiki/server/admin.kubeconfig";
 
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned processes.
 const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
+                    && mount --bind \"$1/log\" /var/log \
                     && busybox ip route add default via 10.0.0.1 && touch \"$1/up\" && while true; do sleep 1000 & wait; done";
 
 pub struct Machine {
@@ -32,7 +33,7 @@ pub struct Machine {
 impl Machine {
     pub fn boot(network: &mut Network, dir: &Path, name: &str) -> Self {
         let dir = dir.join(name);
-        for folder in ["lib", "run", "bin", "home"] {
+        for folder in ["lib", "log", "run", "bin", "home"] {
             std::fs::create_dir_all(dir.join(folder)).unwrap();
         }
         std::os::unix::fs::symlink(KONTIKI, dir.join("bin/kontiki")).unwrap();

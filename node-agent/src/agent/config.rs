@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::AgentError;
 use crate::eviction::threshold::Thresholds;
+use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
 use crate::pod_network::routes::Mode;
 use crate::runtime::Cni;
@@ -52,6 +53,8 @@ pub struct AgentConfig {
     /// Time without a renewal after which the node's lease expires.
     pub lease_duration: Duration,
     pub status_interval: Duration,
+    /// Such as `/var/log`. `None` keeps container logs in the data directory.
+    pub log_dir: Option<PathBuf>,
     /// Program and leading arguments of the shim. Defaults to this program.
     pub shim_command: Option<Vec<String>>,
 }
@@ -95,8 +98,17 @@ impl AgentConfig {
             lease_renew_interval: Duration::from_secs(1),
             lease_duration: Duration::from_secs(4),
             status_interval: Duration::from_secs(300),
+            log_dir: None,
             shim_command: None,
             node_name,
+        }
+    }
+
+    pub fn files(&self) -> Files {
+        let files = Files::new(self.data_dir.clone(), self.run_dir.clone());
+        match &self.log_dir {
+            Some(dir) => files.with_logs_in(dir),
+            None => files,
         }
     }
 }

@@ -42,7 +42,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::image::Images;
 use crate::io::dns::DnsListener;
-use crate::io::files::Files;
 use crate::io::kubelet_api::KubeletApi;
 use crate::io::usage::UsageMonitor;
 use crate::io::{api::KubeApi, failover, machine, recorder};
@@ -80,7 +79,7 @@ pub enum AgentError {
 pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: CancellationToken) -> Result<(), AgentError> {
     // The provider is process-wide, so a second agent finds it installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let files = Files::new(config.data_dir.clone(), config.run_dir.clone());
+    let files = config.files();
     files
         .make_directories()
         .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
@@ -130,7 +129,7 @@ impl Agent {
         let events = self.runtime.events();
         let allocatable = node::allocatable(config);
         let pod_table = Arc::new(PodTable::default());
-        let files = Files::new(config.data_dir.clone(), config.run_dir.clone());
+        let files = config.files();
         let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
         let usage = UsageMonitor::new(&config.node_name, Arc::new(self.runtime.clone()), pod_table.clone());
         let usage = Arc::new(usage);

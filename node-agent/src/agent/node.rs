@@ -25,7 +25,6 @@ use super::config::AgentConfig;
 use super::pod_network::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::eviction::pressure::{Pressure, Texts};
 use crate::image::Images;
-use crate::io::files::Files;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
 use crate::pod::resources::Allocatable;
@@ -76,7 +75,7 @@ impl NodeReporter {
     async fn try_register(&self) -> Result<Node, kube::Error> {
         let nodes = Api::<Node>::all(self.client.clone());
         let name = &self.config.node_name;
-        let directory = Files::new(self.config.data_dir.clone(), self.config.run_dir.clone()).persistent_dir();
+        let directory = self.config.files().persistent_dir();
         let link = published_link(&self.config).map(|link| link.to_string());
         let key = wireguard_key(&self.config).map(|key| STANDARD.encode(key));
         let annotations =

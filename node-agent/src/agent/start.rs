@@ -89,6 +89,9 @@ pub async fn start(context: Arc<Context>, start: Start) -> Input {
     let container_id = plan.id.clone();
     match context.containers.start(&uid, plan).await {
         Ok(started) => {
+            if let Err(error) = context.files.link_log(&start.pod, &start.spec.name, attempt, &container_id) {
+                tracing::warn!(pod = uid, %error, "cannot link the container's log");
+            }
             let at = Timestamp::try_from(started.started_at).unwrap_or_else(|_| Timestamp::now());
             Input::Started { container, attempt, container_id, at }
         }

@@ -3,7 +3,7 @@
 //! - `<data>/pods/<uid>/`: volumes and other files with the lifetime of the pod.
 //! - `<data>/volumes/<name>/`: persistent volumes of the built-in provisioner.
 //! - `<run>/volumes/<uid>/`: volumes that must not reach a disk, such as Secrets.
-//! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs.
+//! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs, unless they are in `/var/log/pods`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
@@ -13,16 +13,26 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::directory::{self, Directory};
+use super::log_links::LogLinks;
 
 #[derive(Debug, Clone)]
 pub struct Files {
     data_dir: PathBuf,
     run_dir: PathBuf,
+    logs: PathBuf,
+    /// Where log collectors look.
+    log_links: Option<LogLinks>,
 }
 
 impl Files {
     pub fn new(data_dir: PathBuf, run_dir: PathBuf) -> Self {
-        Self { data_dir, run_dir }
+        Self { logs: data_dir.join("logs"), log_links: None, data_dir, run_dir }
+    }
+
+    /// Lays out the logs as a kubelet does in `/var/log`.
+    #[must_use]
+    pub fn with_logs_in(self, dir: &Path) -> Self {
+        Self { logs: dir.join("pods"), log_links: Some(LogLinks::new(dir)), ..self }
     }
 
     /// Creates the top-level directories with mode 0700. Pods and images can contain set-user-id programs, which local
@@ -31,8 +41,8 @@ impl Files {
     /// # Errors
     /// Those of [`directory::make_private`], with the path.
     pub fn make_directories(&self) -> io::Result<()> {
-        let parts = ["pods", "volumes", "logs", "scratch"].map(|part| self.data_dir.join(part));
-        for path in [&self.data_dir, &self.run_dir].into_iter().chain(&parts) {
+        let parts = ["pods", "volumes", "scratch"].map(|part| self.data_dir.join(part));
+        for path in [&self.data_dir, &self.run_dir, &self.logs].into_iter().chain(&parts) {
             let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
             directory::make_private(path).map_err(with_path)?;
         }
@@ -93,11 +103,21 @@ impl Files {
     pub fn log_dir(&self, pod: &Pod) -> PathBuf {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let meta = &pod.metadata;
-        self.data_dir.join("logs").join(format!("{}_{}_{}", text(&meta.namespace), text(&meta.name), text(&meta.uid)))
+        self.logs.join(format!("{}_{}_{}", text(&meta.namespace), text(&meta.name), text(&meta.uid)))
     }
 
     pub fn log(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
         self.log_dir(pod).join(container).join(format!("{attempt}.log"))
+    }
+
+    /// Announces the log of a started container to log collectors.
+    pub fn link_log(&self, pod: &Pod, container: &str, attempt: u32, container_id: &str) -> io::Result<()> {
+        let log = self.log(pod, container, attempt);
+        self.log_links.iter().try_for_each(|links| links.add(pod, container, container_id, &log))
+    }
+
+    fn unlink_removed_logs(&self, uid: &str) -> io::Result<()> {
+        self.log_links.iter().try_for_each(|links| links.remove_dangling(uid))
     }
 
     /// Splits a log's path into the trusted directory of all logs and the path beneath it, `<pod>/<container>/<file>`. A
@@ -119,12 +139,13 @@ impl Files {
         let is_old = |name: &OsString| attempt_of(name).is_some_and(|attempt| attempt.saturating_add(1) < current);
         for name in directory.names().unwrap_or_default().into_iter().filter(is_old) {
             let _ = directory.remove(&name);
+            let _ = self.unlink_removed_logs(pod.metadata.uid.as_deref().unwrap_or_default());
         }
     }
 
     fn open_logs(&self, pod: &Pod, container: &str) -> io::Result<Directory> {
         let log_dir = self.log_dir(pod);
-        let logs = Directory::open(&self.data_dir.join("logs"))?;
+        let logs = Directory::open(&self.logs)?;
         logs.enter(Path::new(log_dir.file_name().unwrap_or_default()).join(container))
     }
 
@@ -138,7 +159,8 @@ impl Files {
         let removed = [
             remove_from(&self.data_dir.join("pods"), uid.as_ref()),
             remove_from(&self.run_dir.join("volumes"), uid.as_ref()),
-            remove_from(&self.data_dir.join("logs"), log_dir.file_name().unwrap_or_default()),
+            remove_from(&self.logs, log_dir.file_name().unwrap_or_default()),
+            self.unlink_removed_logs(uid),
         ];
         removed.into_iter().collect()
     }
@@ -168,15 +190,15 @@ impl Files {
     /// # Errors
     /// As for [`remove_pod`](Self::remove_pod).
     pub fn remove_unknown(&self, uid: &str) -> io::Result<()> {
-        let logs = self.data_dir.join("logs");
+        let logs = &self.logs;
         let suffix = format!("_{uid}");
-        let names = std::fs::read_dir(&logs).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let names = std::fs::read_dir(logs).into_iter().flatten().flatten().map(|entry| entry.file_name());
         let own = names.filter(|name| name.to_string_lossy().ends_with(&suffix));
         let volumes = [self.data_dir.join("pods"), self.run_dir.join("volumes")];
         let removed = volumes.iter().map(|dir| remove_from(dir, uid.as_ref()));
         // Collected first, so that a failure does not stop the others.
-        let removed: Vec<_> = removed.chain(own.map(|name| remove_from(&logs, &name))).collect();
-        removed.into_iter().collect()
+        let removed: Vec<_> = removed.chain(own.map(|name| remove_from(logs, &name))).collect();
+        removed.into_iter().chain([self.unlink_removed_logs(uid)]).collect()
     }
 }
 

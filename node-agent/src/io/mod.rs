@@ -18,6 +18,7 @@ pub mod http_probe;
 pub mod ingress;
 pub mod kubelet_api;
 pub mod log_file;
+mod log_links;
 pub mod machine;
 pub mod node_ports;
 pub mod pinned_images;
