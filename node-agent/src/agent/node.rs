@@ -24,6 +24,7 @@ use super::api_backoff::retry;
 use super::config::AgentConfig;
 use super::pod_network::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::eviction::pressure::{Pressure, Texts};
+use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
@@ -31,8 +32,18 @@ use crate::pod::resources::Allocatable;
 use crate::pod_network::routes::Mode;
 use crate::pod_network::{LINK, WIREGUARD_KEY};
 
-/// The resources available to pods, as detected or overridden.
+/// What pods can request without causing evictions.
 pub fn allocatable(config: &AgentConfig) -> Allocatable {
+    let (all, thresholds) = (capacity(config), &config.eviction_hard);
+    Allocatable {
+        memory_bytes: thresholds.usable(Signal::Memory, all.memory_bytes),
+        ephemeral_storage_bytes: thresholds.usable(Signal::NodeDisk, all.ephemeral_storage_bytes),
+        ..all
+    }
+}
+
+/// The machine's resources, as detected or overridden.
+fn capacity(config: &AgentConfig) -> Allocatable {
     let found = machine::resources(&config.data_dir);
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     Allocatable {
@@ -152,7 +163,6 @@ impl NodeReporter {
     }
 
     async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
-        let amounts = amounts(&self.allocatable);
         let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
         let mut images = self.images.list().await;
         images.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
@@ -165,8 +175,8 @@ impl NodeReporter {
                 address("InternalIP", self.config.address.to_string()),
                 address("Hostname", self.config.node_name.clone()),
             ]),
-            allocatable: Some(amounts.clone()),
-            capacity: Some(amounts),
+            allocatable: Some(amounts(&self.allocatable)),
+            capacity: Some(amounts(&capacity(&self.config))),
             conditions: Some(conditions(existing, &self.network.borrow(), &self.pressures.borrow(), now)),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),

@@ -120,6 +120,13 @@ impl Default for Thresholds {
 }
 
 impl Thresholds {
+    /// How much of `capacity` can be used before there is a shortage.
+    pub fn usable(&self, signal: Signal, capacity: i64) -> i64 {
+        let of_signal = self.0.iter().filter(|(threshold, _)| *threshold == signal);
+        let reserved = of_signal.map(|(_, amount)| amount.of(capacity.unsigned_abs())).max().unwrap_or(0);
+        capacity.saturating_sub_unsigned(reserved).max(0)
+    }
+
     /// The shortages, most urgent first. There may be several observations of one signal.
     pub fn shortages(&self, observations: &[Observation]) -> Vec<Shortage> {
         let compare = |observed: &Observation| {
