@@ -91,6 +91,9 @@ pub struct Arguments {
     image: Vec<String>,
     #[command(flatten)]
     registries: image::Registries,
+    /// Seconds that pods get to stop when systemd shuts the machine down; 0 leaves them to systemd.
+    #[arg(long, default_value_t = 30)]
+    shutdown_grace_period: u32,
     /// Remove all pods on shutdown, instead of leaving them running for the next agent.
     #[arg(long)]
     remove_pods_at_exit: bool,
@@ -176,6 +179,7 @@ impl Arguments {
         let usual_log_dir = (self.data_dir.as_os_str() == DATA_DIR).then(|| "/var/log".into());
         config.log_dir =
             self.log_dir.as_ref().map(std::path::absolute).transpose().context("--log-dir")?.or(usual_log_dir);
+        config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.network = self.network;
         config.cni.config_dir.clone_from(&self.cni_conf_dir);
         config.cni.bin_dir.clone_from(&self.cni_bin_dir);

@@ -197,3 +197,5 @@ pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
 pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
 /// How often the agent repeats where its proxy listens, because the Node may have been created anew.
 pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// How long a shutdown waits beyond the grace period, for the API to learn how pods have ended.
+pub const SHUTDOWN_REPORT_TIME: Duration = Duration::from_secs(3);

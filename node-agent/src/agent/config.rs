@@ -55,6 +55,8 @@ pub struct AgentConfig {
     pub status_interval: Duration,
     /// Such as `/var/log`. `None` keeps container logs in the data directory.
     pub log_dir: Option<PathBuf>,
+    /// How long pods get to stop when the machine shuts down. Zero leaves them to the init system.
+    pub shutdown_grace: Duration,
     /// Program and leading arguments of the shim. Defaults to this program.
     pub shim_command: Option<Vec<String>>,
 }
@@ -99,6 +101,7 @@ impl AgentConfig {
             lease_duration: Duration::from_secs(4),
             status_interval: Duration::from_secs(300),
             log_dir: None,
+            shutdown_grace: Duration::ZERO,
             shim_command: None,
             node_name,
         }

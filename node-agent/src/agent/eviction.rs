@@ -1,6 +1,7 @@
 //! Watches what the node has left, removes images that no pod needs, and stops pods when that is not enough.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
@@ -10,14 +11,14 @@ use super::config::AgentConfig;
 use super::pod_table::PodTable;
 use crate::eviction::pressure::{Pressure, Pressures};
 use crate::eviction::threshold::{Resource, Shortage};
-use crate::eviction::{ContainerUse, Eviction, PodUse, images, message, ranking, storage};
+use crate::eviction::{Cause, ContainerUse, Eviction, PodUse, images, is_critical, message, ranking, storage};
 use crate::image::Images;
 use crate::io::availability::Availability;
 use crate::io::files::Files;
 use crate::io::recorder::Recorder;
 use crate::io::usage::UsageMonitor;
 use crate::io::{disk_usage, pinned_images};
-use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE};
+use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE, SHUTDOWN_REPORT_TIME};
 use crate::pod::backoff::after;
 use crate::pod::machine::Note;
 use crate::usage::PodAccount;
@@ -47,7 +48,7 @@ pub struct Evictor {
 
 impl Evictor {
     /// Checks the node at regular intervals. Never returns.
-    pub async fn run(self) {
+    pub async fn run(&self) {
         // Before, the images of running pods look unused.
         self.pod_table.wait_until_complete().await;
         let (mut observed, mut measure_at) = (Pressures::default(), Timestamp::now());
@@ -77,13 +78,28 @@ impl Evictor {
         }
     }
 
+    /// Stops all pods before the machine shuts down. Critical ones go last, and get a third of the time.
+    pub async fn stop_all(&self) {
+        let (critical, regular): (Vec<_>, _) = self.pod_table.all().into_iter().partition(is_critical);
+        let last = if critical.is_empty() { Duration::ZERO } else { self.config.shutdown_grace / 3 };
+        for (pods, grace) in [(regular, self.config.shutdown_grace.saturating_sub(last)), (critical, last)] {
+            let eviction = &Eviction {
+                message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
+                cause: Cause::Shutdown { grace_s: grace.as_secs().cast_signed() },
+            };
+            let stop = |pod: Pod| async move { self.evict(&pod, eviction.clone()).await?.await.ok() };
+            let stopping = futures::future::join_all(pods.into_iter().map(stop));
+            let _ = tokio::time::timeout(grace + SHUTDOWN_REPORT_TIME, stopping).await;
+        }
+    }
+
     /// Evicts pods that have more on disk than they may.
     async fn enforce_limits(&self) -> Vec<oneshot::Receiver<()>> {
         let limited = self.running().into_iter().filter(|(pod, _)| storage::is_limited(pod)).collect();
         let mut stopping = Vec::new();
         for (pod, used) in self.measured(limited).await {
             if let Some(message) = storage::excess(&pod, &used) {
-                stopping.extend(self.evict(&pod, Eviction { message, is_under_pressure: false }).await);
+                stopping.extend(self.evict(&pod, Eviction { message, cause: Cause::Limit }).await);
             }
         }
         stopping
@@ -148,7 +164,7 @@ impl Evictor {
         }
         let (pod, used) = ranking::choose(resource, &pods)?;
         let message = message::low_on(shortage, pod, used);
-        self.evict(pod, Eviction { message, is_under_pressure: true }).await
+        self.evict(pod, Eviction { message, cause: Cause::Pressure }).await
     }
 
     async fn evict(&self, pod: &Pod, eviction: Eviction) -> Option<oneshot::Receiver<()>> {

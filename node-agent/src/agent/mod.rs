@@ -75,7 +75,8 @@ pub enum AgentError {
     Client(#[source] Box<kube::Error>),
 }
 
-/// Runs the agent until `shutdown`; pods keep running. Fails only if the machine or the configuration prevents a start.
+/// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails only if the machine or the
+/// configuration prevents a start.
 pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: CancellationToken) -> Result<(), AgentError> {
     // The provider is process-wide, so a second agent finds it installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -90,10 +91,7 @@ pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: Cancell
     }
     let restored = runtime.recover().await?.into_iter().map(restore).collect();
     let agent = Agent { config: Arc::new(config), client, runtime, images };
-    tokio::select! {
-        result = agent.serve(restored) => result,
-        () = shutdown.cancelled() => Ok(()),
-    }
+    agent.serve(restored, shutdown).await
 }
 
 /// Removes all pods from this machine, including those of a previous agent, without contacting the API.
@@ -116,6 +114,10 @@ fn runtime_config(config: &AgentConfig) -> RuntimeConfig {
     }
 }
 
+fn starting() -> Note {
+    Note { is_warning: false, reason: "Starting", message: "Starting kubelet.".to_owned(), field_path: None }
+}
+
 struct Agent {
     config: Arc<AgentConfig>,
     client: Client,
@@ -124,7 +126,7 @@ struct Agent {
 }
 
 impl Agent {
-    async fn serve(self, restored: HashMap<String, Restored>) -> Result<(), AgentError> {
+    async fn serve(self, restored: HashMap<String, Restored>, shutdown: CancellationToken) -> Result<(), AgentError> {
         let config = &self.config;
         let events = self.runtime.events();
         let allocatable = node::allocatable(config);
@@ -173,13 +175,7 @@ impl Agent {
         });
         let work = async {
             let node = reporter.register().await;
-            let note = Note {
-                is_warning: false,
-                reason: "Starting",
-                message: "Starting kubelet.".to_owned(),
-                field_path: None,
-            };
-            recorder.record_node(&config.node_name, note);
+            recorder.record_node(&config.node_name, starting());
             let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
@@ -192,8 +188,19 @@ impl Agent {
             };
             tokio::join!(lease.keep(), pods, reporter.keep_reporting(), evictor.run());
         };
-        tokio::join!(work, recording, server.serve(), usage.keep_sampling());
-        Ok(())
+        tokio::select! {
+            _ = futures::future::join4(work, recording, server.serve(), usage.keep_sampling()) => Ok(()),
+            () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
+        }
+    }
+
+    async fn await_shutdown(&self, shutdown: &CancellationToken, reporter: &NodeReporter, evictor: &Evictor) {
+        shutdown.cancelled().await;
+        if !self.config.shutdown_grace.is_zero() && machine::is_shutting_down().await {
+            tracing::info!("the machine is shutting down: stopping all pods");
+            reporter.report_shutdown().await;
+            evictor.stop_all().await;
+        }
     }
 
     /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes. Never returns.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -27,7 +28,7 @@ use crate::eviction::pressure::{Pressure, Texts};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
-use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT};
+use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
 use crate::pod::resources::Allocatable;
 use crate::pod_network::routes::Mode;
 use crate::pod_network::{LINK, WIREGUARD_KEY};
@@ -63,6 +64,7 @@ pub struct NodeReporter {
     port: u16,
     network: watch::Receiver<Outcome>,
     pressures: watch::Receiver<Vec<Pressure>>,
+    is_shutting_down: AtomicBool,
 }
 
 impl NodeReporter {
@@ -75,7 +77,7 @@ impl NodeReporter {
         network: watch::Receiver<Outcome>,
         pressures: watch::Receiver<Vec<Pressure>>,
     ) -> Self {
-        Self { client, config, images, allocatable, port, network, pressures }
+        Self { client, config, images, allocatable, port, network, pressures, is_shutting_down: false.into() }
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
@@ -114,6 +116,17 @@ impl NodeReporter {
         self.report(&nodes).await
     }
 
+    /// Reports the Node as not ready from now on, so that it gets no more pods.
+    pub async fn report_shutdown(&self) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+        if !matches!(
+            tokio::time::timeout(SHUTDOWN_REPORT_TIME, self.report(&Api::all(self.client.clone()))).await,
+            Ok(Ok(_))
+        ) {
+            tracing::warn!("cannot tell the cluster that the node is shutting down");
+        }
+    }
+
     async fn report(&self, nodes: &Api<Node>) -> Result<Node, kube::Error> {
         let name = &self.config.node_name;
         let existing = nodes.get(name).await?;
@@ -129,7 +142,8 @@ impl NodeReporter {
         let nodes = Api::<Node>::all(self.client.clone());
         let changes = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
         let mut taken_for_dead = pin!(changes.filter(|node| {
-            let is_unready = matches!(node, Ok(Some(node)) if !is_ready(node));
+            let is_unready =
+                matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down.load(Ordering::Relaxed);
             async move { is_unready }
         }));
         loop {
@@ -177,7 +191,13 @@ impl NodeReporter {
             ]),
             allocatable: Some(amounts(&self.allocatable)),
             capacity: Some(amounts(&capacity(&self.config))),
-            conditions: Some(conditions(existing, &self.network.borrow(), &self.pressures.borrow(), now)),
+            conditions: Some(conditions(
+                existing,
+                &self.network.borrow(),
+                &self.pressures.borrow(),
+                self.is_shutting_down.load(Ordering::Relaxed),
+                now,
+            )),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
             }),
@@ -215,6 +235,7 @@ fn conditions(
     existing: Option<&NodeStatus>,
     network: &Outcome,
     pressures: &[Pressure],
+    is_shutting_down: bool,
     now: Timestamp,
 ) -> Vec<NodeCondition> {
     let existing = existing.and_then(|status| status.conditions.clone()).unwrap_or_default();
@@ -227,7 +248,11 @@ fn conditions(
         let Texts { reason, message, .. } = pressure.texts(is_present);
         (pressure.condition(), if is_present { "True" } else { "False" }, reason, message)
     };
-    let ready = ("Ready", "True", "KubeletReady", "kubelet is posting ready status");
+    let ready = if is_shutting_down {
+        ("Ready", "False", "KubeletNotReady", "node is shutting down")
+    } else {
+        ("Ready", "True", "KubeletReady", "kubelet is posting ready status")
+    };
     let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).collect();
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
         let before = existing.iter().find(|condition| condition.type_ == type_ && condition.status == status);

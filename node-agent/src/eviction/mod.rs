@@ -19,12 +19,21 @@ pub const EVICTED: &str = "Evicted";
 /// Pods of at least this priority are never evicted, because the cluster depends on them.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// A pod to stop because of what it or the node uses.
+/// Why the node stops a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub message: String,
-    /// The node is short of something. Otherwise the pod has exceeded its own limit.
-    pub is_under_pressure: bool,
+    pub cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The node is short of something.
+    Pressure,
+    /// The pod has exceeded its own limit.
+    Limit,
+    /// The machine is shutting down, and waits this long for the pod.
+    Shutdown { grace_s: i64 },
 }
 
 pub fn is_critical(pod: &Pod) -> bool {

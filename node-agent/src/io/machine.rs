@@ -61,6 +61,12 @@ pub fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
+/// Whether systemd is shutting the machine down, as opposed to stopping only this service.
+pub async fn is_shutting_down() -> bool {
+    let state = tokio::process::Command::new("systemctl").arg("is-system-running").output().await;
+    state.is_ok_and(|state| state.stdout == b"stopping\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

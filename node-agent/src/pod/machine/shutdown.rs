@@ -3,7 +3,7 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
-use crate::eviction::{EVICTED, Eviction};
+use crate::eviction::{Cause, EVICTED, Eviction};
 use crate::limits::EVICTION_GRACE_S;
 use crate::pod::backoff::after;
 use crate::pod::restart::ContainerKind;
@@ -28,21 +28,26 @@ impl Machine {
             Some(Finished { phase: Phase::Failed, reason: Some(DEADLINE_EXCEEDED), message: Some(message) });
     }
 
-    /// Stops the pod almost at once, because the node needs what it uses.
+    /// Stops the pod, almost at once if the node needs what it uses.
     pub(super) fn on_evicted(&mut self, eviction: Eviction) {
         if self.finished.is_some() {
             return;
         }
-        self.stop_grace_s = self.stop_grace_s.min(EVICTION_GRACE_S);
+        let Eviction { message, cause } = eviction;
+        let (reason, grace_max_s) = match cause {
+            Cause::Pressure | Cause::Limit => (EVICTED, EVICTION_GRACE_S),
+            Cause::Shutdown { grace_s } => ("Terminated", grace_s),
+        };
+        let own_s = self.spec().termination_grace_period_seconds.filter(|_| self.ending.is_none());
+        self.stop_grace_s = own_s.unwrap_or(self.stop_grace_s).min(grace_max_s);
         // A pod that is being deleted just ends earlier.
         if self.ending.is_some() {
             return;
         }
-        let Eviction { message, is_under_pressure } = eviction;
-        self.note(None, true, EVICTED, message.clone());
+        self.note(None, true, reason, message.clone());
         self.ending = Some(Ending::Evicted);
-        self.disruption = is_under_pressure.then(|| message.clone());
-        self.finished = Some(Finished { phase: Phase::Failed, reason: Some(EVICTED), message: Some(message) });
+        self.disruption = (cause != Cause::Limit).then(|| message.clone());
+        self.finished = Some(Finished { phase: Phase::Failed, reason: Some(reason), message: Some(message) });
     }
 
     /// Sets the terminal phase, once no container is left to run.

@@ -8,6 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
+use crate::eviction::Cause;
 use crate::pod::status;
 use crate::pod::termination::{self, Termination};
 
@@ -358,8 +359,8 @@ fn the_deadline_fails_the_pod_and_stops_it() {
     assert_eq!((status.phase.as_deref(), status.reason.as_deref()), (Some("Failed"), Some("DeadlineExceeded")));
 }
 
-fn evicted(is_under_pressure: bool) -> Input {
-    Input::Evicted(Eviction { message: "The node was low on resource: memory. ".to_owned(), is_under_pressure })
+fn evicted(cause: Cause) -> Input {
+    Input::Evicted(Eviction { message: "The node was low on resource: memory. ".to_owned(), cause })
 }
 
 #[test]
@@ -367,7 +368,11 @@ fn an_evicted_pod_fails_and_frees_what_it_used() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0);
     replay.script.clear();
-    replay.see(5, evicted(true)).see(5, evicted(true)).exited(6, 0, 0, 143).see(6, Input::SandboxRemoved);
+    replay
+        .see(5, evicted(Cause::Pressure))
+        .see(5, evicted(Cause::Pressure))
+        .exited(6, 0, 0, 143)
+        .see(6, Input::SandboxRemoved);
     replay.script(expect![[r#"
         5: "Evicted: The node was low on resource: memory. "
         5: "Killing: Stopping container c"
@@ -389,7 +394,7 @@ fn eviction_hurries_a_pod_that_is_being_deleted() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0).deleted_by_user(2, 30);
     replay.script.clear();
-    replay.see(3, evicted(true)).exited(4, 0, 0, 143).script(expect![[r#"
+    replay.see(3, evicted(Cause::Pressure)).exited(4, 0, 0, 143).script(expect![[r#"
         3: Stop { container: 0, grace_s: 1 }
         4: RemoveSandbox
     "#]]);
