@@ -94,6 +94,9 @@ pub struct Arguments {
     /// Seconds that pods get to stop when systemd shuts the machine down; 0 leaves them to systemd.
     #[arg(long, default_value_t = 30)]
     shutdown_grace_period: u32,
+    /// Run the static pods whose manifests are in this directory.
+    #[arg(long, value_name = "DIR")]
+    pod_manifest_path: Option<PathBuf>,
     /// Remove all pods on shutdown, instead of leaving them running for the next agent.
     #[arg(long)]
     remove_pods_at_exit: bool,
@@ -180,6 +183,7 @@ impl Arguments {
         config.log_dir =
             self.log_dir.as_ref().map(std::path::absolute).transpose().context("--log-dir")?.or(usual_log_dir);
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
+        config.manifest_dir.clone_from(&self.pod_manifest_path);
         config.network = self.network;
         config.cni.config_dir.clone_from(&self.cni_conf_dir);
         config.cni.bin_dir.clone_from(&self.cni_bin_dir);

@@ -199,3 +199,5 @@ pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
 pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a shutdown waits beyond the grace period, for the API to learn how pods have ended.
 pub const SHUTDOWN_REPORT_TIME: Duration = Duration::from_secs(3);
+/// How often the manifests of static pods are read.
+pub const MANIFEST_POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -57,6 +57,8 @@ pub struct AgentConfig {
     pub log_dir: Option<PathBuf>,
     /// How long pods get to stop when the machine shuts down. Zero leaves them to the init system.
     pub shutdown_grace: Duration,
+    /// The manifests of static pods.
+    pub manifest_dir: Option<PathBuf>,
     /// Program and leading arguments of the shim. Defaults to this program.
     pub shim_command: Option<Vec<String>>,
 }
@@ -102,6 +104,7 @@ impl AgentConfig {
             status_interval: Duration::from_secs(300),
             log_dir: None,
             shutdown_grace: Duration::ZERO,
+            manifest_dir: None,
             shim_command: None,
             node_name,
         }

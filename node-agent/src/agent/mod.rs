@@ -22,6 +22,7 @@ mod policies;
 mod probes;
 pub mod services;
 mod start;
+mod static_pods;
 mod status_sync;
 #[cfg(test)]
 mod tests;
@@ -170,7 +171,7 @@ impl Agent {
             names: self.names(),
             host_ips: vec![config.address.to_string()],
             allocatable,
-            pod_table,
+            pod_table: pod_table.clone(),
             pod_rules,
         });
         let work = async {
@@ -186,11 +187,25 @@ impl Agent {
                     self.serve_network(&node, range, &network, &services, host_ports),
                 );
             };
-            tokio::join!(lease.keep(), pods, reporter.keep_reporting(), evictor.run());
+            tokio::join!(
+                lease.keep(),
+                pods,
+                reporter.keep_reporting(),
+                evictor.run(),
+                self.static_pods(&pod_table, &shutdown)
+            );
         };
         tokio::select! {
             _ = futures::future::join4(work, recording, server.serve(), usage.keep_sampling()) => Ok(()),
             () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
+        }
+    }
+
+    /// Ends at `shutdown`, or it would replace the pods that are being stopped.
+    async fn static_pods(&self, pod_table: &PodTable, shutdown: &CancellationToken) {
+        if let Some(dir) = &self.config.manifest_dir {
+            let following = static_pods::follow(self.client.clone(), dir, &self.config.node_name, pod_table);
+            shutdown.run_until_cancelled(following).await;
         }
     }
 

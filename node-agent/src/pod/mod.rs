@@ -17,6 +17,7 @@ pub mod claim;
 pub mod downward_api;
 pub mod environment;
 pub mod go_duration;
+pub mod mirror;
 pub mod name_resolution;
 pub mod probe;
 pub mod pull_secrets;
