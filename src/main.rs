@@ -24,6 +24,7 @@ mod signals;
 mod snapshot;
 mod store;
 mod token;
+mod trace;
 mod why;
 
 use std::ffi::OsString;
@@ -61,6 +62,9 @@ enum Command {
     Proxy(proxy::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
     Why(why::Arguments),
+    /// Show where the time of a pod's start went.
+    #[command(subcommand)]
+    Trace(trace::Arguments),
     /// Create, list and delete the tokens that machines use to join the cluster.
     Token(token::Arguments),
     /// Create a kubeconfig for an administrator or a node agent.
@@ -115,6 +119,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Control(arguments) => control::run(&arguments),
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
+        Command::Trace(arguments) => trace::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),

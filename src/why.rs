@@ -23,12 +23,18 @@ pub struct Arguments {
     kubeconfig: Option<PathBuf>,
 }
 
+impl Arguments {
+    pub async fn fetch(&self) -> Result<(kube::Client, Pod)> {
+        let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
+        let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
+        let pod = Api::<Pod>::namespaced(client.clone(), &self.namespace).get(&self.pod).await.map_err(plain)?;
+        Ok((client, pod))
+    }
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
-        let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
-        let pods = Api::<Pod>::namespaced(client.clone(), &arguments.namespace);
-        let pod = pods.get(&arguments.pod).await.map_err(plain)?;
+        let (client, pod) = arguments.fetch().await?;
         let mut cluster = read_cluster(&client).await.map_err(plain)?;
         println!("{}", explain(&mut cluster, &pod));
         Ok(())
@@ -36,7 +42,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// Only the API server's message, without the whole Status.
-fn plain(error: kube::Error) -> anyhow::Error {
+pub fn plain(error: kube::Error) -> anyhow::Error {
     match error {
         kube::Error::Api(status) => anyhow!(status.message),
         other => other.into(),

@@ -4,9 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::jiff::Timestamp;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use crate::pod::timeline::Timeline;
 
 #[derive(Debug, Default)]
 pub struct PodTable {
@@ -20,13 +23,14 @@ pub struct PodTable {
 struct Entry {
     pod: Arc<Pod>,
     status: watch::Receiver<PodStatus>,
+    timeline: Timeline,
 }
 
 impl PodTable {
     /// Adds a pod and returns the channel for its status updates.
     pub fn insert(&self, pod: Arc<Pod>) -> watch::Sender<PodStatus> {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
-        self.pods.write().insert(key(&pod), Entry { pod, status });
+        self.pods.write().insert(key(&pod), Entry { pod, status, timeline: Timeline::default() });
         sender
     }
 
@@ -50,6 +54,19 @@ impl PodTable {
     pub fn find(&self, namespace: &str, name: &str) -> Option<(Arc<Pod>, watch::Receiver<PodStatus>)> {
         let pods = self.pods.read();
         pods.get(&(namespace.to_owned(), name.to_owned())).map(|entry| (entry.pod.clone(), entry.status.clone()))
+    }
+
+    pub fn mark(&self, pod: &Pod, stage: &str, now: Timestamp) {
+        if let Some(entry) =
+            self.pods.write().get_mut(&key(pod)).filter(|entry| entry.pod.metadata.uid == pod.metadata.uid)
+        {
+            entry.timeline.mark(stage, now);
+        }
+    }
+
+    pub fn timeline(&self, uid: &str) -> Option<Timeline> {
+        let pods = self.pods.read();
+        pods.values().find(|entry| entry.pod.metadata.uid.as_deref() == Some(uid)).map(|entry| entry.timeline.clone())
     }
 
     /// All pods with their current status.

@@ -33,6 +33,7 @@ use crate::pod::backoff::after;
 use crate::pod::machine::{Ending, Input, Machine, RunState, Step, Volumes};
 use crate::pod::resources::{Amounts, container_limits, pod_limits};
 use crate::pod::termination::{self, Termination};
+use crate::pod::timeline;
 use crate::pod::volume::is_refreshed;
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{ContainerKey, Exit};
@@ -87,6 +88,7 @@ pub struct Worker {
 impl Worker {
     pub fn new(context: Arc<Context>, machine: Machine, inbox: mpsc::Receiver<Message>, now: Timestamp) -> Self {
         let published_status = context.pod_table.insert(machine.pod.clone());
+        context.pod_table.mark(&machine.pod, "seen by the agent", now);
         Self {
             status_sync: StatusSync::default(),
             in_flight: FuturesUnordered::new(),
@@ -128,7 +130,7 @@ impl Worker {
                 },
                 Some(done) = self.in_flight.next(), if !self.in_flight.is_empty() => self.handle_done(done),
                 Some((container, attempt, verdict)) = self.probes.next() => {
-                    self.machine.handle(Input::Probed { container, attempt, verdict }, Timestamp::now());
+                    self.handle(Input::Probed { container, attempt, verdict }, Timestamp::now());
                 }
                 () = tokio::time::sleep(wake) => self.refresh(),
             }
@@ -144,18 +146,25 @@ impl Worker {
         wait + Duration::from_millis(1)
     }
 
+    fn handle(&mut self, input: Input, now: Timestamp) {
+        if let Some(stage) = timeline::stage(&input, &self.machine) {
+            self.context.pod_table.mark(&self.machine.pod, &stage, now);
+        }
+        self.machine.handle(input, now);
+    }
+
     fn handle_message(&mut self, message: Message) {
         let now = Timestamp::now();
         match message {
-            Message::Pod(pod) => self.machine.handle(Input::Pod(pod), now),
-            Message::Gone => self.machine.handle(Input::Gone, now),
-            Message::ResizeDeferred(reason) => self.machine.handle(Input::ResizeDeferred(reason), now),
-            Message::Rejected { reason, message } => self.machine.handle(Input::Rejected { reason, message }, now),
+            Message::Pod(pod) => self.handle(Input::Pod(pod), now),
+            Message::Gone => self.handle(Input::Gone, now),
+            Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
+            Message::Rejected { reason, message } => self.handle(Input::Rejected { reason, message }, now),
             Message::Evicted { eviction, stopped } => {
-                self.machine.handle(Input::Evicted(eviction), now);
+                self.handle(Input::Evicted(eviction), now);
                 self.evicted = Some(stopped);
             }
-            Message::SandboxLost => self.machine.handle(Input::SandboxLost, now),
+            Message::SandboxLost => self.handle(Input::SandboxLost, now),
             Message::Exited { container, exit } => self.handle_exit(container, exit),
         }
     }
@@ -200,17 +209,17 @@ impl Worker {
                 if let Input::Exited { termination, .. } = &input {
                     self.status_sync.exit_processed(&termination.container_id);
                 }
-                self.machine.handle(input, now);
+                self.handle(input, now);
             }
             Done::Image { container, image } => {
                 let image_ref = image_ref(self.machine.container_spec(container), &image);
                 self.images.insert(container, *image);
-                self.machine.handle(Input::ImageReady { container, image: image_ref }, now);
+                self.handle(Input::ImageReady { container, image: image_ref }, now);
             }
             Done::Saved(saved) => {
                 let outcome = self.status_sync.complete(saved, now);
                 if outcome.is_gone {
-                    self.machine.handle(Input::Gone, now);
+                    self.handle(Input::Gone, now);
                 }
                 self.acknowledge(outcome.acknowledge);
             }

@@ -25,6 +25,7 @@ pub mod quantity;
 pub mod references;
 pub mod resources;
 pub mod security;
+pub mod timeline;
 pub mod volume;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};

@@ -74,6 +74,7 @@ impl KubeletApi {
         let router = Router::new()
             .route("/healthz", get(|| async { "ok" }))
             .route("/pods", get(pods))
+            .route("/pods/{uid}/timeline", get(timeline))
             .route("/metrics/resource", get(usage::metrics))
             .route("/stats/summary", get(usage::summary))
             .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
@@ -179,4 +180,8 @@ async fn pods(State(served): State<Served>) -> Response {
     let list =
         serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": served.pod_table.all()});
     axum::Json(list).into_response()
+}
+
+async fn timeline(State(served): State<Served>, Path(uid): Path<String>) -> Response {
+    served.pod_table.timeline(&uid).map(axum::Json).ok_or((StatusCode::NOT_FOUND, "pod does not exist")).into_response()
 }

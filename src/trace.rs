@@ -1,0 +1,41 @@
+//! `kontiki trace`: draws where the time of a pod's start went.
+
+use anyhow::{Context, Result};
+use kontiki_node_agent::pod::timeline::Timeline;
+use kube::ResourceExt as _;
+use kube::api::Request;
+
+use crate::{net, why};
+
+const CHART_WIDTH: f64 = 40.0;
+
+#[derive(clap::Subcommand, Clone, Debug)]
+pub enum Arguments {
+    /// The stages of a pod's start, since its agent first saw it.
+    Pod(why::Arguments),
+}
+
+pub fn run(Arguments::Pod(arguments): &Arguments) -> Result<()> {
+    net::current_thread()?.block_on(async {
+        let (client, pod) = arguments.fetch().await?;
+        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+        let node = node.context("the pod has no node yet: `kontiki why` tells the reason")?;
+        let path = format!("proxy/pods/{}/timeline", pod.uid().unwrap_or_default());
+        let timeline = client.request(Request::new("/api/v1/nodes").get_subresource(&path, node)?).await;
+        println!("{}", draw(&timeline.map_err(why::plain).with_context(|| format!("node {node}"))?));
+        Ok(())
+    })
+}
+
+/// A line for each stage, with a bar for the time since the previous one.
+fn draw(Timeline(stages): &Timeline) -> String {
+    let ms = |index: usize| stages[index].1.duration_since(stages[0].1).as_millis_f64();
+    let column = |index| (ms(index) / ms(stages.len() - 1) * CHART_WIDTH).min(CHART_WIDTH) as usize;
+    let width = stages.iter().map(|(stage, _)| stage.len()).max().unwrap_or(0);
+    let line = |index: usize| {
+        let start = column(index.saturating_sub(1));
+        let bar = "█".repeat(column(index).saturating_sub(start));
+        format!("{:width$} {:>9.1} ms {:start$}{bar}▏", stages[index].0, ms(index), "")
+    };
+    (0..stages.len()).map(line).collect::<Vec<_>>().join("\n")
+}
