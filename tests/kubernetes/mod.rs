@@ -9,6 +9,7 @@ mod ingress;
 mod join;
 mod kubectl;
 mod network;
+mod node;
 mod pods;
 mod server_flags;
 mod services;

@@ -146,9 +146,16 @@ impl Machine {
 
     /// Stops a command of [`Machine::spawn`] with SIGTERM, and waits for it.
     pub fn stop(&self, name: &str) {
-        let line =
-            format!("p=$(cat '{}') && kill $p && while kill -0 $p 2>/dev/null; do sleep 0.05; done", self.pid(name));
-        self.succeed(&line);
+        self.end(name, "TERM");
+    }
+
+    pub fn kill(&self, name: &str) {
+        self.end(name, "KILL");
+    }
+
+    fn end(&self, name: &str, signal: &str) {
+        self.signal(name, signal);
+        self.succeed(&format!("while kill -0 $(cat '{}') 2>/dev/null; do sleep 0.05; done", self.pid(name)));
     }
 
     fn pid(&self, name: &str) -> String {

@@ -1,0 +1,149 @@
+//! What a node offers besides ordinary pods, and what it keeps when its agent dies.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::support::await_eq;
+use crate::support::images::{busybox_image, image_of};
+use crate::support::machines::{Machine, Network};
+
+const AGENT: &str = "kontiki node-agent --pod-manifest-path /var/lib/manifests";
+
+/// A server and an agent on one machine.
+fn boot(network: &mut Network, dir: &Path) -> Machine {
+    let node = Machine::boot(network, dir, "node");
+    node.succeed("mkdir /var/lib/manifests");
+    let join = node.create_cluster("--node-grace=600")[1].replace("kontiki node-agent", AGENT);
+    node.spawn_agent(&format!("{join} --image busybox:1={}", busybox_image(dir).display()));
+    node.await_node("node");
+    node
+}
+
+fn pod(name: &str, script: &str) -> Value {
+    let container = json!({"name": "c", "image": "busybox:1", "command": ["sh", "-c", script]});
+    let spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container]});
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
+}
+
+#[track_caller]
+fn await_log(node: &Machine, pod: &str, expected: &str) {
+    await_eq(|| node.kubectl(&format!("logs {pod} 2>&1 || true")), expected);
+}
+
+#[test]
+fn a_node_serves_its_files_images_and_manifests_until_it_shuts_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = boot(&mut network, dir.path());
+    a_command_runs_without_an_image(&node);
+    restricted_pods_do_not_get_the_nodes_files(&node);
+    an_image_volume_stays_while_it_is_mounted(&node, dir.path());
+    a_static_pod_follows_its_manifest(&node);
+    pods_stop_before_the_machine(&node, dir.path());
+}
+
+fn a_command_runs_without_an_image(node: &Machine) {
+    node.kubectl(
+        "run host --image=kontiki.local/host --restart=Never -- sh -c 'touch /etc/x 2>&- || cat /etc/os-release'",
+    );
+    await_log(node, "host", &node.succeed("cat /etc/os-release"));
+    let stages = || node.succeed("kontiki trace pod host | sed -E 's/ +[0-9.]+ ms.*//' | sort | paste -sd,");
+    await_eq(stages, "host: image ready,host: running,reported,sandbox ready,seen by the agent,volumes ready\n");
+    node.succeed("grep 'stdout F ID=' /var/log/containers/host_default_host-*.log");
+    node.kubectl("delete pod host");
+    await_eq(|| node.succeed("find /var/log/pods /var/log/containers -mindepth 1"), "");
+}
+
+fn restricted_pods_do_not_get_the_nodes_files(node: &Machine) {
+    node.kubectl("label namespace default pod-security.kubernetes.io/enforce=baseline");
+    await_eq(
+        || node.kubectl("run p --dry-run=server --image=kontiki.local/host 2>&1 | grep -o 'hostPath volumes' || true"),
+        "hostPath volumes\n",
+    );
+    node.apply(&pod("spy", "sleep 1000").to_string());
+    node.kubectl("debug spy --profile=baseline --image=kontiki.local/host -- true");
+    await_eq(
+        || node.kubectl("get pod spy -o jsonpath={.status.ephemeralContainerStatuses[*].state.waiting.reason}"),
+        "InvalidImageName",
+    );
+}
+
+fn an_image_volume_stays_while_it_is_mounted(node: &Machine, dir: &Path) {
+    std::fs::write(dir.join("weights"), "42\n").unwrap();
+    let image = image_of(dir, &["model:1"], &[("model", dir.join("weights"))]);
+    node.succeed(&format!("kontiki image import {}", image.display()));
+    let mut reader = pod("reader", "touch /all/x 2>&- || cat /all/usr/bin/model /part/model; sleep 1000");
+    reader["spec"]["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]);
+    reader["spec"]["containers"][0]["volumeMounts"] =
+        json!([{"name": "v", "mountPath": "/all"}, {"name": "v", "mountPath": "/part", "subPath": "usr/bin"}]);
+    node.apply(&reader.to_string());
+    await_log(node, "reader", "42\n42\n");
+    assert_eq!(node.succeed("kontiki image remove model:1 && kontiki image prune --all"), "");
+    assert_eq!(node.kubectl("exec reader -- head -1 /all/etc/group"), "root:x:0:\n");
+    node.kubectl("delete pod reader");
+    assert_eq!(node.succeed("kontiki image prune"), "");
+    assert_eq!(node.succeed("kontiki image prune --all").lines().count(), 1);
+}
+
+fn a_static_pod_follows_its_manifest(node: &Machine) {
+    for word in ["first", "second"] {
+        node.succeed(&format!("echo '{}' > /var/lib/manifests/a.yaml", pod("static", &format!("echo {word}"))));
+        await_log(node, "static-node", &format!("{word}\n"));
+    }
+    node.succeed("rm /var/lib/manifests/a.yaml");
+    await_eq(|| node.kubectl("get pod static-node --ignore-not-found"), "");
+}
+
+fn pods_stop_before_the_machine(node: &Machine, dir: &Path) {
+    let mut tidy = pod("tidy", "trap 'exit 7' TERM; echo ready; sleep 1000 & wait");
+    tidy["spec"]["terminationGracePeriodSeconds"] = 30.into();
+    node.apply(&tidy.to_string());
+    await_log(node, "tidy", "ready\n");
+    // The machine has no systemd.
+    node.succeed(&format!(
+        "cd {}/node/bin && printf '#!/bin/sh\\necho stopping' > systemctl && chmod +x systemctl",
+        dir.display()
+    ));
+    node.stop("agent");
+    assert_eq!(node.kubectl("get pod tidy -o jsonpath={.status.reason},{..exitCode}"), "Terminated,7");
+    assert!(node.kubectl("describe node").contains("node is shutting down"));
+}
+
+/// Ten pods and kills, or `KONTIKI_TRIALS`.
+#[test]
+fn an_agent_that_is_killed_at_random_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = boot(&mut network, dir.path());
+    let resources = || {
+        node.succeed("ps -e -o comm | grep shim; ls /run/kontiki/node-agent/pods /var/lib/kontiki/node-agent/[ps]*/ /var/log/pods; grep -c . /proc/net/dev /proc/mounts")
+    };
+    let pods = 1..=std::env::var("KONTIKI_TRIALS").map_or(10, |count| count.parse().unwrap());
+    node.apply(&pod("steady", "echo up; sleep 10000").to_string());
+    await_log(&node, "steady", "up\n");
+    let before = resources();
+    for number in pods.clone() {
+        let mut pod = pod(
+            &format!("p{number:03}"),
+            &format!("echo {number} >> /runs/log; sleep 0.{}; exit {number}", number % 10),
+        );
+        pod["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": dir.path()}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/runs"}]);
+        node.apply(&pod.to_string());
+        // The moment of the fault.
+        std::thread::sleep(std::time::Duration::from_millis(rand::random_range(0..300)));
+        node.kill("agent");
+        node.spawn_agent(AGENT);
+    }
+    let numbers = pods.map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    await_eq(|| node.kubectl("get pods -o jsonpath={..exitCode}"), &numbers);
+    assert_eq!(
+        node.succeed(&format!("sort -n {}/log | xargs", dir.path().display())).trim(),
+        numbers,
+        "each pod runs once"
+    );
+    node.kubectl("delete pods --wait=false --field-selector metadata.name!=steady");
+    await_eq(resources, &before);
+    await_eq(|| node.kubectl("exec steady -- echo up || true"), "up\n");
+}
