@@ -54,7 +54,7 @@ fn a_fork_bomb_is_contained_by_the_pids_limit() {
         let mut small = sandbox("bomb");
         small.limits = CgroupLimits { pids: Some(30), ..CgroupLimits::default() };
         pods.node.runtime.create_sandbox(small).await.unwrap();
-        let plan = pods.node.shell("bomb", "bomb() { bomb | bomb & }; bomb; while true; do sleep 0.1; done");
+        let plan = pods.node.shell("bomb", "bomb() { bomb | bomb & }; bomb & exec sleep 1000");
         pods.node.runtime.start_container("bomb", plan).await.unwrap();
         crate::support::wait_until("the pids limit", || pods.node.log("bomb").contains("can't fork")).await;
         for pod in Pod::ALL {
