@@ -123,6 +123,7 @@ fn an_agent_that_is_killed_at_random_loses_nothing() {
     node.apply(&pod("steady", "echo up; sleep 10000").to_string());
     await_log(&node, "steady", "up\n");
     let before = resources();
+    node.succeed("mkdir -p /var/lib/kontiki/node-agent/scratch/before-the-reboot/upper");
     for number in pods.clone() {
         let mut pod = pod(
             &format!("p{number:03}"),

@@ -43,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::image::Images;
 use crate::io::dns::DnsListener;
+use crate::io::files::Files;
 use crate::io::kubelet_api::KubeletApi;
 use crate::io::usage::UsageMonitor;
 use crate::io::{api::KubeApi, failover, machine, recorder};
@@ -90,9 +91,25 @@ pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: Cancell
     for warning in runtime.warnings() {
         tracing::warn!(warning, "this machine limits the runtime");
     }
-    let restored = runtime.recover().await?.into_iter().map(restore).collect();
+    let restored = recover(&runtime, files).await?;
     let agent = Agent { config: Arc::new(config), client, runtime, images };
     agent.serve(restored, shutdown).await
+}
+
+/// Adopts the pods of the previous agent, and deletes the writable layers that a crash or a reboot has orphaned.
+async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Restored>, AgentError> {
+    // Listed first, so that the shims know every one that is in use.
+    let mut orphans = files.writable_layers();
+    let pods = runtime.recover().await?;
+    orphans.retain(|id| pods.iter().flat_map(|pod| &pod.containers).all(|container| container.plan.id != *id));
+    tokio::task::spawn_blocking(move || {
+        for id in orphans {
+            if let Err(error) = files.remove_writable_layer(&id) {
+                tracing::warn!(container = id, %error, "cannot remove an orphaned writable layer");
+            }
+        }
+    });
+    Ok(pods.into_iter().map(restore).collect())
 }
 
 /// Removes all pods from this machine, including those of a previous agent, without contacting the API.

@@ -100,6 +100,15 @@ impl Files {
         self.data_dir.join("scratch")
     }
 
+    /// The ids of containers that have one.
+    pub fn writable_layers(&self) -> Vec<String> {
+        names_in(&self.scratch_dir())
+    }
+
+    pub fn remove_writable_layer(&self, container_id: &str) -> io::Result<()> {
+        remove_from(&self.scratch_dir(), container_id.as_ref())
+    }
+
     pub fn log_dir(&self, pod: &Pod) -> PathBuf {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
         let meta = &pod.metadata;
@@ -181,8 +190,7 @@ impl Files {
 
     /// The uids of pods with files on this node.
     pub fn known_pods(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.data_dir.join("pods")).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+        names_in(&self.data_dir.join("pods"))
     }
 
     /// Deletes the files of a pod of which only the uid is known.
@@ -200,6 +208,11 @@ impl Files {
         let removed: Vec<_> = removed.chain(own.map(|name| remove_from(logs, &name))).collect();
         removed.into_iter().chain([self.unlink_removed_logs(uid)]).collect()
     }
+}
+
+fn names_in(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
 /// Removes the entry `name` from a directory, which may not exist.
