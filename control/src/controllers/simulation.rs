@@ -55,7 +55,8 @@ impl Simulation {
         macro_rules! find {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource { self.cluster.$field.get(key).map(|o| json!(o.as_ref())) } else)* {
-                    panic!("{resource:?} is not cached")
+                    assert_eq!(*resource, Resource::SECRET, "the kind is not cached");
+                    self.cluster.token_secrets.get(key).map(|o| json!(o.as_ref()))
                 }
             };
         }
@@ -105,7 +106,10 @@ impl Simulation {
             Action::Create { resource, namespace, object } => {
                 self.get(resource, &Key::new(namespace, object["metadata"]["name"].as_str().unwrap())).is_none()
             }
-            Action::Patch { target, patch, .. } => {
+            Action::RequireAbsent { target, uid } => !has(target, "uid", &json!((!uid.is_empty()).then_some(uid))),
+            Action::Patch { target, patch, .. }
+            | Action::Certify { target, patch, .. }
+            | Action::AddToken { target, patch, .. } => {
                 has(target, "resourceVersion", &patch["metadata"]["resourceVersion"])
             }
             Action::Delete { target, uid, .. } => has(target, "uid", &json!(uid)),
@@ -117,10 +121,10 @@ impl Simulation {
         let (mut lines, mut stale) = (Vec::new(), Plan::nothing());
         for _ in 0..300 {
             let plan = controller.reconcile(&self.cluster, key, &Attempt::default(), self.now);
-            if plan.actions().all(|action| matches!(action, Action::Event(_))) {
+            if !plan.actions().any(is_write) {
                 return lines;
             }
-            let writes = plan.actions().filter(|action| !matches!(action, Action::Event(_)));
+            let writes = plan.actions().filter(|action| is_write(action));
             for action in writes.take(if fault == Fault::Crash { 1 } else { usize::MAX }) {
                 lines.extend(self.apply(action));
             }
@@ -155,13 +159,37 @@ impl Simulation {
                 subresource.is_none().then(|| format!("patch {}", name(target)))
             }
             Action::Delete { target, uid, .. } => {
+                if target.resource == Resource::SECRET {
+                    self.cluster.token_secrets.record_removal(&target.key, uid);
+                }
                 self.cluster.record_removal(&target.resource, &target.key, uid, self.now);
                 Some(format!("delete {}", name(target)))
             }
-            Action::Event(_) => None,
+            Action::Finalize { name, object } => {
+                self.edit(&Resource::NAMESPACE, &Key::cluster(name), &json!({"spec": object["spec"]}));
+                Some(format!("finalize {name}"))
+            }
+            Action::Certify { target, .. } => {
+                self.edit(&target.resource, &target.key, &json!({"status": {"certificate": "eA=="}}));
+                Some(format!("certify {}", name(target)))
+            }
+            Action::AddToken { target, patch, .. } => {
+                self.edit(&target.resource, &target.key, patch);
+                self.edit(&target.resource, &target.key, &json!({"data": {"token": "eA=="}}));
+                Some(format!("add a token to {}", name(target)))
+            }
+            other if !is_write(other) => None,
             other => panic!("unexpected {other:?}"),
         }
     }
+}
+
+fn is_write(action: &Action) -> bool {
+    use Action::{Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireUnused};
+    !matches!(
+        action,
+        Event(_) | RequireAbsent { .. } | RequireAllowed { .. } | RequireEmpty { .. } | RequireUnused { .. }
+    )
 }
 
 fn name(target: &Target) -> String {

@@ -4,6 +4,7 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use super::*;
 use crate::controllers::informers::fixture::{at, now, stamp};
 use crate::controllers::plan::Failure;
+use crate::controllers::simulation::Simulation;
 
 fn pem(common_name: &str, organization: &str) -> Value {
     let mut params = CertificateParams::default();
@@ -116,4 +117,10 @@ fn old_requests_are_deleted() {
         assert_eq!(after(hours * 3600 - 1), format!("wake in {hours} h"), "{status}");
         assert_eq!(after(hours * 3600), "delete", "{status}");
     }
+}
+
+#[test]
+fn a_request_is_approved_and_signed_despite_faults() {
+    let mut simulation = Simulation::new([request(&json!({}), &json!({}))]);
+    assert_eq!(simulation.settle(&CertificateRequests, &Key::cluster("r")), ["certify CertificateSigningRequest r"]);
 }

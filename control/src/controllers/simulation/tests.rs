@@ -63,3 +63,26 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
         "the node is dead"
     );
 }
+
+#[test]
+fn a_namespace_is_cleaned_up_and_emptied() {
+    let named = |name| json!({"name": name, "namespace": "a"});
+    let mut token = named("token");
+    token["annotations"] = json!({"kubernetes.io/service-account.name": "default"});
+    let finished = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    let mut simulation = Simulation::new([
+        json!({"kind": "Namespace", "metadata": {"name": "a"}, "spec": {"finalizers": ["kubernetes"]}}),
+        json!({"kind": "Secret", "metadata": token, "type": "kubernetes.io/service-account-token"}),
+        json!({"kind": "Job", "metadata": named("job"), "spec": {"template": {}, "ttlSecondsAfterFinished": 0}, "status": finished}),
+        json!({"kind": "PersistentVolumeClaim", "metadata": named("claim"), "spec": {}}),
+        json!({"kind": "Pod", "metadata": named("pod"), "spec": {"containers": []}}),
+    ]);
+    settle_all(&mut simulation);
+    assert_eq!(simulation.cluster.jobs.len(), 0);
+    assert!(simulation.get(&Resource::SECRET, &Key::new("a", "token")).unwrap()["data"]["token"].is_string());
+    let key = Key::cluster("a");
+    simulation.edit(&Resource::NAMESPACE, &key, &json!({"metadata": {"deletionTimestamp": at(0).to_string()}}));
+    settle_all(&mut simulation);
+    assert_eq!(simulation.census(), [0; 7]);
+    assert_eq!(simulation.get(&Resource::NAMESPACE, &key).unwrap()["spec"]["finalizers"], json!([]));
+}
