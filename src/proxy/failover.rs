@@ -5,6 +5,7 @@
 //! plus those that the cluster lists in `endpoints/kubernetes`.
 
 use std::cell::{Cell, RefCell};
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -17,6 +18,7 @@ use http::{Request, Uri};
 use kontiki_control::io::pki::API_SERVER_NAME;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -28,6 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections to a server are closed once it has been unhealthy for this long, if another one is healthy.
 const UNHEALTHY_MAX: Duration = Duration::from_secs(8);
+/// A client's further data waits until a server has answered.
+const HELLO_BYTES_MAX: usize = 64 << 10;
 
 pub struct Failover {
     listener: TcpListener,
@@ -88,14 +92,14 @@ impl Failover {
     async fn forward(&self, mut client: TcpStream) {
         let mut servers = self.servers.borrow().clone();
         servers.sort_by_key(|server| !server.is_healthy());
+        let mut hello = Vec::new();
         for server in servers {
             let Ok(Ok(mut upstream)) = timeout(TIMEOUT, TcpStream::connect(&server.address)).await else { continue };
             let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
             tokio::select! {
-                _ = tokio::io::copy_bidirectional(&mut client, &mut upstream) => {}
-                () = server.disconnect.notified() => {}
+                relayed = relay(&mut client, &mut upstream, &mut hello) => if relayed.is_ok() { return },
+                () = server.disconnect.notified() => return,
             }
-            return;
         }
         tracing::warn!("no API server accepts connections");
     }
@@ -128,6 +132,25 @@ impl Failover {
             }
         }
     }
+}
+
+/// Copies data until the connection ends. Fails only if the server closes it before sending anything, as a dying one does.
+/// `hello` then has what the client has sent, for the next server.
+async fn relay(client: &mut TcpStream, upstream: &mut TcpStream, hello: &mut Vec<u8>) -> io::Result<()> {
+    let (mut sent, mut first_byte) = (0, [0]);
+    loop {
+        upstream.write_all(&hello[sent..]).await?;
+        sent = hello.len();
+        tokio::select! {
+            answered = upstream.peek(&mut first_byte) => match answered? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => break,
+            },
+            read = client.read_buf(hello), if sent < HELLO_BYTES_MAX => if !matches!(read, Ok(1..)) { return Ok(()) },
+        }
+    }
+    let _ = tokio::io::copy_bidirectional(client, upstream).await;
+    Ok(())
 }
 
 impl Server {
@@ -196,4 +219,31 @@ fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
         Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)))
     });
     Some(servers.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), listener.accept().await.unwrap().0)
+    }
+
+    #[tokio::test]
+    async fn the_next_server_gets_what_a_dying_one_has_swallowed() {
+        let ((mut user, mut client), (mut first, mut dying), (mut second, mut alive)) =
+            tokio::join!(pair(), pair(), pair());
+        let mut hello = Vec::new();
+        user.write_u8(1).await.unwrap();
+        let (relayed, _) =
+            tokio::join!(relay(&mut client, &mut first, &mut hello), async move { dying.read_u8().await });
+        relayed.unwrap_err();
+        let (relayed, ()) = tokio::join!(relay(&mut client, &mut second, &mut hello), async move {
+            assert_eq!(alive.read_u8().await.unwrap(), 1);
+            alive.write_u8(2).await.unwrap();
+            assert_eq!(user.read_u8().await.unwrap(), 2);
+        });
+        relayed.unwrap();
+    }
 }
