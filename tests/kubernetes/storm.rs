@@ -63,6 +63,8 @@ fn round(dev: &Dev, round: usize) {
         succeed(&mut kubectl.command(&["drain", &node, "--timeout=90s"]));
         kubectl.run(&["uncordon", &node]);
     } else {
+        // `kontiki dev` exits once all processes that it has started are gone, so one is spared.
+        let node = node.replace("node-3", "node-1");
         let await_ready = |status| {
             kubectl.await_field(&format!("node/{node}"), r#".status.conditions[?(@.type=="Ready")].status"#, status)
         };
