@@ -70,12 +70,12 @@ pub struct Arguments {
     /// network to CNI plugins.
     #[arg(long, default_value = "auto", value_name = "auto|routes|vxlan|wireguard|none|cni")]
     network: Mode,
-    /// With --network cni: directory of the network configuration.
-    #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
-    cni_conf_dir: PathBuf,
-    /// With --network cni: directory of the plugins.
-    #[arg(long, value_name = "DIR", default_value = "/opt/cni/bin")]
-    cni_bin_dir: PathBuf,
+    /// With --network cni: directory of the network configuration [default: /etc/cni/net.d].
+    #[arg(long, value_name = "DIR")]
+    cni_conf_dir: Option<PathBuf>,
+    /// With --network cni: directory of the plugins [default: /opt/cni/bin].
+    #[arg(long, value_name = "DIR")]
+    cni_bin_dir: Option<PathBuf>,
     /// Evict pods while the node has less available than this, in the kubelet's syntax.
     #[arg(long, value_name = "SIGNAL<AMOUNT,…", default_value = threshold::DEFAULT)]
     eviction_hard: Thresholds,
@@ -127,6 +127,9 @@ fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
     check_lease(arguments.lease_renew, arguments.lease_duration)?;
+    if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
+        bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
+    }
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -185,8 +188,8 @@ impl Arguments {
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.manifest_dir.clone_from(&self.pod_manifest_path);
         config.network = self.network;
-        config.cni.config_dir.clone_from(&self.cni_conf_dir);
-        config.cni.bin_dir.clone_from(&self.cni_bin_dir);
+        config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
+        config.cni.bin_dir = self.cni_bin_dir.clone().unwrap_or(config.cni.bin_dir);
         config.eviction_hard.clone_from(&self.eviction_hard);
         config.lease_renew_interval = Duration::try_from_secs_f64(self.lease_renew).context("--lease-renew")?;
         Ok(config)
