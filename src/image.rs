@@ -8,6 +8,7 @@ use kontiki_node_agent::image::import::import;
 use kontiki_node_agent::image::mirror::Mirror;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
+use kontiki_node_agent::image::signature::TrustedKey;
 use kontiki_node_agent::image::store::ImageStore;
 use kontiki_node_agent::image::{Image, Origin, pull_with_progress};
 use kontiki_node_agent::io::directory::make_private;
@@ -33,12 +34,20 @@ pub struct Registries {
     /// Try this mirror before the registry. Repeatable.
     #[arg(long, value_name = "REGISTRY=HOST[:PORT][/PATH]")]
     registry_mirror: Vec<Mirror>,
+    /// Pull images of SCOPE (a registry with an optional path, or `*`) only if cosign has signed them with this key. Repeatable.
+    #[arg(long, value_name = "SCOPE=FILE", value_parser = trusted_key)]
+    cosign_key: Vec<TrustedKey>,
+}
+
+fn trusted_key(argument: &str) -> Result<TrustedKey, String> {
+    let (scope, path) = argument.split_once('=').ok_or("expected SCOPE=FILE")?;
+    TrustedKey::new(scope, &std::fs::read(path).map_err(|error| format!("{path}: {error}"))?)
 }
 
 impl Registries {
     pub fn open_store(&self, data_dir: &Path) -> Result<PullingStore> {
         let store = PullingStore::open(&store_dir(data_dir)).context("cannot open the image store")?;
-        Ok(store.with_mirrors(self.registry_mirror.clone()))
+        Ok(store.with_mirrors(self.registry_mirror.clone()).with_trusted_keys(self.cosign_key.clone()))
     }
 }
 

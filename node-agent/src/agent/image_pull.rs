@@ -135,7 +135,11 @@ async fn find_or_pull(
                 Err(error) => {
                     let message = format!("failed to pull image \"{name}\": {error}");
                     record(true, "Failed", format!("Failed to pull image \"{name}\": {error}"));
-                    Err(NoImage { reason: "ErrImagePull", message })
+                    let is_untrusted = matches!(error, PullError::Untrusted(_));
+                    Err(NoImage {
+                        reason: if is_untrusted { "SignatureValidationFailed" } else { "ErrImagePull" },
+                        message,
+                    })
                 }
             }
         }

@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::ops::ControlFlow;
@@ -159,6 +160,7 @@ impl Importer<'_> {
             size_bytes: layer.bytes,
             origin: Origin::Imported,
             access: Access::Everyone,
+            signers: BTreeSet::new(),
         };
         self.store.insert(&id, record, &[name]).map_err(|source| self.read(source))
     }
@@ -256,6 +258,7 @@ impl Importer<'_> {
             size_bytes: sizes.sum(),
             origin: Origin::Imported,
             access: Access::Everyone,
+            signers: BTreeSet::new(),
         };
         self.store.insert(&digest::of(config), record, names).map_err(|source| self.read(source))
     }

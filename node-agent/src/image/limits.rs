@@ -33,3 +33,8 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often one layer download resumes after a broken connection.
 pub const RESUMES_MAX: usize = 10;
+
+/// Signatures of an image that are checked. Further ones are ignored.
+pub const SIGNATURES_MAX: usize = 100;
+/// Larger attachments of an image are taken for something else, such as a bill of materials.
+pub const SIGNATURE_BYTES_MAX: u64 = 256 << 10;

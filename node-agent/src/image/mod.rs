@@ -8,6 +8,7 @@ pub mod import;
 pub mod mirror;
 pub mod pull;
 pub mod reference;
+pub mod signature;
 pub mod store;
 
 mod archive;
@@ -19,6 +20,7 @@ mod limits;
 mod oci;
 mod registry;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,6 +45,8 @@ pub struct Image {
     pub size_bytes: u64,
     pub origin: Origin,
     pub access: Access,
+    /// Fingerprints of the keys whose signatures were verified.
+    pub signers: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +83,9 @@ pub enum PullError {
     /// The registry rejected the request.
     #[error("{0}")]
     Refused(String),
+    /// The image lacks a required signature.
+    #[error("{0}")]
+    Untrusted(String),
     /// The image is corrupt, too large or unsupported, or the disk failed.
     #[error("{0}")]
     Failed(String),
@@ -91,6 +98,7 @@ impl PullError {
             Self::InvalidName { reference, what } => Self::InvalidName { reference, what },
             Self::Unreachable(text) => Self::Unreachable(format!("{reference}: {text}")),
             Self::Refused(text) => Self::Refused(format!("{reference}: {text}")),
+            Self::Untrusted(text) => Self::Untrusted(format!("{reference}: {text}")),
             Self::Failed(text) => Self::Failed(format!("{reference}: {text}")),
         }
     }

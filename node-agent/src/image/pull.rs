@@ -1,6 +1,6 @@
 //! Pulls images from registries into the store. Only verified layers are kept.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -20,6 +20,7 @@ use super::mirror::Mirror;
 use super::oci::{self, Descriptor, Index, Manifest};
 use super::reference::Reference;
 use super::registry::{ManifestBytes, Registry, Session};
+use super::signature::{self, TrustedKey};
 use super::store::{ImageStore, Record};
 use super::{Access, Credential, Image, Images, Origin, Progress, PullError};
 
@@ -47,6 +48,7 @@ pub struct PullingStore {
     store: Arc<ImageStore>,
     registry: Registry,
     mirrors: Vec<Mirror>,
+    keys: Vec<TrustedKey>,
     /// Pulls in flight, shared by all pods that need the image.
     pulls: Mutex<HashMap<PullKey, Arc<Pull>>>,
     /// One lock per layer in flight, so that images that share a layer download it once. Per registry, because a
@@ -63,6 +65,7 @@ impl PullingStore {
             store,
             registry: Registry::new()?,
             mirrors: Vec::new(),
+            keys: Vec::new(),
             pulls: Mutex::default(),
             layers: Mutex::default(),
         })
@@ -72,6 +75,16 @@ impl PullingStore {
     #[must_use]
     pub fn with_mirrors(self, mirrors: Vec<Mirror>) -> Self {
         Self { mirrors, ..self }
+    }
+
+    /// Images in the scope of these keys need a signature, unless they were imported.
+    #[must_use]
+    pub fn with_trusted_keys(self, keys: Vec<TrustedKey>) -> Self {
+        Self { keys, ..self }
+    }
+
+    fn keys_for(&self, reference: &Reference) -> Vec<&TrustedKey> {
+        self.keys.iter().filter(|key| key.covers(reference)).collect()
     }
 
     async fn pull_now(
@@ -99,6 +112,10 @@ impl PullingStore {
         pull: &Arc<Pull>,
     ) -> Result<Image, PullError> {
         let (session, manifest_digest, manifest) = self.resolve_with(source, credentials).await?;
+        let signers = match &self.keys_for(reference)[..] {
+            [] => BTreeSet::new(),
+            keys => [signature::verify(&session, &manifest_digest, keys).await?].into(),
+        };
         let config_digest = manifest.config.digest.as_str();
         let config = session.document(config_digest).await?;
         let parsed = oci::parse_config(&config).map_err(PullError::Failed)?;
@@ -124,6 +141,7 @@ impl PullingStore {
             size_bytes,
             origin: Origin::Pulled,
             access: Access::of(session.credential()),
+            signers,
         };
         let (store, id, reference) = (self.store.clone(), config_digest.to_owned(), reference.clone());
         blocking(move || store.insert(&id, record, &[reference])).await
@@ -207,12 +225,12 @@ impl Images for PullingStore {
 
     async fn resolve(&self, reference: &str) -> Option<Image> {
         let reference = parse(reference).ok()?;
-        let store = self.store.clone();
+        let (store, keys) = (self.store.clone(), self.keys_for(&reference));
         let found = blocking(move || store.find(&reference)).await;
-        found.unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the image store");
-            None
-        })
+        let image = found.inspect_err(|error| tracing::error!(%error, "cannot read the image store")).ok()??;
+        // One that was pulled before the keys changed must be pulled, and so verified, again.
+        let is_signed = keys.iter().any(|key| image.signers.contains(&key.fingerprint()));
+        (keys.is_empty() || is_signed || image.origin == Origin::Imported).then_some(image)
     }
 
     async fn pull(&self, text: &str, credentials: &[Credential]) -> Result<Image, PullError> {

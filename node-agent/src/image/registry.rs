@@ -102,6 +102,11 @@ impl Session {
         Ok(ManifestBytes { digest: got, bytes })
     }
 
+    /// The index of the manifests whose subject is `digest`.
+    pub async fn referrers(&self, digest: &str) -> Result<Bytes, PullError> {
+        document(self.get(&format!("referrers/{digest}"), MANIFEST_TYPES, 0).await?).await
+    }
+
     /// Fetches and verifies a small blob.
     pub async fn document(&self, blob_digest: &str) -> Result<Bytes, PullError> {
         let bytes = document(self.blob(blob_digest, 0).await?).await?;

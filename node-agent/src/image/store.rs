@@ -96,6 +96,8 @@ pub struct Record {
     pub origin: Origin,
     #[serde(default)]
     pub access: Access,
+    #[serde(default)]
+    pub signers: BTreeSet<String>,
 }
 
 impl ImageStore {
@@ -163,6 +165,7 @@ impl ImageStore {
                 entry.origin = Origin::Imported;
             }
             entry.access.extend(record.access);
+            entry.signers.extend(record.signers);
         })?;
         let index = self.index()?;
         self.image(&index, id).ok_or_else(|| io::Error::other("the image was removed concurrently"))
@@ -296,6 +299,7 @@ impl ImageStore {
             size_bytes: record.size_bytes,
             origin: record.origin,
             access: record.access.clone(),
+            signers: record.signers.clone(),
         })
     }
 
