@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kontiki_node_agent::image::export::export;
 use kontiki_node_agent::image::import::import;
 use kontiki_node_agent::image::mirror::Mirror;
 use kontiki_node_agent::image::pull::PullingStore;
@@ -70,6 +71,8 @@ enum Action {
         #[arg(long)]
         name: Option<String>,
     },
+    /// Write an image to a tar file that `import`, `docker load` and skopeo read. Its digests change.
+    Export { name: String, path: PathBuf },
     /// List images.
     List {
         /// Output format.
@@ -101,7 +104,7 @@ fn open(data_dir: &Path) -> Result<ImageStore> {
 /// Imports `NAME=PATH`, unless an image of that name exists.
 pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
     let (name, path) = argument.split_once('=').with_context(|| format!("--image: {argument:?} is not NAME=PATH"))?;
-    let reference = Reference::parse(name).map_err(|what| anyhow::anyhow!("--image: {name:?}: {what}"))?;
+    let reference = parse(name).context("--image")?;
     let store = open(data_dir)?;
     if store.find(&reference)?.is_none() {
         import(&store, Path::new(path), Some(name)).context("--image")?;
@@ -122,6 +125,21 @@ fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Resu
     Ok(runtime.block_on(pull_with_progress(images, name, &credentials, PROGRESS_INTERVAL, report))?)
 }
 
+fn parse(name: &str) -> Result<Reference> {
+    Reference::parse(name).map_err(|what| anyhow::anyhow!("{name:?}: {what}"))
+}
+
+/// Replaces a regular file only once the export is complete. Writes directly to others, such as `/dev/stdout`.
+fn export_to(store: &ImageStore, name: &Reference, path: &Path) -> Result<()> {
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Ok(export(store, name, std::fs::File::create(path)?)?);
+    }
+    let file = tempfile::NamedTempFile::new_in(path.parent().context("not a file name")?)?;
+    export(store, name, &file)?;
+    file.persist(path)?;
+    Ok(())
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     let store = open(&arguments.data_dir)?;
     let pinned = || pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use");
@@ -134,6 +152,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             for image in import(&store, path, name.as_deref())? {
                 println!("{} {}", image.repo_tags.join(","), image.id);
             }
+        }
+        Action::Export { name, path } => {
+            export_to(&store, &parse(name)?, path).with_context(|| format!("cannot export to {}", path.display()))?;
         }
         Action::List { output } => {
             let images = store.list()?;
@@ -152,7 +173,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             }
         }
         Action::Remove { name } => {
-            let reference = Reference::parse(name).map_err(|what| anyhow::anyhow!("{name:?}: {what}"))?;
+            let reference = parse(name)?;
             anyhow::ensure!(store.remove(&reference, &pinned()?)?, "no image named {reference}");
         }
         Action::Prune { all } => {

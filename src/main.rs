@@ -69,7 +69,7 @@ enum Command {
     Token(token::Arguments),
     /// Create a kubeconfig for an administrator or a node agent.
     Kubeconfig(kubeconfig::Arguments),
-    /// Import, list and remove images of a node agent.
+    /// Pull, import, export, list and remove images of a node agent.
     Image(image::Arguments),
     /// Benchmark an etcd v3 server, alone or against another one; or the Kubernetes API, or the start of pods.
     Bench(kontiki_bench::Arguments),

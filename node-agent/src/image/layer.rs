@@ -9,7 +9,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
-mod metadata;
+pub mod metadata;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

@@ -1,9 +1,10 @@
-//! Container images: references, registry pulls, imports from files, and the store of unpacked layers.
+//! Container images: references, registry pulls, imports and exports, and the store of unpacked layers.
 //!
 //! Pods use a store through [`Images`], which tests replace. [`Origin`] exists for `imagePullPolicy: Always`: while the
 //! registry is unreachable, an imported image satisfies the policy, because no registry may ever have had it. A pulled
 //! image does not, as with any kubelet.
 
+pub mod export;
 pub mod import;
 pub mod mirror;
 pub mod pull;

@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, Gid, Mode, RawMode, Timespec, Timestamps, Uid, XattrFl
 use tar::{Entry, EntryType};
 
 pub const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
-const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
+pub const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
 /// Sets the owner before the mode, because `chown` clears set-user-id bits.
 pub fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
@@ -47,7 +47,7 @@ pub fn set_opaque(parent: &impl AsFd, name: &OsStr) -> io::Result<()> {
 
 /// Images may set file capabilities, ACLs and user attributes. Others would control the node's overlayfs
 /// (`trusted.overlay.`) or its security modules (`security.selinux`, `security.ima`).
-fn is_allowed(key: &str) -> bool {
+pub fn is_allowed(key: &str) -> bool {
     let is_own = key.starts_with("user.") && !key.starts_with("user.overlay.");
     is_own || key == "security.capability" || key.starts_with("system.posix_acl_")
 }
