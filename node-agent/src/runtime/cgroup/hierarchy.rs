@@ -19,6 +19,9 @@ pub(super) struct Mounts {
     pub(super) controllers: BTreeMap<String, PathBuf>,
     /// Named v1 hierarchies without controllers, such as systemd's.
     pub(super) named: Vec<PathBuf>,
+    /// Mount points of all v1 hierarchies.
+    pub(super) all: Vec<PathBuf>,
+    pub(super) cpuset: Option<PathBuf>,
 }
 
 impl Mounts {
@@ -46,9 +49,12 @@ impl Mounts {
     }
 
     fn add_v1(&mut self, mount_point: PathBuf, options: &str) {
+        self.all.push(mount_point.clone());
         for option in options.split(',') {
             if USED.contains(&option) {
                 self.controllers.entry(option.to_owned()).or_insert_with(|| mount_point.clone());
+            } else if option == "cpuset" {
+                self.cpuset.get_or_insert_with(|| mount_point.clone());
             } else if option.starts_with("name=") {
                 self.named.push(mount_point.clone());
             }

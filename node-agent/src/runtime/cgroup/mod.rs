@@ -36,6 +36,10 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()>;
     /// Denies processes in `path` all devices except the standard ones, such as `/dev/null`, and terminals.
     fn restrict_devices(&self, path: &Path) -> io::Result<()>;
+    /// The v1 directories in which a container finds its limits, by controller.
+    fn visible_directories(&self, _path: &Path) -> Vec<(&'static str, PathBuf)> {
+        Vec::new()
+    }
     /// Opens `path` for `CLONE_INTO_CGROUP`. `None` without a unified hierarchy.
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>>;
     /// Moves a process to `path` in all hierarchies. `tracked` if `CLONE_INTO_CGROUP` has done so in the unified one.

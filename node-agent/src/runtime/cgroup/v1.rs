@@ -112,6 +112,13 @@ impl CgroupDriver for V1 {
         self.devices.apply(path)
     }
 
+    fn visible_directories(&self, path: &Path) -> Vec<(&'static str, PathBuf)> {
+        let own = |name: &'static str| Some((name, self.mounts.controllers.get(name)?.join(path)));
+        // Containers have no cpuset of their own, but Java ignores all limits unless it finds one.
+        let cpuset = self.mounts.cpuset.clone().map(|root| ("cpuset", root));
+        ["memory", "cpu", "cpuacct", "pids"].into_iter().filter_map(own).chain(cpuset).collect()
+    }
+
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         self.mounts.unified.as_ref().map(|unified| open(&unified.join(path))).transpose()
     }
@@ -158,7 +165,8 @@ impl CgroupDriver for V1 {
     }
 
     fn remove_once(&self, path: &Path) -> io::Result<()> {
-        self.legacy.iter().chain(&self.mounts.unified).try_for_each(|root| remove_tree(&root.join(path)))
+        // OCI runtimes create cgroups in all hierarchies.
+        self.mounts.all.iter().chain(&self.mounts.unified).try_for_each(|root| remove_tree(&root.join(path)))
     }
 
     fn warnings(&self) -> Vec<String> {

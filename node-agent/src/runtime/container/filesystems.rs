@@ -18,7 +18,8 @@ use rustix::mount::{
 
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
-use super::prepare::{Devices, Prepared, PreparedMount};
+use super::prepare::{Devices, Prepared};
+use super::volumes::PreparedMount;
 use crate::runtime::sys::{MountAttributes, set_mount_attributes};
 
 const MOVE: MoveMountFlags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH.union(MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH);
@@ -61,7 +62,7 @@ pub(super) fn mount_sys(root: BorrowedFd<'_>, privileged: bool, is_unified: bool
         if privileged { NO_SUID_DEV_EXEC } else { NO_SUID_DEV_EXEC.union(MountAttrFlags::MOUNT_ATTR_RDONLY) };
     let target = real_directory(root, c"sys")?;
     attach(new_mount(c"sysfs", &[], attributes)?, &target)?;
-    // Shows the container its own cgroup as the root. Omitted on hybrid machines, which have several hierarchies.
+    // Shows the container its own cgroup as the root. The hierarchies of v1 are bind-mounted like volumes.
     if is_unified {
         let target = paths::open_in(root, c"sys/fs/cgroup", OFlags::PATH | OFlags::DIRECTORY)?;
         attach(new_mount(c"cgroup2", &[], attributes)?, target)?;

@@ -13,6 +13,7 @@ mod seccomp;
 mod streams;
 mod user;
 mod users;
+mod volumes;
 
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
@@ -88,7 +89,7 @@ fn launch_in(
     cgroup: &Path,
     pids: &PidNamespace<'_>,
 ) -> Result<Launched, StartError> {
-    let prepared = prepare(plan, pod_mounts)?;
+    let prepared = prepare(plan, pod_mounts, &driver.visible_directories(cgroup))?;
     let (ends, ours) = open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid))
         .map_err(|error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error))?;
     let tracker =

@@ -17,8 +17,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
-use super::prepare::tmpfs;
 use super::users::UserNamespace;
+use super::volumes::tmpfs;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
 

@@ -1,0 +1,218 @@
+//! Turns the volumes of a plan into detached mounts. Runs in the shim.
+
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
+    fsmount, fsopen, move_mount, open_tree,
+};
+
+use super::overlay;
+use super::paths::{self, Target, open_directory};
+use super::pod_mounts::PodMounts;
+use super::prepare::{mapped, target};
+use crate::io::confined::open_confined;
+use crate::runtime::error::{Stage, StartError};
+use crate::runtime::plan::{ContainerPlan, Mount, MountSource, Propagation, TmpfsPlan};
+use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
+
+/// A detached mount and its destination.
+#[derive(Debug)]
+pub(super) struct PreparedMount {
+    pub(super) tree: OwnedFd,
+    pub(super) target: Target,
+    pub(super) is_directory: bool,
+}
+
+pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMount>, StartError> {
+    let mut prepared = Vec::new();
+    for (index, mount) in plan.mounts.iter().enumerate() {
+        let target = target(&mount.destination)?;
+        if target.is_root() {
+            return Err(StartError::new(Stage::Plan, "a volume cannot be mounted on /"));
+        }
+        let scratch = plan.scratch_dir.join(&plan.id).join(format!("volume-{index}"));
+        let tree = check_propagation(mount, plan.privileged)
+            .and_then(|()| source_tree(&mount.source, &scratch, pod_mounts, plan.privileged))
+            .and_then(|tree| set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged))
+            .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
+        prepared.push(prepared_mount(tree, target)?);
+    }
+    if let Some(log) = &plan.termination_log {
+        let tree = make_termination_log(&log.host_path)
+            .and_then(|()| clone_tree(&log.host_path))
+            .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
+            .and_then(|tree| set_volume_attributes(tree, false, Propagation::Private, plan.privileged))
+            .map_err(|error| {
+                StartError::io(Stage::Mount, format!("cannot mount {}", log.host_path.display()), &error)
+            })?;
+        prepared.push(prepared_mount(tree, target(&log.container_path)?)?);
+    }
+    // Parents before children, or the parent would hide them.
+    let mut with_depth: Vec<_> = prepared.into_iter().map(|mount| (mount.target.depth(), mount)).collect();
+    with_depth.sort_by_key(|(depth, _)| *depth);
+    Ok(with_depth.into_iter().map(|(_, mount)| mount).collect())
+}
+
+/// The container's own v1 cgroups in `/sys/fs/cgroup`, read-only. Language runtimes size their heaps and pools by them.
+pub(super) fn cgroup_mounts(directories: &[(&str, PathBuf)]) -> io::Result<Vec<PreparedMount>> {
+    if directories.is_empty() {
+        return Ok(Vec::new());
+    }
+    let read_only = |tree, name: &str| -> io::Result<PreparedMount> {
+        let target = Target::parse(&Path::new("/sys/fs/cgroup").join(name)).expect("invariant: the path is absolute");
+        Ok(PreparedMount {
+            tree: set_volume_attributes(tree, true, Propagation::Private, false)?,
+            target,
+            is_directory: true,
+        })
+    };
+    let parent = tmpfs(&TmpfsPlan { size: None, mode: 0o755 }, false)?;
+    directories.iter().try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
+    let each = directories.iter().map(|(name, directory)| {
+        // Overrides the shim's umask.
+        rustix::fs::chmod(directory, Mode::from_raw_mode(0o555))?;
+        read_only(clone_tree(directory)?, name)
+    });
+    [read_only(parent, "")].into_iter().chain(each).collect()
+}
+
+/// A storage driver whose mounts do not reach the node would leave pods writing to the empty mount point.
+fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
+    if mount.propagation != Propagation::Bidirectional {
+        return Ok(());
+    }
+    let (MountSource::Bind(path) | MountSource::BindBelow { root: path, .. }, true) = (&mount.source, privileged)
+    else {
+        return Err(io::Error::other(
+            "Bidirectional propagation needs a privileged container and a directory of the node",
+        ));
+    };
+    let id = format!("{} ", rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id);
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+    if mounts.lines().any(|line| line.starts_with(&id) && line.contains(" shared:")) {
+        return Ok(());
+    }
+    Err(io::Error::other("it is not on a shared mount: run `mount --make-rshared /` on the node"))
+}
+
+fn prepared_mount(tree: OwnedFd, target: Target) -> Result<PreparedMount, StartError> {
+    let is_directory = paths::is_directory(&tree)
+        .map_err(|error| StartError::io(Stage::Mount, "cannot read the type of a volume", &io::Error::from(error)))?;
+    Ok(PreparedMount { tree, target, is_directory })
+}
+
+fn describe_mount(mount: &Mount) -> String {
+    let source = match &mount.source {
+        MountSource::Bind(path) => path.display().to_string(),
+        MountSource::BindBelow { root, sub_path } => root.join(sub_path).display().to_string(),
+        MountSource::Tmpfs(_) => "tmpfs".to_owned(),
+        MountSource::SandboxTmpfs { name, .. } => name.clone(),
+        MountSource::Image { .. } => "an image".to_owned(),
+    };
+    format!("cannot mount {source} on {}", mount.destination.display())
+}
+
+fn source_tree(source: &MountSource, scratch: &Path, pod_mounts: &PodMounts, privileged: bool) -> io::Result<OwnedFd> {
+    let tree = match source {
+        MountSource::Image { layers, sub_path } => return image_tree(layers, sub_path.as_deref(), scratch, pod_mounts),
+        MountSource::Bind(path) => clone_tree(path),
+        MountSource::BindBelow { root, sub_path } => clone_below(root, sub_path),
+        MountSource::Tmpfs(plan) => tmpfs(plan, privileged),
+        MountSource::SandboxTmpfs { name, sub_path } => pod_mounts.within(|| match sub_path {
+            None => clone_tree(PodMounts::volume(name)),
+            Some(sub_path) => clone_below(PodMounts::volume(name).as_ref(), sub_path),
+        })?,
+    };
+    mapped(tree?, pod_mounts.users.as_ref())
+}
+
+/// Mounted like a container's root, which works for a single layer and maps the pod's users.
+fn image_tree(
+    layers: &[PathBuf],
+    sub_path: Option<&Path>,
+    scratch: &Path,
+    pod_mounts: &PodMounts,
+) -> io::Result<OwnedFd> {
+    let tree = overlay::mount_writable(layers, scratch, &pod_mounts.node, pod_mounts.users.as_ref())?;
+    // A missing `sub_path` is an error, not a new directory.
+    set_mount_attributes(tree.as_fd(), MountAttributes { set: libc::MOUNT_ATTR_RDONLY, ..MountAttributes::default() })?;
+    let Some(sub_path) = sub_path else { return Ok(tree) };
+    // Only an attached mount can be cloned.
+    unshare_mounts_of_thread()?;
+    let attached = move_mount(&tree, c"", CWD, scratch, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
+    let part = attached.map_err(io::Error::from).and_then(|()| clone_below(scratch, sub_path));
+    pod_mounts.node.enter()?;
+    part
+}
+
+const CLONE: OpenTreeFlags =
+    OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC).union(OpenTreeFlags::AT_RECURSIVE);
+
+/// A detached recursive clone of the mounts at `path`.
+pub(super) fn clone_tree(path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+    Ok(open_tree(CWD, path, CLONE)?)
+}
+
+/// A detached clone of `sub_path`, resolved beneath `root`. A pod that writes to the volume could otherwise mount any
+/// path of the node by planting a symlink (CVE-2017-1002101), or by swapping one in after a check (CVE-2021-25741).
+fn clone_below(root: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
+    let root = open_directory(root)?;
+    let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let found = match open_confined(&root, sub_path, OFlags::PATH, how) {
+        Err(rustix::io::Errno::NOENT) => {
+            let wanted = Target::parse(&Path::new("/").join(sub_path)).ok_or(rustix::io::Errno::INVAL)?;
+            paths::make_directory_like(root.as_fd(), &wanted)?
+        }
+        result => result?,
+    };
+    Ok(open_tree(&found, c"", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?)
+}
+
+pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
+    let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    if let Some(size) = plan.size {
+        fsconfig_set_string(&context, "size", size.to_string())?;
+    }
+    fsconfig_set_string(&context, "mode", format!("{:o}", plan.mode))?;
+    fsconfig_create(&context)?;
+    let mut flags = MountAttrFlags::MOUNT_ATTR_NOSUID;
+    if !privileged {
+        flags |= MountAttrFlags::MOUNT_ATTR_NODEV;
+    }
+    Ok(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
+}
+
+/// Sets the attributes of a volume. `nodev`, as on the root, keeps a container with `CAP_MKNOD` from opening devices
+/// that it creates, even without device rules in the cgroup. `nosuid` ignores set-user-id programs that others placed
+/// on the volume.
+fn set_volume_attributes(
+    tree: OwnedFd,
+    read_only: bool,
+    propagation: Propagation,
+    privileged: bool,
+) -> io::Result<OwnedFd> {
+    let propagation = match propagation {
+        Propagation::Private => libc::MS_PRIVATE,
+        Propagation::HostToContainer => libc::MS_SLAVE,
+        Propagation::Bidirectional => libc::MS_SHARED,
+    };
+    let set = if privileged { 0 } else { libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID };
+    let recursive = MountAttributes { set, propagation, recursive: true };
+    set_mount_attributes(tree.as_fd(), recursive)?;
+    if read_only {
+        set_mount_attributes(tree.as_fd(), MountAttributes { recursive: true, ..MountAttributes::READ_ONLY })?;
+    }
+    Ok(tree)
+}
+
+fn make_termination_log(path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::PermissionsExt as _;
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent)?;
+    }
+    std::fs::File::create(path)?.set_permissions(std::fs::Permissions::from_mode(0o666))
+}
