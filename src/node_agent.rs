@@ -39,6 +39,9 @@ pub struct Arguments {
     /// Directory for container logs, in `pods` and `containers` [default: /var/log, or inside a custom --data-dir].
     #[arg(long, value_name = "DIR")]
     log_dir: Option<PathBuf>,
+    /// Directory for CSI drivers and seccomp profiles [default: /var/lib/kubelet, or inside a custom --data-dir].
+    #[arg(long, value_name = "DIR")]
+    kubelet_dir: Option<PathBuf>,
     /// Directory for sockets and journals of running pods; must be on a tmpfs.
     #[arg(long, default_value = "/run/kontiki/node-agent")]
     run_dir: PathBuf,
@@ -182,9 +185,12 @@ impl Arguments {
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
         // Other data directories are for several agents on one machine.
-        let usual_log_dir = (self.data_dir.as_os_str() == DATA_DIR).then(|| "/var/log".into());
-        config.log_dir =
-            self.log_dir.as_ref().map(std::path::absolute).transpose().context("--log-dir")?.or(usual_log_dir);
+        let or_usual = |given: &Option<PathBuf>, usual: &str| {
+            let usual = (self.data_dir.as_os_str() == DATA_DIR).then(|| usual.into());
+            given.clone().or(usual).map(std::path::absolute).transpose()
+        };
+        config.log_dir = or_usual(&self.log_dir, "/var/log").context("--log-dir")?;
+        config.kubelet_dir = or_usual(&self.kubelet_dir, "/var/lib/kubelet").context("--kubelet-dir")?;
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.manifest_dir.clone_from(&self.pod_manifest_path);
         config.network = self.network;

@@ -55,6 +55,8 @@ pub struct AgentConfig {
     pub status_interval: Duration,
     /// Such as `/var/log`. `None` keeps container logs in the data directory.
     pub log_dir: Option<PathBuf>,
+    /// Such as `/var/lib/kubelet`. `None` is `kubelet` in the data directory.
+    pub kubelet_dir: Option<PathBuf>,
     /// How long pods get to stop when the machine shuts down. Zero leaves them to the init system.
     pub shutdown_grace: Duration,
     /// The manifests of static pods.
@@ -103,6 +105,7 @@ impl AgentConfig {
             lease_duration: Duration::from_secs(4),
             status_interval: Duration::from_secs(300),
             log_dir: None,
+            kubelet_dir: None,
             shutdown_grace: Duration::ZERO,
             manifest_dir: None,
             shim_command: None,
@@ -112,10 +115,8 @@ impl AgentConfig {
 
     pub fn files(&self) -> Files {
         let files = Files::new(self.data_dir.clone(), self.run_dir.clone());
-        match &self.log_dir {
-            Some(dir) => files.with_logs_in(dir),
-            None => files,
-        }
+        let files = self.log_dir.as_deref().into_iter().fold(files, Files::with_logs_in);
+        self.kubelet_dir.as_deref().into_iter().fold(files, Files::with_kubelet_dir)
     }
 }
 

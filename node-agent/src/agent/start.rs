@@ -114,7 +114,8 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     };
     let services = services::variables(services.iter().map(|service| &**service), &namespace, links);
     let user = image_user(context, spec, container, image).await?;
-    let privileges = security::resolve(pod, container, &user).map_err(|error| config(error.to_string()))?;
+    let privileges = security::resolve(pod, container, &user, |name| context.files.seccomp_profile(name))
+        .map_err(|error| config(error.to_string()))?;
     let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
     let facts = context.facts(&start.ips);
     let inputs = Inputs {
@@ -230,7 +231,7 @@ fn assemble(
         cwd: if cwd.is_empty() { PathBuf::from("/") } else { cwd.into() },
         user: privileges.user.clone(),
         capabilities: privileges.capabilities,
-        seccomp: privileges.seccomp,
+        seccomp: privileges.seccomp.clone(),
         packet_sockets: privileges.packet_sockets,
         no_new_privileges: privileges.no_new_privileges,
         privileged: privileges.privileged,

@@ -4,6 +4,7 @@
 //! - `<data>/volumes/<name>/`: persistent volumes of the built-in provisioner.
 //! - `<run>/volumes/<uid>/`: volumes that must not reach a disk, such as Secrets.
 //! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs, unless they are in `/var/log/pods`.
+//! - `<data>/kubelet/`: seccomp profiles, sockets and mounts of CSI drivers, unless they are in `/var/lib/kubelet`.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
@@ -19,6 +20,7 @@ use super::log_links::LogLinks;
 pub struct Files {
     data_dir: PathBuf,
     run_dir: PathBuf,
+    kubelet_dir: PathBuf,
     logs: PathBuf,
     /// Where log collectors look.
     log_links: Option<LogLinks>,
@@ -26,13 +28,31 @@ pub struct Files {
 
 impl Files {
     pub fn new(data_dir: PathBuf, run_dir: PathBuf) -> Self {
-        Self { logs: data_dir.join("logs"), log_links: None, data_dir, run_dir }
+        Self { kubelet_dir: data_dir.join("kubelet"), logs: data_dir.join("logs"), log_links: None, data_dir, run_dir }
     }
 
     /// Lays out the logs as a kubelet does in `/var/log`.
     #[must_use]
     pub fn with_logs_in(self, dir: &Path) -> Self {
         Self { logs: dir.join("pods"), log_links: Some(LogLinks::new(dir)), ..self }
+    }
+
+    #[must_use]
+    pub fn with_kubelet_dir(self, dir: &Path) -> Self {
+        Self { kubelet_dir: dir.to_owned(), ..self }
+    }
+
+    /// Shared with other programs, which expect a kubelet's layout.
+    pub fn kubelet_dir(&self) -> &Path {
+        &self.kubelet_dir
+    }
+
+    /// Reads a profile by its name in a pod. The error starts with the path.
+    pub fn seccomp_profile(&self, name: &str) -> Result<String, String> {
+        let path = self.kubelet_dir.join("seccomp").join(name);
+        let is_inside = !name.starts_with('/') && !name.split('/').any(|part| part == "..");
+        let text = if is_inside { std::fs::read_to_string(&path) } else { Err(io::ErrorKind::InvalidFilename.into()) };
+        text.map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// Creates the top-level directories with mode 0700. Pods and images can contain set-user-id programs, which local

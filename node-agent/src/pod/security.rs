@@ -45,7 +45,7 @@ pub enum SecurityError {
     Groups(usize),
     #[error("unknown capability {0:?}")]
     Capability(String),
-    #[error("seccomp profile {0} is not supported on this node")]
+    #[error("cannot load seccomp profile {0}")]
     Seccomp(String),
     #[error("securityContext.procMount: Unmasked requires hostUsers: false")]
     Unmasked,
@@ -58,7 +58,12 @@ pub fn requested_uid(spec: &PodSpec, container: &Container) -> Option<i64> {
 }
 
 /// `image_user` is the image's entry for [`requested_uid`] or, without one, for its `USER`.
-pub fn resolve(pod: &Pod, container: &Container, image_user: &ImageUser) -> Result<Privileges, SecurityError> {
+pub fn resolve(
+    pod: &Pod,
+    container: &Container,
+    image_user: &ImageUser,
+    read_profile: impl Fn(&str) -> Result<String, String>,
+) -> Result<Privileges, SecurityError> {
     let (pod_default, own_default) = (PodSecurityContext::default(), SecurityContext::default());
     let spec = spec_of(pod);
     let shared = spec.security_context.as_ref().unwrap_or(&pod_default);
@@ -76,11 +81,12 @@ pub fn resolve(pod: &Pod, container: &Container, image_user: &ImageUser) -> Resu
     let privileged = own.privileged == Some(true);
     let capabilities = if privileged { CapabilitySet::all() } else { capabilities(own)? };
     let profile = own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref());
-    let seccomp = match profile.map(|profile| profile.type_.as_str()) {
+    let seccomp = match profile.map(|profile| (profile.type_.as_str(), &profile.localhost_profile)) {
         _ if privileged => Seccomp::Unconfined,
-        None | Some("RuntimeDefault") => Seccomp::RuntimeDefault,
-        Some("Unconfined") => Seccomp::Unconfined,
-        Some(other) => return Err(SecurityError::Seccomp(other.to_owned())),
+        None | Some(("RuntimeDefault", _)) => Seccomp::RuntimeDefault,
+        Some(("Unconfined", _)) => Seccomp::Unconfined,
+        Some(("Localhost", Some(name))) => Seccomp::Custom(read_profile(name).map_err(SecurityError::Seccomp)?),
+        Some((other, _)) => return Err(SecurityError::Seccomp(format!("of type {other}"))),
     };
     Ok(Privileges {
         user,
@@ -247,6 +253,6 @@ mod tests {
         );
         assert_eq!(privileged.seccomp, Seccomp::Unconfined);
         let localhost = json!({"seccompProfile": {"type": "Localhost", "localhostProfile": "x.json"}});
-        assert_eq!(check(localhost, json!({}), ImageUser::default()), Err(SecurityError::Seccomp("Localhost".into())));
+        assert_eq!(check(localhost, json!({}), ImageUser::default()), Err(SecurityError::Seccomp("x.json".into())));
     }
 }

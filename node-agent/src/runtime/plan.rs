@@ -204,11 +204,13 @@ pub struct UserPlan {
     pub groups: Vec<u32>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
     #[default]
     RuntimeDefault,
     Unconfined,
+    /// JSON as in `linux.seccomp` of an OCI runtime configuration.
+    Custom(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

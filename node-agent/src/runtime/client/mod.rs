@@ -23,8 +23,8 @@ use super::journal::{pods_dir, state_dir};
 use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
-use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
-use super::protocol::{Answer, Call, SHARES_PIDS};
+use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
+use super::protocol::{Answer, Call, HAS_PROFILES, SHARES_PIDS};
 use crate::io::removal::remove_tree;
 use crate::pod_network::Networks;
 use connection::{CallError, Connection};
@@ -181,6 +181,10 @@ impl Runtime {
         let pod = self.inner.pod(pod_uid).map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
         if plan.pid_namespace_of.is_some() && pod.shim_version < SHARES_PIDS {
             let reason = "the pod was started by an older version of the agent, which supports no ephemeral containers";
+            return Err(StartError::new(Stage::Plan, reason));
+        }
+        if matches!(plan.seccomp, Seccomp::Custom(_)) && pod.shim_version < HAS_PROFILES {
+            let reason = "the pod was started by an older version of the agent, which supports no Localhost profiles";
             return Err(StartError::new(Stage::Plan, reason));
         }
         let scratch = plan.scratch_dir.join(&plan.id);

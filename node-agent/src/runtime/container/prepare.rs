@@ -107,11 +107,7 @@ pub(super) fn prepare_process(
         argv: strings(argv)?,
         env: strings(env)?,
         groups: groups(plan),
-        seccomp: if plan.privileged {
-            None
-        } else {
-            seccomp::program(plan.seccomp, plan.capabilities, plan.packet_sockets)
-        },
+        seccomp: seccomp::program(plan).map_err(|why| StartError::new(Stage::Plan, why))?,
     })
 }
 

@@ -24,7 +24,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSecurityContext", "seLinuxOptions", NO_SELINUX),
     ("SecurityContext", "appArmorProfile", "profiles are not applied"),
     ("SecurityContext", "seLinuxOptions", NO_SELINUX),
-    ("SeccompProfile", "localhostProfile", "profiles of the node are not read, and the container does not start"),
     ("EnvVarSource", "fileKeyRef", "the variable is empty"),
     ("VolumeMount", "bindMountOptions", "volumes are always mounted with nodev and nosuid"),
     ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),

@@ -5,11 +5,12 @@
 //! whose numbers would bypass the list, kill the process. The program is a binary search over ranges of system calls
 //! with equal actions, which executes seven or eight comparisons per call.
 
+mod custom;
 mod syscalls;
 
+use self::syscalls::{ALLOWED, CLONE, CLONE3, DENIED, FOR_CAPABILITY, IOCTL, PERSONALITY, SOCKET};
 use crate::runtime::capability::CapabilitySet;
-use crate::runtime::plan::Seccomp;
-use syscalls::{ALLOWED, CLONE, CLONE3, DENIED, FOR_CAPABILITY, IOCTL, PERSONALITY, SOCKET};
+use crate::runtime::plan::{ContainerPlan, Seccomp};
 
 /// What the filter does with a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,16 +40,20 @@ const USUAL_AND_PACKET_SOCKETS: &[i32] =
 /// `AF_VSOCK` reaches the hypervisor, `AF_ALG` the kernel's crypto API (CVE-2026-31431).
 const DANGEROUS_SOCKETS: &[i32] = &[libc::AF_ALG, libc::AF_VSOCK];
 
-/// Compiles the filter for a container with these capabilities. `None` if it runs unconfined.
-pub(super) fn program(
-    profile: Seccomp,
-    capabilities: CapabilitySet,
-    packet_sockets: bool,
-) -> Option<Vec<libc::sock_filter>> {
-    match profile {
-        Seccomp::Unconfined => None,
-        Seccomp::RuntimeDefault => Some(assemble(&ranges(&actions(capabilities, packet_sockets)))),
+/// Compiles the container's filter. `None` if it runs unconfined.
+pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filter>>, String> {
+    match &plan.seccomp {
+        _ if plan.privileged => Ok(None),
+        Seccomp::Unconfined => Ok(None),
+        Seccomp::RuntimeDefault => Ok(Some(default_program(plan.capabilities, plan.packet_sockets))),
+        Seccomp::Custom(json) => {
+            custom::compile(json).map(Some).map_err(|why| format!("invalid seccomp profile: {why}"))
+        }
     }
+}
+
+fn default_program(capabilities: CapabilitySet, packet_sockets: bool) -> Vec<libc::sock_filter> {
+    [check_architecture(), search(&ranges(&actions(capabilities, packet_sockets)))].concat()
 }
 
 /// The action for each system call, indexed by number.
@@ -123,17 +128,16 @@ fn instruction(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-fn assemble(ranges: &[(u32, Action)]) -> Vec<libc::sock_filter> {
-    let mut program = vec![
+/// The start of every program. Leaves the number of the system call loaded.
+fn check_architecture() -> Vec<libc::sock_filter> {
+    vec![
         instruction(LOAD, ARCHITECTURE, 0, 0),
         instruction(JUMP_EQUAL, AUDIT_ARCH, 1, 0),
         instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0),
         instruction(LOAD, NUMBER, 0, 0),
         instruction(JUMP_AT_LEAST, X32_BIT, 0, 1),
         instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0),
-    ];
-    program.extend(search(ranges));
-    program
+    ]
 }
 
 /// A binary search over `ranges`. Conditional jumps span at most 255 instructions, so the upper half is reached by an

@@ -1,0 +1,185 @@
+//! Compiles a seccomp profile in the format of the OCI runtime specification.
+//!
+//! As with the default profile, a system call of another architecture kills the process.
+
+use std::collections::BTreeMap;
+
+use ::syscalls::Sysno;
+use libc::sock_filter;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{FIRST_ARGUMENT, JUMP, JUMP_AT_LEAST, JUMP_EQUAL, LOAD, RETURN, check_architecture, instruction};
+
+const JUMP_ABOVE: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
+const AND: u16 = (libc::BPF_ALU | libc::BPF_AND | libc::BPF_K) as u16;
+const ARGUMENTS: u32 = 6;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Profile {
+    default_action: String,
+    default_errno_ret: Option<u16>,
+    flags: Option<Vec<String>>,
+    syscalls: Option<Vec<Rule>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Rule {
+    names: Vec<String>,
+    action: String,
+    errno_ret: Option<u16>,
+    args: Option<Vec<Condition>>,
+    /// Docker's extensions. Ignoring them would allow more than the author meant to.
+    includes: Option<BTreeMap<String, Value>>,
+    excludes: Option<BTreeMap<String, Value>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Condition {
+    index: u32,
+    op: String,
+    #[serde(default)]
+    value: u64,
+    #[serde(default)]
+    value_two: u64,
+}
+
+pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
+    let profile: Profile = serde_json::from_str(json).map_err(|error| error.to_string())?;
+    if let Some(flag) = profile.flags.iter().flatten().find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC") {
+        return Err(format!("flags: {flag} is not supported"));
+    }
+    let otherwise = verdict(&profile.default_action, profile.default_errno_ret)?;
+    let mut calls: BTreeMap<u32, Vec<sock_filter>> = BTreeMap::new();
+    for rule in profile.syscalls.iter().flatten() {
+        let code = rule.compile()?;
+        // Profiles also name the calls of other architectures.
+        for call in rule.names.iter().filter_map(|name| name.parse::<Sysno>().ok()) {
+            calls.entry(call.id().cast_unsigned()).or_default().extend(&code);
+        }
+    }
+    let mut program = check_architecture();
+    let newest = calls.keys().next_back().copied();
+    for (number, code) in calls {
+        program.extend([instruction(JUMP_EQUAL, number, 1, 0), skip(code.len() + 1)]);
+        program.extend(code.into_iter().chain([otherwise]));
+    }
+    // As in runc: libc has a fallback for calls that are newer than the profile, but only uses it after ENOSYS.
+    if let Some(newest) = newest.filter(|_| profile.default_action == "SCMP_ACT_ERRNO") {
+        program.extend([instruction(JUMP_ABOVE, newest, 0, 1), verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?]);
+    }
+    program.push(otherwise);
+    if program.len() > libc::BPF_MAXINSNS as usize {
+        return Err("too many rules for the kernel".to_owned());
+    }
+    Ok(program)
+}
+
+impl Rule {
+    /// Returns the rule's verdict, or falls through.
+    fn compile(&self) -> Result<Vec<sock_filter>, String> {
+        if self.includes.iter().chain(&self.excludes).any(|conditions| !conditions.is_empty()) {
+            return Err("includes and excludes are not supported".to_owned());
+        }
+        let verdict = verdict(&self.action, self.errno_ret)?;
+        let conditions = self.args.as_deref().unwrap_or_default();
+        // As in runc, conditions are alternatives if two of them are on the same argument.
+        if (0..ARGUMENTS).any(|index| conditions.iter().filter(|each| each.index == index).count() > 1) {
+            let each = conditions.iter().map(|condition| condition.guard(vec![verdict]));
+            return Ok(each.collect::<Result<Vec<_>, _>>()?.concat());
+        }
+        conditions.iter().try_fold(vec![verdict], |code, condition| condition.guard(code))
+    }
+}
+
+impl Condition {
+    /// Runs `code` only if the condition holds. BPF compares the two halves of an argument separately.
+    fn guard(&self, code: Vec<sock_filter>) -> Result<Vec<sock_filter>, String> {
+        if self.index >= ARGUMENTS {
+            return Err(format!("system calls have no argument {}", self.index));
+        }
+        let (jump, is_negated) = match self.op.as_str() {
+            "SCMP_CMP_EQ" | "SCMP_CMP_MASKED_EQ" => (JUMP_EQUAL, false),
+            "SCMP_CMP_NE" => (JUMP_EQUAL, true),
+            "SCMP_CMP_GT" => (JUMP_ABOVE, false),
+            "SCMP_CMP_LE" => (JUMP_ABOVE, true),
+            "SCMP_CMP_GE" => (JUMP_AT_LEAST, false),
+            "SCMP_CMP_LT" => (JUMP_AT_LEAST, true),
+            other => return Err(format!("unknown operator {other}")),
+        };
+        let is_masked = self.op == "SCMP_CMP_MASKED_EQ";
+        let (mask, value) = if is_masked { (self.value, self.value_two & self.value) } else { (u64::MAX, self.value) };
+        let (high, offset) = (|number: u64| (number >> 32) as u32, FIRST_ARGUMENT + 8 * self.index);
+        // Distances from the last comparison: 0 skips the code, 1 runs it.
+        let (yes, no) = if is_negated { (0, 1) } else { (1, 0) };
+        let above = if jump == JUMP_EQUAL { no } else { yes };
+        let test = [
+            instruction(LOAD, offset + 4, 0, 0),
+            instruction(AND, high(mask), 0, 0),
+            instruction(JUMP_ABOVE, high(value), 4 + above, 0),
+            instruction(JUMP_EQUAL, high(value), 0, 3 + no),
+            instruction(LOAD, offset, 0, 0),
+            instruction(AND, mask as u32, 0, 0),
+            instruction(jump, value as u32, yes, no),
+            skip(code.len()),
+        ];
+        Ok([&test[..], &code].concat())
+    }
+}
+
+fn skip(instructions: usize) -> sock_filter {
+    instruction(JUMP, instructions as u32, 0, 0)
+}
+
+fn verdict(action: &str, errno: Option<u16>) -> Result<sock_filter, String> {
+    let errno = errno.map_or(libc::EPERM.cast_unsigned(), u32::from);
+    let value = match action {
+        "SCMP_ACT_ALLOW" => libc::SECCOMP_RET_ALLOW,
+        "SCMP_ACT_LOG" => libc::SECCOMP_RET_LOG,
+        "SCMP_ACT_ERRNO" => libc::SECCOMP_RET_ERRNO | errno,
+        "SCMP_ACT_TRACE" => libc::SECCOMP_RET_TRACE | errno,
+        "SCMP_ACT_TRAP" => libc::SECCOMP_RET_TRAP,
+        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => libc::SECCOMP_RET_KILL_THREAD,
+        "SCMP_ACT_KILL_PROCESS" => libc::SECCOMP_RET_KILL_PROCESS,
+        other => return Err(format!("action {other} is not supported")),
+    };
+    Ok(instruction(RETURN, value, 0, 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::SeekFrom;
+    use serde_json::json;
+
+    use super::*;
+
+    const PIVOT: u64 = 5 << 32 | 5;
+
+    /// Marks the offsets around `PIVOT` to which the kernel refuses to seek under these conditions.
+    fn denied(conditions: &[(&str, u64)]) -> String {
+        let condition = |(op, value): &(&str, u64)| json!({"index": 1, "op": format!("SCMP_CMP_{op}"), "value": value, "valueTwo": 9});
+        let args = Vec::from_iter(conditions.iter().map(condition));
+        let rule = json!({"names": ["lseek", "_llseek"], "action": "SCMP_ACT_ERRNO", "args": args});
+        let program = compile(&json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]}).to_string()).unwrap();
+        let filtered = move || {
+            let file = std::fs::File::open("/dev/null").unwrap();
+            rustix::thread::set_no_new_privs(true).unwrap();
+            crate::runtime::sys::load_seccomp(&program).unwrap();
+            let mark = |offset| if rustix::fs::seek(&file, SeekFrom::Start(offset)).is_err() { 'x' } else { '-' };
+            String::from_iter([9, PIVOT - 1, PIVOT, PIVOT + 1, 6 << 32].map(mark))
+        };
+        std::thread::spawn(filtered).join().unwrap()
+    }
+
+    #[test]
+    fn conditions_compare_all_64_bits() {
+        let each = ["EQ", "NE", "GT", "GE", "LT", "LE"].map(|op| denied(&[(op, PIVOT)]));
+        assert_eq!(each, ["--x--", "xx-xx", "---xx", "--xxx", "xx---", "xxx--"]);
+        assert_eq!(denied(&[("MASKED_EQ", 1)]), "x-x--");
+        assert_eq!(denied(&[("EQ", 9), ("GT", PIVOT)]), "x--xx");
+        assert_eq!(denied(&[]), "xxxxx");
+    }
+}
