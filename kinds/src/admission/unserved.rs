@@ -12,7 +12,6 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
     ("flowcontrol.apiserver.k8s.io", "flowschemas", "requests are limited by fixed levels"),
     ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations", "requests are limited by fixed levels"),
     ("networking.k8s.io", "servicecidrs", "the range of Service addresses is fixed"),
-    ("node.k8s.io", "runtimeclasses", "its handler is ignored"),
     ("resource.k8s.io", "resourceclaims", "no device is allocated to it"),
     ("resource.k8s.io", "resourceclaimtemplates", "no claim is created from it"),
     ("storage.k8s.io", "csidrivers", "volumes of CSI drivers are not mounted"),

@@ -153,6 +153,8 @@ pub trait PodApi: Send + Sync {
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure>;
     async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure>;
+    /// The handler of a RuntimeClass.
+    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure>;
     /// Whether the pod still exists and is not being deleted.
     async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure>;
     /// Requests a token for the pod's service account, bound to the pod. Returns it with its expiry.

@@ -20,6 +20,7 @@ pub mod pod_table;
 mod pods;
 mod policies;
 mod probes;
+mod sandbox;
 pub mod services;
 mod start;
 mod static_pods;

@@ -1,4 +1,4 @@
-//! Starts containers: builds the runtime's plans for sandboxes and containers from pod specs.
+//! Starts containers: builds the runtime's plans from pod specs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,13 +20,12 @@ use crate::pod::resources::{self, Amounts};
 use crate::pod::security::{self, ImageUser, Privileges};
 use crate::pod::{argv, name_resolution, spec_of, volume};
 use crate::runtime::plan::{
-    ContainerPlan, LogLimits, Mount, MountSource, NetworkMode, Propagation, SandboxPlan, TerminationLog, TmpfsPlan,
-    default_masked_paths, default_read_only_paths,
+    ContainerPlan, LogLimits, Mount, MountSource, Propagation, TerminationLog, default_masked_paths,
+    default_read_only_paths,
 };
 use crate::services::objects::cluster_dns;
 
 const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
-const MEMORY_VOLUME_MODE: u32 = 0o777;
 
 /// A request to start a container.
 pub struct Start {
@@ -40,41 +39,6 @@ pub struct Start {
     pub image: Image,
     /// Addresses of the sandbox.
     pub ips: Vec<String>,
-}
-
-pub fn sandbox_plan(context: &Context, pod: &Pod) -> SandboxPlan {
-    let spec = spec_of(pod);
-    let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
-    let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
-        let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
-        let size =
-            source.size_limit.as_ref().and_then(|size| u64::try_from(crate::pod::quantity::units(&size.0)?).ok());
-        Some((volume.name.clone(), TmpfsPlan { size, mode: MEMORY_VOLUME_MODE }))
-    });
-    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
-    // containerd's defaults, which let unprivileged processes ping and listen on port 80.
-    let defaults = [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
-    let defaults = defaults
-        .into_iter()
-        .filter(|_| spec.host_network != Some(true))
-        .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    SandboxPlan {
-        pod_uid: pod.uid().unwrap_or_default(),
-        hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
-        network: if spec.host_network == Some(true) { NetworkMode::Host } else { NetworkMode::Pod },
-        host_ipc: spec.host_ipc == Some(true),
-        share_pids: spec.share_process_namespace == Some(true),
-        lease_period: None,
-        user_namespace: spec.host_users == Some(false),
-        qos: resources::qos_class(spec),
-        limits: resources::pod_limits(spec),
-        shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
-        tmpfs: memory_volumes.collect(),
-        sysctls: defaults.chain(sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))).collect(),
-        annotations: Default::default(),
-        namespace,
-        name,
-    }
 }
 
 /// Starts the container and returns the result as the machine's next input.

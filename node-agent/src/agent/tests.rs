@@ -99,6 +99,10 @@ impl PodApi for Fakes {
         Ok(self.volumes.lock().get(name).cloned())
     }
 
+    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
+        Ok(class.to_owned())
+    }
+
     async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
         Ok(("token".to_owned(), None))
     }

@@ -16,7 +16,6 @@ use kube::ResourceExt as _;
 use tokio::sync::{mpsc, watch};
 
 use super::api_backoff::retry;
-use super::blocking;
 use super::context::Context;
 use super::eviction::Stopped;
 use super::hooks::Hooks;
@@ -25,6 +24,7 @@ use super::probes::Probes;
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
 use super::volumes::{self, Tokens};
+use super::{blocking, sandbox};
 use crate::eviction::Eviction;
 use crate::image::Image;
 use crate::io::files::read_start;
@@ -293,7 +293,12 @@ impl Worker {
                     }
                 })
             }
-            Step::CreateSandbox => input(create_sandbox(context, pod)),
+            Step::CreateSandbox => input(async move {
+                match sandbox::create(&context, &pod).await {
+                    Ok(ips) => Input::SandboxReady { ips },
+                    Err(message) => Input::SandboxFailed { message },
+                }
+            }),
             Step::EnsureImage { container } => self.ensure_image(container),
             Step::Start { container, attempt } => self.start(container, attempt),
             Step::Resize { containers } => self.resize(uid, &containers),
@@ -303,7 +308,7 @@ impl Worker {
             }
             Step::Stop { container, grace_s } => self.stop(uid, container, grace_s),
             Step::RemoveSandbox => input(async move {
-                remove_sandbox(&context, &uid).await;
+                sandbox::remove(&context, &uid).await;
                 Input::SandboxRemoved
             }),
             Step::RemoveVolumes => input(async move {
@@ -426,49 +431,6 @@ async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), Runt
     let message = context.files.termination_log(&key.pod_uid, &key.name, &key.id);
     let _ = blocking(move || std::fs::remove_file(message).map_err(|error| error.to_string())).await;
     context.containers.remove_container(key).await
-}
-
-/// The period of the node's lease that the pod is limited to, if it must never run twice.
-async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
-    let has_identity =
-        pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true));
-    // Ending a pod that cannot run elsewhere would gain nothing.
-    if !has_identity || volumes::has_local(context, pod).await? {
-        return Ok(None);
-    }
-    // If the cluster replaces the pod after the second step, the period of the first one is over.
-    let period = context.containers.lease_period();
-    match context.api.is_wanted(pod).await {
-        Ok(true) => Ok(Some(period)),
-        Ok(false) => Err("the pod is being replaced".to_owned()),
-        Err(error) => Err(format!("cannot confirm the pod: {error}")),
-    }
-}
-
-async fn create_sandbox(context: Arc<Context>, pod: Arc<Pod>) -> Input {
-    let mut plan = start::sandbox_plan(&context, &pod);
-    plan.lease_period = match lease_period(&context, &pod).await {
-        Ok(period) => period,
-        Err(message) => return Input::SandboxFailed { message },
-    };
-    let addresses = match context.containers.create_sandbox(plan).await {
-        Ok(sandbox) => sandbox.ips(),
-        Err(error) => return Input::SandboxFailed { message: error.to_string() },
-    };
-    if addresses.is_empty() {
-        return Input::SandboxReady { ips: context.host_ips.clone() };
-    }
-    // Before any container can send or receive a packet.
-    if let Err(message) = context.pod_rules.connect(pod.clone(), addresses.clone()).await {
-        remove_sandbox(&context, &pod.uid().unwrap_or_default()).await;
-        return Input::SandboxFailed { message };
-    }
-    Input::SandboxReady { ips: addresses.iter().map(ToString::to_string).collect() }
-}
-
-async fn remove_sandbox(context: &Context, uid: &str) {
-    retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
-    context.pod_rules.disconnect(uid).await;
 }
 
 fn input(work: impl Future<Output = Input> + Send + 'static) -> BoxFuture<'static, Done> {

@@ -7,6 +7,7 @@ use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, T
 use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
 };
+use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt as _};
@@ -78,6 +79,10 @@ impl PodApi for KubeApi {
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
         Api::all(self.client.clone()).get_opt(name).await.map_err(failure)
+    }
+
+    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
+        Ok(Api::<RuntimeClass>::all(self.client.clone()).get(class).await.map_err(failure)?.handler)
     }
 
     async fn token(

@@ -159,12 +159,16 @@ mod tests {
 
     fn check(pod: serde_json::Value, own: serde_json::Value, image: ImageUser) -> Result<Privileges, SecurityError> {
         let container: Container = serde_json::from_value(json!({"name": "c", "securityContext": own})).unwrap();
-        resolve(&pod_with(json!({"containers": [], "securityContext": pod})), &container, &image)
+        resolve(&pod_with(json!({"containers": [], "securityContext": pod})), &container, &image, no_profile)
     }
 
     fn pod_with(spec: serde_json::Value) -> Pod {
         let metadata = json!({"name": "p", "namespace": "ns", "uid": "u1"});
         serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+    }
+
+    fn no_profile(name: &str) -> Result<String, String> {
+        Err(name.to_owned())
     }
 
     #[test]
@@ -227,8 +231,8 @@ mod tests {
         let pod = pod_with(json!({"containers": [], "hostUsers": false}));
         let container = json!({"name": "c", "securityContext": {"procMount": "Unmasked"}});
         let container: Container = serde_json::from_value(container).unwrap();
-        assert!(resolve(&pod, &container, &ImageUser::default()).unwrap().unmasked_proc);
-        assert!(!resolve(&pod, &Container::default(), &ImageUser::default()).unwrap().unmasked_proc);
+        assert!(resolve(&pod, &container, &ImageUser::default(), no_profile).unwrap().unmasked_proc);
+        assert!(!resolve(&pod, &Container::default(), &ImageUser::default(), no_profile).unwrap().unmasked_proc);
     }
 
     #[test]

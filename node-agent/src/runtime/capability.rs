@@ -101,6 +101,13 @@ impl CapabilitySet {
         self.0
     }
 
+    /// The names, with `CAP_`, of those that are also in the bit mask `available`.
+    #[must_use]
+    pub fn names_within(self, available: u64) -> Vec<String> {
+        let present = NAMES.iter().enumerate().filter(|(number, _)| self.0 & available & (1 << number) != 0);
+        present.map(|(_, name)| format!("CAP_{name}")).collect()
+    }
+
     /// Applies `securityContext.capabilities`: `ALL` is dropped before the additions, single capabilities after them.
     pub fn adjusted<S: AsRef<str>>(self, add: &[S], drop: &[S]) -> Result<Self, UnknownCapability> {
         let drop_all = drop.iter().any(|name| name.as_ref().eq_ignore_ascii_case("ALL"));

@@ -79,3 +79,6 @@ pub const ARP_ANNOUNCEMENTS: u32 = 5;
 pub const ARP_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A CNI plugin that takes longer is killed.
 pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// For each command of an OCI runtime, which is then killed. Two must fit into [`SHIM_REPLY_TIMEOUT`].
+pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);

@@ -35,6 +35,9 @@ pub struct SandboxPlan {
     /// Root in the containers is an unprivileged user of the node (`spec.hostUsers: false`).
     #[serde(default)]
     pub user_namespace: bool,
+    /// The program, such as runc, that starts the containers instead of the shim.
+    #[serde(default)]
+    pub oci_runtime: Option<PathBuf>,
     #[serde(default)]
     pub qos: QosClass,
     /// Limits of the whole pod.

@@ -304,6 +304,9 @@ fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
         let reason = format!("hostname {:?} exceeds {HOSTNAME_BYTES_MAX} bytes", plan.hostname);
         return Err(RuntimeError::InvalidPlan(reason));
     }
+    if plan.user_namespace && plan.oci_runtime.is_some() {
+        return Err(RuntimeError::InvalidPlan("hostUsers: false needs the built-in runtime".to_owned()));
+    }
     crate::runtime::sysctl::check(plan).map_err(RuntimeError::InvalidPlan)?;
     match plan.tmpfs.keys().find(|name| !plain(name)) {
         Some(name) => Err(RuntimeError::InvalidPlan(format!("tmpfs name {name:?} has invalid characters"))),

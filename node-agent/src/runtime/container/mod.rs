@@ -5,6 +5,7 @@ mod child;
 mod filesystems;
 mod init;
 mod join;
+mod oci;
 mod overlay;
 mod paths;
 mod pod_mounts;
@@ -20,8 +21,9 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::SystemTime;
 
+use rustix::fs::Mode;
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{WaitId, WaitIdOptions};
+use rustix::process::{WaitId, WaitIdOptions, umask};
 use rustix::thread::{LinkNameSpaceType, ThreadNameSpaceType, move_into_link_name_space, move_into_thread_name_spaces};
 
 use super::cgroup::CgroupDriver;
@@ -58,37 +60,42 @@ pub(super) enum PidNamespace<'a> {
     Of(BorrowedFd<'a>),
 }
 
-/// Starts a container in `cgroup`. Returns after `execve` has succeeded or failed.
-pub(super) fn launch(
-    proof: &SingleThreaded,
-    plan: &ContainerPlan,
-    pod_mounts: &PodMounts,
-    driver: &dyn CgroupDriver,
-    cgroup: &Path,
-    pids: &PidNamespace<'_>,
-) -> Result<Launched, StartError> {
-    let warnings = driver
-        .create_container(cgroup, &plan.limits)
-        .map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
-    let restricted = if plan.privileged { Ok(()) } else { driver.restrict_devices(cgroup) };
-    let result = restricted
-        .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))
-        .and_then(|()| launch_in(proof, plan, pod_mounts, driver, cgroup, pids))
-        .map(|launched| Launched { warnings, ..launched });
+/// A container to start, and where.
+pub(super) struct Launch<'a> {
+    pub(super) plan: &'a ContainerPlan,
+    pub(super) mounts: &'a PodMounts,
+    pub(super) driver: &'a dyn CgroupDriver,
+    pub(super) cgroup: &'a Path,
+    pub(super) pids: &'a PidNamespace<'a>,
+    /// `None` is the built-in one.
+    pub(super) oci_runtime: Option<&'a Path>,
+}
+
+/// Starts a container. Returns after `execve` has succeeded or failed.
+pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launched, StartError> {
+    let Launch { plan, driver, cgroup, .. } = *launch;
+    // All users of the container may read its limits.
+    let mask = umask(Mode::from_raw_mode(0o022));
+    let created = driver.create_container(cgroup, &plan.limits);
+    umask(mask);
+    let warnings = created.map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
+    let result = match launch.oci_runtime {
+        Some(program) => oci::launch(program, launch),
+        None => launch_built_in(proof, launch),
+    };
     if result.is_err() {
         let _ = super::cgroup::kill_and_remove(driver, cgroup, super::limits::CGROUP_EMPTY_TIMEOUT);
     }
-    result
+    result.map(|launched| Launched { warnings, ..launched })
 }
 
-fn launch_in(
-    proof: &SingleThreaded,
-    plan: &ContainerPlan,
-    pod_mounts: &PodMounts,
-    driver: &dyn CgroupDriver,
-    cgroup: &Path,
-    pids: &PidNamespace<'_>,
-) -> Result<Launched, StartError> {
+fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launched, StartError> {
+    let Launch { plan, mounts: pod_mounts, driver, cgroup, pids, .. } = *launch;
+    if !plan.privileged {
+        driver
+            .restrict_devices(cgroup)
+            .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))?;
+    }
     let prepared = prepare(plan, pod_mounts, &driver.visible_directories(cgroup))?;
     let (ends, ours) = open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid))
         .map_err(|error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error))?;

@@ -142,7 +142,10 @@ fn devices(privileged: bool, users: Option<&UserNamespace>) -> io::Result<Device
     if privileged {
         // Not recursive.
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        return Ok(Devices::Node(open_tree(CWD, c"/dev", flags)?));
+        let devices = open_tree(CWD, c"/dev", flags)?;
+        // Under systemd, the clone is a peer of the node's `/dev`: the pod's terminals would cover those of the node.
+        set_mount_attributes(devices.as_fd(), MountAttributes::PRIVATE)?;
+        return Ok(Devices::Node(devices));
     }
     Ok(Devices::Own(mapped(make_nodes()?, users)?))
 }

@@ -72,11 +72,7 @@ pub(super) fn cgroup_mounts(directories: &[(&str, PathBuf)]) -> io::Result<Vec<P
     };
     let parent = tmpfs(&TmpfsPlan { size: None, mode: 0o755 }, false)?;
     directories.iter().try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
-    let each = directories.iter().map(|(name, directory)| {
-        // Overrides the shim's umask.
-        rustix::fs::chmod(directory, Mode::from_raw_mode(0o555))?;
-        read_only(clone_tree(directory)?, name)
-    });
+    let each = directories.iter().map(|(name, directory)| read_only(clone_tree(directory)?, name));
     [read_only(parent, "")].into_iter().chain(each).collect()
 }
 

@@ -319,7 +319,9 @@ impl Shim {
             StartError::io(Stage::Stdio, format!("cannot open {}", plan.log_path.display()), &error)
         })?;
         let pids = self.pids_for(&plan, sandbox)?;
-        let launched = container::launch(&self.proof, &plan, &sandbox.mounts, self.driver.as_ref(), &cgroup, &pids)?;
+        let (mounts, driver, oci_runtime) = (&sandbox.mounts, self.driver.as_ref(), sandbox.oci_runtime.as_deref());
+        let launch = container::Launch { plan: &plan, mounts, driver, cgroup: &cgroup, pids: &pids, oci_runtime };
+        let launched = container::launch(&self.proof, &launch)?;
         drop(pids);
         launched.warnings.iter().for_each(|warning| warn(format_args!("{}: {warning}", plan.name)));
         let started = launched.started;

@@ -22,6 +22,7 @@ pub(super) struct ShimSandbox {
     pub(super) mounts: PodMounts,
     /// The first process of the PID namespace that all containers share.
     pub(super) init: Option<Child>,
+    pub(super) oci_runtime: Option<PathBuf>,
     pub(super) journal: Journal,
 }
 
@@ -74,7 +75,8 @@ impl ShimSandbox {
         let init = plan.share_pids.then(|| container::start_init(proof, &mounts)).transpose();
         let init = init.map_err(context("cannot create the shared PID namespace"))?;
         let journal = Journal::create(&state_dir.join(FILE_NAME)).map_err(context("cannot create the journal"))?;
-        Ok((Self { pod_uid: plan.pod_uid.clone(), cgroup: pod_cgroup, mounts, init, journal }, warnings))
+        let (pod_uid, oci_runtime) = (plan.pod_uid.clone(), plan.oci_runtime.clone());
+        Ok((Self { pod_uid, cgroup: pod_cgroup, mounts, init, oci_runtime, journal }, warnings))
     }
 }
 

@@ -3,12 +3,10 @@
 //! They share its relocated data and its libraries. A shim that executed the program would need megabytes and
 //! milliseconds for its own.
 
-use std::io::{self, IoSliceMut};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::io;
+use std::os::fd::AsFd as _;
 
 use rustix::fs::{Mode, OFlags};
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::DumpableBehavior;
 
 use super::{Shim, warn};
@@ -32,7 +30,7 @@ fn run() -> io::Result<()> {
     let _ = rustix::thread::set_name(c"kontiki-zygote");
     let proof = SingleThreaded::check()?;
     sys::ignore_ended_children();
-    while let Some([listener, log]) = receive(&agent)? {
+    while let Some([listener, log]) = sys::receive_descriptors(&agent)? {
         let shim = || {
             rustix::stdio::dup2_stderr(log)?;
             Shim::new(listener)?.run()
@@ -40,16 +38,6 @@ fn run() -> io::Result<()> {
         sys::fork(&proof, || exit_code(shim()))?;
     }
     Ok(())
-}
-
-fn receive(agent: &OwnedFd) -> io::Result<Option<[OwnedFd; 2]>> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(agent, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
-    Ok(match control.drain().next() {
-        Some(RecvAncillaryMessage::ScmRights(descriptors)) => Vec::from_iter(descriptors).try_into().ok(),
-        _ => None,
-    })
 }
 
 fn exit_code(result: io::Result<()>) -> i32 {

@@ -10,6 +10,7 @@ mod mount;
 mod namespace;
 mod packet;
 mod process;
+mod socket;
 
 use std::ffi::c_long;
 use std::io;
@@ -25,6 +26,7 @@ pub(super) use process::{
     join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,
     watch_pidfd, watch_terminal,
 };
+pub(super) use socket::receive_descriptors;
 
 fn check(result: c_long) -> io::Result<c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }

@@ -15,7 +15,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSpec", "evictionResponders", "nothing asks them"),
     ("PodSpec", "resourceClaims", "no device is allocated"),
     ("PodSpec", "resources", "only the resources of containers are enforced"),
-    ("PodSpec", "runtimeClassName", "the handler is ignored"),
     ("PodSpec", "schedulingGroup", "each pod is scheduled by itself"),
     ("Container", "volumeDevices", "block devices are not supported"),
     ("EphemeralContainer", "volumeDevices", "block devices are not supported"),

@@ -6,6 +6,7 @@
 //! with equal actions, which executes seven or eight comparisons per call.
 
 mod custom;
+pub(super) mod oci;
 mod syscalls;
 
 use self::syscalls::{ALLOWED, CLONE, CLONE3, DENIED, FOR_CAPABILITY, IOCTL, PERSONALITY, SOCKET};
@@ -34,6 +35,15 @@ enum Action {
     SocketDeny(&'static [i32]),
 }
 
+const NEW_NAMESPACES: i32 = libc::CLONE_NEWNS
+    | libc::CLONE_NEWUTS
+    | libc::CLONE_NEWIPC
+    | libc::CLONE_NEWUSER
+    | libc::CLONE_NEWPID
+    | libc::CLONE_NEWNET
+    | libc::CLONE_NEWCGROUP;
+const HARMLESS_PERSONALITIES: &[u32] = &[0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
+const TERMINAL_INPUT: &[u32] = &[libc::TIOCSTI as u32, libc::TIOCLINUX as u32];
 const USUAL_SOCKETS: &[i32] = &[libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
 const USUAL_AND_PACKET_SOCKETS: &[i32] =
     &[libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK, libc::AF_PACKET];
@@ -164,25 +174,16 @@ fn leaf(action: Action) -> Vec<libc::sock_filter> {
         Action::Deny => vec![deny],
         Action::Unknown => vec![error(libc::ENOSYS)],
         Action::CloneWithoutNewNamespaces => {
-            let namespaces = libc::CLONE_NEWNS
-                | libc::CLONE_NEWUTS
-                | libc::CLONE_NEWIPC
-                | libc::CLONE_NEWUSER
-                | libc::CLONE_NEWPID
-                | libc::CLONE_NEWNET
-                | libc::CLONE_NEWCGROUP;
             vec![
                 instruction(LOAD, FIRST_ARGUMENT, 0, 0),
-                instruction(JUMP_ANY_BIT, namespaces.cast_unsigned(), 0, 1),
+                instruction(JUMP_ANY_BIT, NEW_NAMESPACES.cast_unsigned(), 0, 1),
                 deny,
                 allow,
             ]
         }
-        Action::HarmlessPersonality => one_of(FIRST_ARGUMENT, &[0, 0x8, 0x2_0000, 0x2_0008, u32::MAX], allow, deny),
+        Action::HarmlessPersonality => one_of(FIRST_ARGUMENT, HARMLESS_PERSONALITIES, allow, deny),
         // Compares only the lower 32 bits, as the kernel does: upper bits must not bypass the check (CVE-2019-10063).
-        Action::IoctlWithoutTerminalInput => {
-            one_of(SECOND_ARGUMENT, &[libc::TIOCSTI as u32, libc::TIOCLINUX as u32], deny, allow)
-        }
+        Action::IoctlWithoutTerminalInput => one_of(SECOND_ARGUMENT, TERMINAL_INPUT, deny, allow),
         Action::SocketAllow(families) => one_of(FIRST_ARGUMENT, &unsigned(families), allow, deny),
         Action::SocketDeny(families) => one_of(FIRST_ARGUMENT, &unsigned(families), deny, allow),
     }
@@ -235,7 +236,7 @@ mod tests {
     }
 
     fn check(capabilities: CapabilitySet, number: i64, argument: u32, expected: u32) {
-        let program = program(Seccomp::RuntimeDefault, capabilities, false).unwrap();
+        let program = default_program(capabilities, false);
         assert_eq!(run(&program, u32::try_from(number).unwrap(), AUDIT_ARCH, argument), expected, "call {number}");
     }
 
@@ -283,7 +284,7 @@ mod tests {
         let (default, admin) = (CapabilitySet::default(), CapabilitySet::default().with("NET_ADMIN").unwrap());
         check(default, libc::SYS_socket, packet, EPERM);
         check(default, libc::SYS_socket, libc::AF_RDS as u32, EPERM);
-        let with_packet_sockets = program(Seccomp::RuntimeDefault, default, true).unwrap();
+        let with_packet_sockets = default_program(default, true);
         assert_eq!(run(&with_packet_sockets, u32::try_from(libc::SYS_socket).unwrap(), AUDIT_ARCH, packet), ALLOW);
         check(admin, libc::SYS_socket, libc::AF_RDS as u32, ALLOW);
         check(admin, libc::SYS_socket, libc::AF_ALG as u32, EPERM);
@@ -291,14 +292,14 @@ mod tests {
 
     #[test]
     fn calls_of_other_abis_kill_the_process() {
-        let program = program(Seccomp::RuntimeDefault, CapabilitySet::all(), false).unwrap();
+        let program = default_program(CapabilitySet::all(), false);
         assert_eq!(run(&program, 0, 0x4000_0003, 0), libc::SECCOMP_RET_KILL_PROCESS);
         assert_eq!(run(&program, X32_BIT | 1, AUDIT_ARCH, 0), libc::SECCOMP_RET_KILL_PROCESS);
     }
 
     #[test]
     fn the_program_is_small() {
-        let length = program(Seccomp::RuntimeDefault, CapabilitySet::default(), true).unwrap().len();
+        let length = default_program(CapabilitySet::default(), true).len();
         assert!(length < 400, "{length} instructions");
     }
 }

@@ -1,0 +1,108 @@
+//! Creates and removes the sandbox of a pod.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+
+use super::api_backoff::retry;
+use super::context::Context;
+use super::volumes;
+use crate::pod::{name_resolution, resources, spec_of};
+use crate::runtime::plan::{NetworkMode, SandboxPlan, TmpfsPlan};
+
+const MEMORY_VOLUME_MODE: u32 = 0o777;
+
+/// Returns the pod's addresses.
+pub async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
+    let (oci_runtime, lease_period) = (oci_runtime(context, pod).await?, lease_period(context, pod).await?);
+    let plan = SandboxPlan { oci_runtime, lease_period, ..plan(context, pod) };
+    let addresses = context.containers.create_sandbox(plan).await.map_err(|error| error.to_string())?.ips();
+    if addresses.is_empty() {
+        return Ok(context.host_ips.clone());
+    }
+    // Before any container can send or receive a packet.
+    if let Err(message) = context.pod_rules.connect(pod.clone(), addresses.clone()).await {
+        remove(context, &pod.uid().unwrap_or_default()).await;
+        return Err(message);
+    }
+    Ok(addresses.iter().map(ToString::to_string).collect())
+}
+
+pub async fn remove(context: &Context, uid: &str) {
+    retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
+    context.pod_rules.disconnect(uid).await;
+}
+
+fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
+    let spec = spec_of(pod);
+    let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
+    let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
+        let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
+        let size =
+            source.size_limit.as_ref().and_then(|size| u64::try_from(crate::pod::quantity::units(&size.0)?).ok());
+        Some((volume.name.clone(), TmpfsPlan { size, mode: MEMORY_VOLUME_MODE }))
+    });
+    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    // containerd's defaults, which let unprivileged processes ping and listen on port 80.
+    let defaults = [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
+    let defaults = defaults
+        .into_iter()
+        .filter(|_| spec.host_network != Some(true))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()));
+    SandboxPlan {
+        pod_uid: pod.uid().unwrap_or_default(),
+        hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
+        network: if spec.host_network == Some(true) { NetworkMode::Host } else { NetworkMode::Pod },
+        host_ipc: spec.host_ipc == Some(true),
+        share_pids: spec.share_process_namespace == Some(true),
+        lease_period: None,
+        oci_runtime: None,
+        user_namespace: spec.host_users == Some(false),
+        qos: resources::qos_class(spec),
+        limits: resources::pod_limits(spec),
+        shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
+        tmpfs: memory_volumes.collect(),
+        sysctls: defaults.chain(sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))).collect(),
+        annotations: Default::default(),
+        namespace,
+        name,
+    }
+}
+
+/// The period of the node's lease that the pod is limited to, if it must never run twice.
+async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
+    let has_identity =
+        pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true));
+    // Ending a pod that cannot run elsewhere would gain nothing.
+    if !has_identity || volumes::has_local(context, pod).await? {
+        return Ok(None);
+    }
+    // If the cluster replaces the pod after the second step, the period of the first one is over.
+    let period = context.containers.lease_period();
+    match context.api.is_wanted(pod).await {
+        Ok(true) => Ok(Some(period)),
+        Ok(false) => Err("the pod is being replaced".to_owned()),
+        Err(error) => Err(format!("cannot confirm the pod: {error}")),
+    }
+}
+
+/// The program that the pod's RuntimeClass names; `None` for the built-in runtime.
+async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, String> {
+    let Some(class) = spec_of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+        return Ok(None);
+    };
+    let handler =
+        context.api.runtime_handler(class).await.map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
+    match handler.as_str() {
+        "kontiki" => Ok(None),
+        "runc" | "crun" | "youki" => {
+            let path = std::env::var_os("PATH").unwrap_or_default();
+            let found = std::env::split_paths(&path).map(|dir| dir.join(&handler)).find(|program| program.is_file());
+            found.map(Some).ok_or_else(|| format!("RuntimeClass {class:?}: {handler} is not installed on this node"))
+        }
+        // The pod may count on stronger isolation than it would get.
+        _ => Err(format!("RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}")),
+    }
+}

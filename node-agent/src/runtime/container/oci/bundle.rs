@@ -1,0 +1,110 @@
+//! Writes the bundle for an OCI runtime: the root file system, the sources of volumes, and `config.json`.
+//!
+//! The shim resolves the sources, as for its own containers. The runtime gets no path that a pod could change.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::StatVfsMountFlags as Flags;
+use serde_json::{Value, json};
+
+use crate::runtime::container::filesystems::attach;
+use crate::runtime::container::prepare::{Devices, Prepared};
+use crate::runtime::container::volumes::tmpfs;
+use crate::runtime::container::{Launch, PidNamespace, seccomp};
+use crate::runtime::plan::{ContainerPlan, Propagation, TmpfsPlan};
+
+pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
+    let plan = launch.plan;
+    mount(&tmpfs(&TmpfsPlan { size: None, mode: 0o711 }, false)?, bundle, true)?;
+    mount(&prepared.root, &bundle.join("rootfs"), true)?;
+    let is_shared = plan.mounts.iter().any(|mount| mount.propagation == Propagation::Bidirectional);
+    let mut config = json!({
+        "ociVersion": "1.0.2",
+        "root": {"path": "rootfs", "readonly": plan.read_only_root},
+        "process": process(plan, prepared)?,
+        "mounts": mounts(bundle, plan, prepared)?,
+        "linux": {
+            "namespaces": namespaces(launch.pids)?,
+            // It already has its limits.
+            "cgroupsPath": Path::new("/").join(launch.cgroup),
+            "resources": {"devices": [{"allow": plan.privileged, "access": "rwm"}]},
+            "rootfsPropagation": if is_shared { "rshared" } else { "rslave" },
+            "maskedPaths": Vec::from_iter(prepared.masked.iter().map(ToString::to_string)),
+            "readonlyPaths": Vec::from_iter(prepared.read_only.iter().map(ToString::to_string)),
+        },
+    });
+    if let Some(profile) = seccomp::oci::profile(plan)? {
+        config["linux"]["seccomp"] = profile;
+    }
+    fs::write(bundle.join("config.json"), config.to_string())
+}
+
+fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
+    let capabilities = plan.capabilities.names_within(rustix::thread::capabilities(None)?.permitted.bits());
+    let groups = Vec::from_iter(prepared.process.groups.iter().map(|group| group.as_raw()));
+    let rlimits = plan.rlimits.iter().map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
+    Ok(json!({
+        "args": plan.argv, "env": prepared.env, "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
+        "user": {"uid": plan.user.uid, "gid": plan.user.gid, "additionalGids": groups, "umask": 0o022},
+        "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
+        "noNewPrivileges": plan.no_new_privileges, "rlimits": Vec::from_iter(rlimits),
+    }))
+}
+
+fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
+    let pids = match pids {
+        PidNamespace::New => Some(json!({"type": "pid"})),
+        PidNamespace::Node => None,
+        PidNamespace::Of(pidfd) => {
+            let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
+            let pid = about.lines().find_map(|line| line.strip_prefix("Pid:")).ok_or(io::ErrorKind::InvalidData)?;
+            Some(json!({"type": "pid", "path": format!("/proc/{}/ns/pid", pid.trim())}))
+        }
+    };
+    Ok([json!({"type": "mount"}), json!({"type": "cgroup"})].into_iter().chain(pids).collect())
+}
+
+fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Vec<Value>> {
+    let new = |kind: &str, destination: &str, options: &[&str]| json!({"destination": destination, "type": kind, "source": kind, "options": ([&["nosuid", "noexec"], options].concat())});
+    let bind = |tree: &OwnedFd, destination: &str, is_directory: bool| -> io::Result<Value> {
+        let source = bundle.join(tree.as_raw_fd().to_string());
+        mount(tree, &source, is_directory)?;
+        let wanted = plan.mounts.iter().find(|mount| mount.destination == Path::new(destination));
+        let is_shared = wanted.is_some_and(|mount| mount.propagation == Propagation::Bidirectional);
+        let options = [vec!["rbind", if is_shared { "rshared" } else { "rslave" }], attributes(tree)?].concat();
+        Ok(json!({"destination": destination, "type": "bind", "source": source, "options": options}))
+    };
+    let access = if plan.privileged { "rw" } else { "ro" };
+    let mut mounts = vec![
+        new("proc", "/proc", &["nodev"]),
+        new("sysfs", "/sys", &["nodev", access]),
+        new("cgroup", "/sys/fs/cgroup", &["nodev", access]),
+        match &prepared.devices {
+            Devices::Node(devices) => bind(devices, "/dev", true)?,
+            Devices::Own(_) => new("tmpfs", "/dev", &["mode=755", "size=65536k"]),
+        },
+        bind(&prepared.pts, "/dev/pts", true)?,
+        bind(&prepared.shm, "/dev/shm", true)?,
+        new("mqueue", "/dev/mqueue", &["nodev"]),
+    ];
+    for volume in &prepared.mounts {
+        mounts.push(bind(&volume.tree, &volume.target.to_string(), volume.is_directory)?);
+    }
+    Ok(mounts)
+}
+
+/// crun clears the attributes of a source that the options do not repeat.
+fn attributes(tree: &OwnedFd) -> io::Result<Vec<&'static str>> {
+    let flags = rustix::fs::fstatvfs(tree)?.f_flag;
+    let names = [(Flags::RDONLY, "ro"), (Flags::NOSUID, "nosuid"), (Flags::NODEV, "nodev"), (Flags::NOEXEC, "noexec")];
+    Ok(names.into_iter().filter(|(flag, _)| flags.contains(*flag)).map(|(_, name)| name).collect())
+}
+
+/// Creates `path` and attaches a detached mount to it.
+fn mount(tree: &OwnedFd, path: &Path, is_directory: bool) -> io::Result<()> {
+    if is_directory { fs::create_dir(path) } else { fs::write(path, "") }?;
+    Ok(attach(tree, File::open(path)?)?)
+}

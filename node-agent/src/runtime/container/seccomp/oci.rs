@@ -1,0 +1,65 @@
+//! A container's seccomp profile in the format of the OCI runtime specification, for other runtimes.
+
+use ::syscalls::Sysno;
+use serde_json::{Value, json};
+
+use super::{Action, HARMLESS_PERSONALITIES, NEW_NAMESPACES, TERMINAL_INPUT, actions, unsigned};
+use crate::runtime::plan::{ContainerPlan, Seccomp};
+
+/// `None` if the container runs unconfined.
+pub(in crate::runtime::container) fn profile(plan: &ContainerPlan) -> serde_json::Result<Option<Value>> {
+    match &plan.seccomp {
+        _ if plan.privileged => Ok(None),
+        Seccomp::Unconfined => Ok(None),
+        Seccomp::Custom(json) => serde_json::from_str(json),
+        Seccomp::RuntimeDefault => {
+            let calls = actions(plan.capabilities, plan.packet_sockets).into_iter().enumerate();
+            let rules = calls.filter_map(|(number, action)| Some(rules(Sysno::new(number)?.name(), action)));
+            Ok(Some(json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": Vec::from_iter(rules.flatten())})))
+        }
+    }
+}
+
+/// Matches the arguments that equal `value` in the bits of `mask`.
+struct Pattern {
+    mask: u32,
+    value: u32,
+}
+
+fn rules(name: &str, action: Action) -> Vec<Value> {
+    let only = |values: &[u32]| values.iter().map(|value| Pattern { mask: u32::MAX, value: *value }).collect();
+    let (index, allowed) = match action {
+        Action::Deny => return Vec::new(),
+        Action::Allow => return vec![json!({"names": [name], "action": "SCMP_ACT_ALLOW"})],
+        Action::Unknown => return vec![json!({"names": [name], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::ENOSYS})],
+        Action::CloneWithoutNewNamespaces => (0, vec![Pattern { mask: NEW_NAMESPACES.cast_unsigned(), value: 0 }]),
+        Action::HarmlessPersonality => (0, only(HARMLESS_PERSONALITIES)),
+        Action::IoctlWithoutTerminalInput => (1, all_but(TERMINAL_INPUT)),
+        Action::SocketAllow(families) => (0, only(&unsigned(families))),
+        Action::SocketDeny(families) => (0, all_but(&unsigned(families))),
+    };
+    let allow = |Pattern { mask, value }| {
+        let condition = json!({"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});
+        json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [condition]})
+    };
+    allowed.into_iter().map(allow).collect()
+}
+
+/// The shortest prefixes that no denied value has. The format cannot say "neither this nor that".
+fn all_but(denied: &[u32]) -> Vec<Pattern> {
+    let differs_at = |value: u32, bit: u32| Pattern { mask: u32::MAX << bit, value: (value >> bit ^ 1) << bit };
+    let prefixes = denied.iter().flat_map(|value| (0..u32::BITS).map(move |bit| differs_at(*value, bit)));
+    prefixes.filter(|prefix| denied.iter().all(|value| value & prefix.mask != prefix.value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patterns_match_all_but_the_denied_values() {
+        let patterns = all_but(TERMINAL_INPUT);
+        let is_denied = |value: &u32| patterns.iter().all(|pattern| value & pattern.mask != pattern.value);
+        assert_eq!(Vec::from_iter((0..0x6000).chain([0x8000_5412, u32::MAX]).filter(is_denied)), TERMINAL_INPUT);
+    }
+}
