@@ -125,7 +125,7 @@ pub fn check_new(
             Some(why) => Err(forbidden(kind, new, &why)),
             None => Ok(()),
         },
-        ("", "nodes") if meta(new, "name") != node => {
+        ("", "nodes") | ("storage.k8s.io", "csinodes") if meta(new, "name") != node => {
             let why = format!("node \"{node}\" is not allowed to modify node \"{}\"", meta(new, "name"));
             Err(forbidden(kind, new, &why))
         }

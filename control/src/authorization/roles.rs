@@ -159,6 +159,7 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             EVENTS,
         ],
     ),
+    ("attachdetach-controller", &[("get create delete", STORAGE, "volumeattachments"), EVENTS]),
     (
         "ephemeral-volume-controller",
         &[
@@ -253,6 +254,8 @@ const ROLES: &[(&str, &[Row])] = &[
         &[
             ("get list watch", CORE, "services"),
             ("get", CORE, "endpoints"),
+            ("get list watch", &["node.k8s.io"], "runtimeclasses"),
+            ("get list watch", STORAGE, "csidrivers"),
             // The agent also does the work of kube-proxy and of cluster DNS.
             ("get list watch", &["discovery.k8s.io"], "endpointslices"),
             // It also serves Ingresses.

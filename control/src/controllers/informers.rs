@@ -19,7 +19,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use k8s_openapi::api::storage::v1::{CSINode, StorageClass, VolumeAttributesClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
@@ -55,6 +55,8 @@ macro_rules! with_kinds {
             StorageClass, storage_classes, StorageClass, Resource::STORAGE_CLASS;
             VolumeAttributesClass, attributes_classes, VolumeAttributesClass, Resource::VOLUME_ATTRIBUTES_CLASS;
             CSINode, csi_nodes, CSINode, Resource::CSI_NODE;
+            CSIDriver, csi_drivers, CSIDriver, Resource::CSI_DRIVER;
+            VolumeAttachment, attachments, VolumeAttachment, Resource::VOLUME_ATTACHMENT;
             Job, jobs, Job, Resource::JOB;
             CronJob, cron_jobs, CronJob, Resource::CRON_JOB;
             PodDisruptionBudget, budgets, PodDisruptionBudget, Resource::POD_DISRUPTION_BUDGET;
@@ -173,6 +175,8 @@ pub struct Cluster {
     pub storage_classes: ObjectCache<StorageClass>,
     pub attributes_classes: ObjectCache<VolumeAttributesClass>,
     pub csi_nodes: ObjectCache<CSINode>,
+    pub csi_drivers: ObjectCache<CSIDriver>,
+    pub attachments: ObjectCache<VolumeAttachment>,
     pub jobs: ObjectCache<Job>,
     pub cron_jobs: ObjectCache<CronJob>,
     pub budgets: ObjectCache<PodDisruptionBudget>,
@@ -225,6 +229,8 @@ impl Default for Cluster {
             storage_classes: ObjectCache::default(),
             attributes_classes: ObjectCache::default(),
             csi_nodes: ObjectCache::default(),
+            csi_drivers: ObjectCache::default(),
+            attachments: ObjectCache::new(super::attach_detach::index),
             jobs: ObjectCache::default(),
             cron_jobs: ObjectCache::default(),
             budgets: ObjectCache::default(),

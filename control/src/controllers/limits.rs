@@ -60,3 +60,6 @@ pub const LIST_PAGE: u32 = 500;
 pub const UNLISTED_RETRY: Duration = Duration::from_secs(1);
 /// Time until an expired join token is deleted. Meanwhile, its users learn why it is refused.
 pub const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
+
+/// After a node has been unready for this long, volumes that no pod needs there are detached although they may be mounted.
+pub const FORCED_DETACH_S: i64 = 360;

@@ -45,6 +45,7 @@ mod simulation;
 pub mod volumes;
 
 // The controllers.
+mod attach_detach;
 mod autoscaler;
 mod certificate_request;
 mod cluster_role;
@@ -199,6 +200,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(node::NodeHealth::new(config)),
         Box::new(node::Evictions::new(config)),
         Box::new(persistent_volume::PersistentVolumes),
+        Box::new(attach_detach::AttachDetach),
         Box::new(ephemeral_volume::EphemeralVolumes),
         Box::new(storage_protection::Protection::Claims),
         Box::new(storage_protection::Protection::Volumes),

@@ -51,6 +51,9 @@ impl Resource {
     pub const VOLUME_ATTRIBUTES_CLASS: Self =
         Self::built_in("storage.k8s.io", "VolumeAttributesClass", "volumeattributesclasses", false);
     pub const CSI_NODE: Self = Self::built_in("storage.k8s.io", "CSINode", "csinodes", false);
+    pub const CSI_DRIVER: Self = Self::built_in("storage.k8s.io", "CSIDriver", "csidrivers", false);
+    pub const VOLUME_ATTACHMENT: Self =
+        Self::built_in("storage.k8s.io", "VolumeAttachment", "volumeattachments", false);
     pub const SERVICE: Self = Self::built_in("", "Service", "services", true);
     pub const ENDPOINTS: Self = Self::built_in("", "Endpoints", "endpoints", true);
     pub const ENDPOINT_SLICE: Self = Self::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices", true);

@@ -35,6 +35,12 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Deci
         ("", "pods", _) => authorize_pod(node, resource, pods),
         ("", "nodes", _) => authorize_node(node, resource),
         ("coordination.k8s.io", "leases", "") => authorize_lease(node, resource),
+        ("storage.k8s.io", "csinodes", "") => match resource.verb {
+            // The name is in the body, which NodeRestriction checks.
+            "create" => Decision::Allowed,
+            "get" | "update" | "patch" | "delete" if resource.name == node => Decision::Allowed,
+            _ => denied("can only access CSINode with the same name as the requesting node"),
+        },
         _ if BUILT_IN.role(NODE_ROLE).iter().any(|rule| rbac::allows(rule, request)) => Decision::Allowed,
         _ => denied(""),
     }

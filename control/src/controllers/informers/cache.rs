@@ -49,6 +49,8 @@ pub enum Index {
     Controller(String),
     /// The PersistentVolumeClaim that a pod uses, or that a volume is reserved for.
     Claim(Key),
+    /// The PersistentVolume of an attachment.
+    Volume(Key),
 }
 
 #[derive(Clone, Debug)]

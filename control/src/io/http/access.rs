@@ -105,17 +105,11 @@ impl HttpServer {
     async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
         let decide = |policy: &Policy| match user::node_name(user) {
             Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
-            Some(_) => self.inner.bound_pods.read(|pods| match authorize(user, request, policy, pods) {
+            Some(node) => match self.inner.bound_pods.read(|pods| authorize(user, request, policy, pods)) {
                 Decision::Allowed => Decision::Allowed,
-                _ if self.reads_certificate(request) => Decision::Allowed,
-                denied => self.read_claim(request).map_or(denied, |(namespace, name)| {
-                    let resource = "persistentvolumeclaims";
-                    let (namespace, name) = (namespace.as_str(), name.as_str());
-                    let claim =
-                        ResourceRequest { verb: "get", resource, namespace, name, ..ResourceRequest::default() };
-                    authorize(user, &Attributes::Resource(claim), policy, pods)
-                }),
-            }),
+                _ if self.reads_certificate(request) || self.reads_own_storage(node, request) => Decision::Allowed,
+                denied => denied,
+            },
             None => authorize(user, request, policy, &BoundPods::default()),
         };
         match decide(&self.inner.api.policy()) {
@@ -123,8 +117,8 @@ impl HttpServer {
             // A role, a binding or a pod may be missing in the caches.
             Decision::Denied(_) | Decision::Unrelated(_) => {
                 self.inner.api.wait_for_policy().await?;
-                if user::node_name(user).is_some() && volume_of(request).is_some() {
-                    self.inner.api.cache(core_kind("persistentvolumes")).wait_for_latest().await?;
+                if user::node_name(user).is_some() {
+                    self.wait_for_storage(request).await?;
                 }
                 if user::node_name(user).is_some() && secret_of(request).is_some() {
                     self.wait_for_ingresses().await?;
@@ -135,13 +129,6 @@ impl HttpServer {
                 Ok(decide(&self.inner.api.policy()))
             }
         }
-    }
-
-    /// The claim of the PersistentVolume that the request reads. An agent may read the volumes of its pods' claims.
-    fn read_claim(&self, request: &Attributes<'_>) -> Option<(String, String)> {
-        let volume = self.cached("persistentvolumes", "", volume_of(request)?)?;
-        let claim = &volume["spec"]["claimRef"];
-        Some((claim["namespace"].as_str()?.to_owned(), claim["name"].as_str()?.to_owned()))
     }
 
     fn network_policies(&self) -> Arc<WatchCache> {
@@ -161,19 +148,4 @@ fn lists_peers(request: &Attributes<'_>) -> bool {
     let ResourceRequest { verb, group, resource, subresource, namespace, name, .. } = *resource;
     let is_all = group.is_empty() && subresource.is_empty() && namespace.is_empty() && name.is_empty();
     is_all && matches!(verb, "list" | "watch") && matches!(resource, "pods" | "namespaces")
-}
-
-/// The name of the PersistentVolume that the request reads.
-fn volume_of<'a>(request: &Attributes<'a>) -> Option<&'a str> {
-    match request {
-        Attributes::Resource(ResourceRequest {
-            verb: "get",
-            group: "",
-            resource: "persistentvolumes",
-            subresource: "",
-            name,
-            ..
-        }) => Some(name),
-        _ => None,
-    }
 }

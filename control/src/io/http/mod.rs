@@ -32,6 +32,7 @@ mod respond;
 mod reviews;
 mod route;
 mod seats;
+mod storage_access;
 mod subresources;
 mod usage;
 mod watch;

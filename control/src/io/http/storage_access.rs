@@ -1,0 +1,53 @@
+//! What a node agent may read to mount the volumes of its pods: the PersistentVolumes of their claims, the Secrets that
+//! these name for nodes, and the node's VolumeAttachments.
+
+use std::sync::Arc;
+
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::HttpServer;
+use crate::authorization::node::Referent;
+use crate::authorization::{Attributes, ResourceRequest};
+use crate::io::api::{core_kind, kind};
+use crate::io::watch_cache::WatchCache;
+
+impl HttpServer {
+    pub(super) fn reads_own_storage(&self, node: &str, request: &Attributes<'_>) -> bool {
+        let Some((&ResourceRequest { resource, namespace, name, .. }, cache)) = self.storage_read(request) else {
+            return false;
+        };
+        let is_used = |volume: &Value| {
+            let (namespace, claim) = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
+            self.inner.bound_pods.read(|pods| pods.refers_to(node, Referent::Claim, namespace, claim))
+        };
+        let names_secret = |volume: &Value| {
+            let secrets = ["nodeStageSecretRef", "nodePublishSecretRef"].map(|field| &volume["spec"]["csi"][field]);
+            secrets.iter().any(|secret| secret["namespace"] == namespace && secret["name"] == name)
+        };
+        match resource {
+            "volumeattachments" => cache.get(name).is_some_and(|entry| entry.object()["spec"]["nodeName"] == node),
+            "persistentvolumes" => cache.get(name).is_some_and(|entry| is_used(&entry.object())),
+            _ => cache.all().iter().map(|entry| entry.object()).any(|volume| names_secret(&volume) && is_used(&volume)),
+        }
+    }
+
+    pub(super) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {
+        let Some((_, cache)) = self.storage_read(request) else { return Ok(()) };
+        cache.wait_for_latest().await
+    }
+
+    /// The request if it is such a read, and the objects that decide about it.
+    fn storage_read<'a>(&self, request: &'a Attributes<'a>) -> Option<(&'a ResourceRequest<'a>, Arc<WatchCache>)> {
+        let Attributes::Resource(read @ ResourceRequest { verb: "get", subresource: "", .. }) = request else {
+            return None;
+        };
+        let deciding = match (read.group, read.resource) {
+            ("", "persistentvolumes" | "secrets") => core_kind("persistentvolumes"),
+            ("storage.k8s.io", "volumeattachments") => kind(read.group, read.resource),
+            _ => return None,
+        };
+        Some((read, self.inner.api.cache(deciding)))
+    }
+}
