@@ -10,11 +10,13 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]
 
 pub mod agent;
+pub mod csi;
 pub mod dns;
 pub mod eviction;
 pub mod image;
 pub mod ingress;
 pub mod io;
+mod keyed_lock;
 pub mod limits;
 pub mod pod;
 pub mod pod_network;

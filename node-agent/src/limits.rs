@@ -201,3 +201,17 @@ pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub const SHUTDOWN_REPORT_TIME: Duration = Duration::from_secs(3);
 /// How often the manifests of static pods are read.
 pub const MANIFEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Lifetime of a service account token, unless a pod or a driver specifies one.
+pub const TOKEN_LIFETIME_S: i64 = 3600;
+
+/// A call to a CSI driver fails after this, and is retried.
+pub const CSI_CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// A driver that takes longer to register is tried again after the others.
+pub const CSI_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A pod whose volume is not attached by then gets an Event, and keeps waiting.
+pub const CSI_ATTACH_PATIENCE: Duration = Duration::from_secs(15);
+/// Poll interval for new drivers and for attachments.
+pub const CSI_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Drivers and volumes in use are announced again, in case the Node was recreated.
+pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);

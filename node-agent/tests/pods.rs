@@ -17,6 +17,7 @@ use kontiki_node_agent::agent::context::{ApiFailure, Context, PodApi};
 use kontiki_node_agent::agent::pod_rules::{OwnPod, PodRules};
 use kontiki_node_agent::agent::pod_table::PodTable;
 use kontiki_node_agent::agent::worker::{Message, Worker};
+use kontiki_node_agent::csi::Csi;
 use kontiki_node_agent::image::{Credential, Image, ImageConfig, Images, PullError};
 use kontiki_node_agent::io::files::Files;
 use kontiki_node_agent::pod::machine::{Machine, Note};
@@ -57,6 +58,10 @@ impl PodApi for Api {
 
     async fn volume(&self, _: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
         Ok(None)
+    }
+
+    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
+        Ok(class.to_owned())
     }
 
     async fn token(&self, _: &Pod, _: Option<&str>, _: i64) -> Result<(String, Option<Timestamp>), ApiFailure> {
@@ -135,7 +140,9 @@ fn run(mut node: Node, spec: Value) -> Run {
             }
         }
     });
+    let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
     let context = Arc::new(Context {
+        csi: Csi::open(kube::Client::new(no_server, "default"), api.clone(), "node", &files).unwrap(),
         api: api.clone(),
         images: Arc::new(Busybox(node.directory.join("rootfs"))),
         containers: Arc::new(node.runtime.clone()),

@@ -14,8 +14,6 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
     ("networking.k8s.io", "servicecidrs", "the range of Service addresses is fixed"),
     ("resource.k8s.io", "resourceclaims", "no device is allocated to it"),
     ("resource.k8s.io", "resourceclaimtemplates", "no claim is created from it"),
-    ("storage.k8s.io", "csidrivers", "volumes of CSI drivers are not mounted"),
-    ("storage.k8s.io", "volumeattachments", "no volume is attached"),
     ("storagemigration.k8s.io", "storageversionmigrations", "nothing is migrated"),
 ];
 

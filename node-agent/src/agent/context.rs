@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::pod_rules::PodRules;
 use super::pod_table::PodTable;
+use crate::csi::Csi;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::pod::downward_api::Facts;
@@ -23,6 +24,7 @@ pub struct Context {
     pub api: Arc<dyn PodApi>,
     pub images: Arc<dyn Images>,
     pub containers: Arc<dyn Containers>,
+    pub csi: Csi,
     pub files: Files,
     pub names: NodeNames,
     pub host_ips: Vec<String>,

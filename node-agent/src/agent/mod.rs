@@ -42,6 +42,7 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::csi::Csi;
 use crate::image::Images;
 use crate::io::dns::DnsListener;
 use crate::io::files::Files;
@@ -171,7 +172,7 @@ impl Agent {
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
         let evictor = Evictor {
             config: config.clone(),
-            files: files.clone(),
+            files,
             images: self.images.clone(),
             usage: usage.clone(),
             pod_table: pod_table.clone(),
@@ -181,24 +182,15 @@ impl Agent {
         };
         let services = Arc::new(Services::default());
         let (pod_rules, own_pods, host_ports) = PodRules::new();
-        let context = Arc::new(Context {
-            api: Arc::new(KubeApi::new(self.client.clone(), services.clone(), recorder.clone())),
-            images: self.images.clone(),
-            containers: Arc::new(self.runtime.clone()),
-            files,
-            names: self.names(),
-            host_ips: vec![config.address.to_string()],
-            allocatable,
-            pod_table: pod_table.clone(),
-            pod_rules,
-        });
+        let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
+        let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
         let work = async {
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
             let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
-                let pods = pods::Pods::new(context, restored, evictions, pressures_now);
+                let pods = pods::Pods::new(context.clone(), restored, evictions, pressures_now);
                 tokio::join!(
                     pods.run(self.client.clone(), &config.node_name, events),
                     policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
@@ -210,6 +202,7 @@ impl Agent {
                 pods,
                 reporter.keep_reporting(),
                 evictor.run(),
+                context.csi.follow_drivers(),
                 self.static_pods(&pod_table, &shutdown)
             );
         };
@@ -217,6 +210,29 @@ impl Agent {
             _ = futures::future::join4(work, recording, server.serve(), usage.keep_sampling()) => Ok(()),
             () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
         }
+    }
+
+    fn context(
+        &self,
+        api: Arc<KubeApi>,
+        pod_table: Arc<PodTable>,
+        pod_rules: PodRules,
+    ) -> Result<Arc<Context>, AgentError> {
+        let files = self.config.files();
+        let csi = Csi::open(self.client.clone(), api.clone(), &self.config.node_name, &files)
+            .map_err(|source| AgentError::Io { what: files.csi_records().display().to_string(), source })?;
+        Ok(Arc::new(Context {
+            api,
+            images: self.images.clone(),
+            containers: Arc::new(self.runtime.clone()),
+            csi,
+            files,
+            names: self.names(),
+            host_ips: vec![self.config.address.to_string()],
+            allocatable: node::allocatable(&self.config),
+            pod_table,
+            pod_rules,
+        }))
     }
 
     /// Ends at `shutdown`, or it would replace the pods that are being stopped.

@@ -229,6 +229,7 @@ impl Pods {
             .drain()
             .map(|(uid, _)| uid)
             .chain(files.known_pods())
+            .chain(self.context.csi.pods())
             .filter(|uid| !self.listed.contains(uid))
             .collect();
         for uid in orphans {
@@ -239,6 +240,12 @@ impl Pods {
             if let Err(error) = self.context.files.remove_unknown(&uid) {
                 tracing::warn!(pod = uid, %error, "cannot remove all files of an orphan");
             }
+            // In the background: the driver may run in a pod that has yet to start.
+            let context = self.context.clone();
+            self.tasks.spawn(async move {
+                super::volumes::unmount(&context, &uid).await;
+                uid
+            });
         }
         for event in std::mem::take(&mut self.buffered) {
             self.handle_runtime_event(event).await;

@@ -277,7 +277,9 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
             }
         }
     });
+    let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
     let context = Arc::new(Context {
+        csi: crate::csi::Csi::open(kube::Client::new(no_server, "ns"), fakes.clone(), "node", &files).unwrap(),
         api: fakes.clone(),
         images: fakes.clone(),
         containers: fakes.clone(),

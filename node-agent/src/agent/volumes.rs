@@ -8,18 +8,18 @@ use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
+use super::api_backoff::retry;
 use super::blocking;
 use super::context::Context;
 use super::image_pull::ensure_image;
+use crate::csi::{CsiVolume, Mounted};
 use crate::io::files::{Files, write_text};
 use crate::io::volumes;
+use crate::limits::TOKEN_LIFETIME_S;
 use crate::pod::claim::{self, Source};
 use crate::pod::volume::{self, Place};
 
-/// Lifetime of a service account token, unless the pod specifies one.
-const TOKEN_LIFETIME_S: i64 = 3600;
-
-/// The directory of links to persistent volumes.
+/// The directory of links to persistent and CSI volumes.
 const CLAIMS: &str = "kontiki~claim";
 /// The directory of files that list the layers of image volumes.
 const IMAGES: &str = "kontiki~image";
@@ -38,12 +38,22 @@ pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) -> Re
 
 /// Updates the volumes whose API objects have changed.
 pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) {
+    let republished = context.csi.republished(&pod);
+    let is_republished = |volume: &Volume| {
+        let place = place(&context.files, &pod, &volume.name);
+        matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
+    };
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    for volume in volumes.filter(|volume| volume::is_refreshed(volume)) {
+    for volume in volumes.filter(|volume| volume::is_refreshed(volume) || is_republished(volume)) {
         if let Err(error) = prepare_volume(&context, &pod, volume, &tokens).await {
             tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
         }
     }
+}
+
+/// Waits until the drivers have unmounted the pod's CSI volumes.
+pub async fn unmount(context: &Context, uid: &str) {
+    retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
 }
 
 /// Locates a volume of the pod on the node.
@@ -59,7 +69,7 @@ pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     if let Some(source) = &volume.host_path {
         return Some(Place::Path(source.path.clone().into()));
     }
-    if let Some((_, is_read_only)) = claim::claim_of(pod, volume) {
+    if let Some(is_read_only) = linked(pod, volume) {
         let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
         return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
     }
@@ -81,13 +91,12 @@ async fn prepare_volume(
     volume: &Volume,
     tokens: &Tokens,
 ) -> Result<(), String> {
-    if let Some((name, is_read_only)) = claim::claim_of(pod, volume) {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let failed = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
-        return prepare_claim(context, pod, volume, &name, is_read_only).await.map_err(failed);
+    // Boxed, so that the common volumes do not pay for these large futures.
+    if let Some(is_read_only) = linked(pod, volume) {
+        return Box::pin(prepare_linked(context, pod, volume, is_read_only)).await;
     }
     if let Some(source) = &volume.image {
-        return prepare_image(context, pod, &volume.name, source).await;
+        return Box::pin(prepare_image(context, pod, &volume.name, source)).await;
     }
     let group = fs_group(pod);
     let place = place(&context.files, pod, &volume.name)
@@ -162,33 +171,47 @@ async fn claim_source(context: &Context, pod: &Pod, volume: &Volume, name: &str)
     claim::source(&claim, &persistent).map_err(|error| error.to_string())
 }
 
-/// Prepares the volume that the claim is bound to, and a link by which [`place`] finds it, even without the API.
-async fn prepare_claim(
-    context: &Arc<Context>,
-    pod: &Pod,
-    volume: &Volume,
-    name: &str,
-    is_read_only: bool,
-) -> Result<(), String> {
-    let source = claim_source(context, pod, volume, name).await?;
-    let group = fs_group(pod).filter(|_| !is_read_only);
-    let context_of = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let policy = context_of.and_then(|context| context.fs_group_change_policy.as_deref());
-    let if_needed = policy == Some("OnRootMismatch");
+/// For a volume that lies outside the pod's directory: whether it is read-only.
+fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
+    let inline = volume.csi.as_ref().map(|source| source.read_only == Some(true));
+    inline.or_else(|| Some(claim::claim_of(pod, volume)?.1))
+}
+
+/// Prepares a persistent or CSI volume, and a link by which [`place`] finds it, even without the API.
+async fn prepare_linked(context: &Context, pod: &Pod, volume: &Volume, is_read_only: bool) -> Result<(), String> {
+    let source = match claim::claim_of(pod, volume) {
+        Some((name, _)) => claim_source(context, pod, volume, &name).await.map_err(|error| {
+            format!("error processing PVC {}/{name}: {error}", pod.metadata.namespace.as_deref().unwrap_or_default())
+        })?,
+        None => Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default()))),
+    };
+    let (path, group) = match source {
+        Source::HostPath { path, type_ } => {
+            blocking(move || {
+                volumes::prepare_host_path(&path, &type_).map(|()| (path, None)).map_err(|error| error.to_string())
+            })
+            .await?
+        }
+        Source::Local(path) => {
+            let own = context.files.persistent_dir();
+            let make =
+                move || volumes::make_persistent(&path, &own).map_err(|error| with_path(&path, &error)).map(|()| path);
+            (blocking(make).await?, fs_group(pod).filter(|_| !is_read_only))
+        }
+        Source::Csi(mut csi) => {
+            csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
+            let Mounted { path, group } = context.csi.mount(pod, &csi, fs_group(pod)).await?;
+            (path, group)
+        }
+    };
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
     let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
-    let own = context.files.persistent_dir();
     blocking(move || {
-        let path = match source {
-            Source::HostPath { path, type_ } => {
-                volumes::prepare_host_path(&path, &type_).map_err(|error| error.to_string())?;
-                path
-            }
-            Source::Local(path) => {
-                let shared = |()| group.map_or(Ok(()), |group| volumes::share(&path, group, if_needed));
-                volumes::make_persistent(&path, &own).and_then(shared).map_err(|error| with_path(&path, &error))?;
-                path
-            }
-        };
+        // Only once: the pod may have chosen stricter modes since.
+        if let Some(group) = group.filter(|_| !link.is_symlink()) {
+            volumes::share(&path, group, if_needed).map_err(|error| with_path(&path, &error))?;
+        }
         volumes::link(&link, &path).map_err(|error| with_path(&link, &error))
     })
     .await

@@ -65,6 +65,7 @@ enum Done {
     Input(Input),
     Image { container: usize, image: Box<Image> },
     Saved(Saved),
+    Refreshed,
     Nothing,
 }
 
@@ -78,6 +79,8 @@ pub struct Worker {
     published_status: watch::Sender<PodStatus>,
     tokens: Tokens,
     refresh_at: Timestamp,
+    /// Volumes are not removed meanwhile, or the refresh would bring them back.
+    is_refreshing: bool,
     /// Steps that wait until the API is up to date.
     deferred: Vec<Step>,
     probes: Probes,
@@ -95,6 +98,7 @@ impl Worker {
             images: HashMap::new(),
             tokens: Tokens::default(),
             refresh_at: after(now, SignedDuration::from_secs(VOLUME_REFRESH_S)),
+            is_refreshing: false,
             deferred: Vec::new(),
             probes: Probes::default(),
             evicted: None,
@@ -223,6 +227,7 @@ impl Worker {
                 }
                 self.acknowledge(outcome.acknowledge);
             }
+            Done::Refreshed => self.is_refreshing = false,
             Done::Nothing => {}
         }
     }
@@ -264,7 +269,7 @@ impl Worker {
     }
 
     fn start_deferred(&mut self) {
-        if self.machine.ending == Some(Ending::Gone) || self.status_sync.is_up_to_date() {
+        if !self.is_refreshing && (self.machine.ending == Some(Ending::Gone) || self.status_sync.is_up_to_date()) {
             for step in std::mem::take(&mut self.deferred) {
                 self.spawn(step);
             }
@@ -275,6 +280,7 @@ impl Worker {
         match step {
             Step::RecordEvent(note) => self.context.api.record(&self.machine.pod, note),
             step @ (Step::RemoveSandbox | Step::Delete) => self.deferred.push(step),
+            step @ (Step::RemoveVolumes | Step::TearDown) if self.is_refreshing => self.deferred.push(step),
             step => self.spawn(step),
         }
     }
@@ -312,6 +318,7 @@ impl Worker {
                 Input::SandboxRemoved
             }),
             Step::RemoveVolumes => input(async move {
+                volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let name = uid.clone();
                 let removed = blocking(move || files.remove_volumes(&name).map_err(|error| error.to_string())).await;
@@ -321,6 +328,7 @@ impl Worker {
                 Input::VolumesRemoved
             }),
             Step::TearDown => input(async move {
+                volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let removed = blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string())).await;
                 if let Err(error) = removed {
@@ -399,7 +407,8 @@ impl Worker {
     fn has_refreshed_volumes(&self) -> bool {
         self.machine.volumes == Volumes::Ready
             && self.machine.finished.is_none()
-            && self.machine.spec().volumes.iter().flatten().any(is_refreshed)
+            && (self.machine.spec().volumes.iter().flatten().any(is_refreshed)
+                || !self.context.csi.republished(&self.machine.pod).is_empty())
     }
 
     fn refresh(&mut self) {
@@ -408,10 +417,13 @@ impl Worker {
             return;
         }
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
+        if std::mem::replace(&mut self.is_refreshing, true) {
+            return;
+        }
         let refreshing = volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.tokens.clone());
         self.in_flight.push(Box::pin(async move {
             refreshing.await;
-            Done::Nothing
+            Done::Refreshed
         }));
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
@@ -23,6 +23,7 @@ use super::registry::{ManifestBytes, Registry, Session};
 use super::signature::{self, TrustedKey};
 use super::store::{ImageStore, Record};
 use super::{Access, Credential, Image, Images, Origin, Progress, PullError};
+use crate::keyed_lock::KeyedLock;
 
 #[derive(Debug, Default)]
 struct Pull {
@@ -53,7 +54,7 @@ pub struct PullingStore {
     pulls: Mutex<HashMap<PullKey, Arc<Pull>>>,
     /// One lock per layer in flight, so that images that share a layer download it once. Per registry, because a
     /// registry that stalls must not block pulls from another one.
-    layers: Mutex<HashMap<LayerKey, Weak<tokio::sync::Mutex<()>>>>,
+    layers: KeyedLock<LayerKey>,
 }
 
 impl PullingStore {
@@ -67,7 +68,7 @@ impl PullingStore {
             mirrors: Vec::new(),
             keys: Vec::new(),
             pulls: Mutex::default(),
-            layers: Mutex::default(),
+            layers: KeyedLock::default(),
         })
     }
 
@@ -174,7 +175,7 @@ impl PullingStore {
         pull: Arc<Pull>,
     ) -> Result<(), PullError> {
         let (blob, size) = (layer.digest.to_string(), layer.size);
-        let lock = self.layer_lock(&reference.registry, &diff_id).lock_owned().await;
+        let lock = self.layers.lock((reference.registry.clone(), diff_id.clone())).await;
         if self.store.has_layer(&diff_id) {
             pull.advance(size);
             return Ok(());
@@ -202,18 +203,6 @@ impl PullingStore {
             store.keep(unpacked, Some(&diff_id)).map(|_| ())
         })
         .await
-    }
-
-    fn layer_lock(&self, registry: &str, diff_id: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let key = (registry.to_owned(), diff_id.to_owned());
-        let mut layers = self.layers.lock();
-        layers.retain(|_, lock| lock.strong_count() > 0);
-        if let Some(lock) = layers.get(&key).and_then(Weak::upgrade) {
-            return lock;
-        }
-        let lock = Arc::new(tokio::sync::Mutex::new(()));
-        layers.insert(key, Arc::downgrade(&lock));
-        lock
     }
 }
 

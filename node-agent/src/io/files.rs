@@ -47,6 +47,11 @@ impl Files {
         &self.kubelet_dir
     }
 
+    /// Lists the mounted CSI volumes.
+    pub fn csi_records(&self) -> PathBuf {
+        self.data_dir.join("csi-volumes.json")
+    }
+
     /// Reads a profile by its name in a pod. The error starts with the path.
     pub fn seccomp_profile(&self, name: &str) -> Result<String, String> {
         let path = self.kubelet_dir.join("seccomp").join(name);

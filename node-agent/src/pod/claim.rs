@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 
+use crate::csi::CsiVolume;
+
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -21,7 +23,7 @@ pub enum ClaimError {
 }
 
 /// The source of a persistent volume.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Source {
     /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
     Local(PathBuf),
@@ -29,6 +31,7 @@ pub enum Source {
         path: PathBuf,
         type_: String,
     },
+    Csi(Box<CsiVolume>),
 }
 
 /// The name of the claim that backs a volume, and whether the volume is read-only.
@@ -82,13 +85,18 @@ pub fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Resul
     if spec.volume_mode.as_deref() == Some("Block") {
         return unsupported("volumeMode Block");
     }
+    if let Some(source) = spec.csi {
+        let (access_modes, mount_options) =
+            (spec.access_modes.unwrap_or_default(), spec.mount_options.unwrap_or_default());
+        return Ok(Source::Csi(Box::new(CsiVolume { name, source, access_modes, mount_options, is_inline: false })));
+    }
     if spec.mount_options.iter().flatten().next().is_some() {
         return unsupported("mount options");
     }
     match (spec.local, spec.host_path) {
         (Some(local), _) => Ok(Source::Local(local.path.into())),
         (None, Some(host)) => Ok(Source::HostPath { path: host.path.into(), type_: host.type_.unwrap_or_default() }),
-        (None, None) => unsupported("a source other than local and hostPath"),
+        (None, None) => unsupported("a source other than csi, local and hostPath"),
     }
 }
 
@@ -144,7 +152,7 @@ mod tests {
         let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
         assert_eq!(found(host), Ok(Source::HostPath { path: "/x".into(), type_: "Directory".into() }));
         let table = [
-            (json!({"nfs": {"path": "/x", "server": "s"}}), "a source other than local and hostPath"),
+            (json!({"nfs": {"path": "/x", "server": "s"}}), "a source other than csi, local and hostPath"),
             (json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "volumeMode Block"),
             (json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}), "mount options"),
         ];

@@ -107,6 +107,7 @@ pub(crate) fn sandbox(pod_uid: &str) -> SandboxPlan {
         network: NetworkMode::Pod,
         host_ipc: false,
         lease_period: None,
+        oci_runtime: None,
         qos: QosClass::BestEffort,
         limits: CgroupLimits::default(),
         shm_size: 1 << 20,

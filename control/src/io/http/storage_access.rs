@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use kontiki_kinds::catalog::json_fields::text;
+use kontiki_kinds::catalog::kind;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::HttpServer;
 use crate::authorization::node::Referent;
 use crate::authorization::{Attributes, ResourceRequest};
-use crate::io::api::{core_kind, kind};
+use crate::io::api::core_kind;
 use crate::io::watch_cache::WatchCache;
 
 impl HttpServer {

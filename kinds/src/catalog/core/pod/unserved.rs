@@ -42,7 +42,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("Volume", "azureFile", NO_VOLUME),
     ("Volume", "cephfs", NO_VOLUME),
     ("Volume", "cinder", NO_VOLUME),
-    ("Volume", "csi", NO_VOLUME),
     ("Volume", "fc", NO_VOLUME),
     ("Volume", "flexVolume", NO_VOLUME),
     ("Volume", "flocker", NO_VOLUME),
