@@ -354,6 +354,9 @@ fn assigned_range(node: &Node) -> Option<String> {
 
 /// Converts a recovered pod for [`crate::pod::machine::Machine::restore`].
 fn restore(pod: RecoveredPod) -> (String, Restored) {
+    let plans = pod.containers.iter().map(|container| &container.plan);
+    let images =
+        plans.filter_map(|plan| Some((plan.id.clone(), plan.annotations.get(start::IMAGE)?.clone()))).collect();
     let containers = pod.containers.into_iter().map(|container| {
         let time = |at| Timestamp::try_from(at).ok();
         let (state, started_at) = match container.state {
@@ -374,6 +377,7 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
         is_sandbox_lost: pod.lost,
         containers: containers.collect(),
         log_attempts: Default::default(),
+        images,
     };
     (pod.plan.pod_uid, restored)
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, ContainerUser, LinuxContainerUser, Pod, PodSpec};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::images::HOST_IMAGE;
 use kube::ResourceExt as _;
@@ -26,6 +26,8 @@ use crate::runtime::plan::{
 use crate::services::objects::cluster_dns;
 
 const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
+/// Annotation of a plan: the image as the spec named it.
+pub const IMAGE: &str = "image";
 
 /// A request to start a container.
 pub struct Start {
@@ -51,13 +53,15 @@ pub async fn start(context: Arc<Context>, start: Start) -> Input {
     };
     let uid = start.pod.uid().unwrap_or_default();
     let container_id = plan.id.clone();
+    let supplemental_groups = Some(plan.user.groups.iter().copied().map(i64::from).collect());
+    let user = LinuxContainerUser { uid: plan.user.uid.into(), gid: plan.user.gid.into(), supplemental_groups };
     match context.containers.start(&uid, plan).await {
         Ok(started) => {
             if let Err(error) = context.files.link_log(&start.pod, &start.spec.name, attempt, &container_id) {
                 tracing::warn!(pod = uid, %error, "cannot link the container's log");
             }
             let at = Timestamp::try_from(started.started_at).unwrap_or_else(|_| Timestamp::now());
-            Input::Started { container, attempt, container_id, at }
+            Input::Started { container, attempt, container_id, at, user: Some(ContainerUser { linux: Some(user) }) }
         }
         Err(error) if error.is_exec() => failed(StartFailure::Command { container_id, message: error.message }),
         Err(error) => failed(StartFailure::Create(error.message)),
@@ -219,7 +223,7 @@ fn assemble(
             .and_then(|lifecycle| lifecycle.stop_signal.clone())
             .or_else(|| image.config.stop_signal.clone())
             .unwrap_or_else(|| "SIGTERM".to_owned()),
-        annotations: Default::default(),
+        annotations: container.image.iter().map(|image| (IMAGE.to_owned(), image.clone())).collect(),
         id,
     }
 }

@@ -59,12 +59,12 @@ impl RestartPolicy {
     }
 }
 
-/// Whether one of the container's own rules restarts it after this exit code, whatever the policies say.
-pub fn has_restart_rule(container: &Container, exit_code: i32) -> bool {
-    let mut rules = container.restart_policy_rules.iter().flatten().filter_map(|rule| rule.exit_codes.as_ref());
-    rules.any(|codes| {
+/// The action of the container's first rule that matches this exit code. It overrides all policies.
+pub fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+    container.restart_policy_rules.iter().flatten().find_map(|rule| {
+        let codes = rule.exit_codes.as_ref()?;
         let is_listed = codes.values.iter().flatten().any(|value| *value == exit_code);
-        is_listed == (codes.operator == "In")
+        (is_listed == (codes.operator == "In")).then_some(rule.action.as_str())
     })
 }
 
@@ -80,10 +80,10 @@ mod tests {
             let rules = serde_json::json!([{"action": "Restart", "exitCodes": exit_codes}]);
             let container = serde_json::json!({"name": "c", "restartPolicy": "Never", "restartPolicyRules": rules});
             let container: Container = serde_json::from_value(container).unwrap();
-            assert_eq!(has_restart_rule(&container, exit_code), expected, "{operator} {exit_code}");
+            assert_eq!(rule_action(&container, exit_code).is_some(), expected, "{operator} {exit_code}");
             assert_eq!(RestartPolicy::of_container(&container), Some(RestartPolicy::Never));
         }
-        assert!(!has_restart_rule(&Container::default(), 1));
+        assert!(rule_action(&Container::default(), 1).is_none());
     }
 
     #[test]

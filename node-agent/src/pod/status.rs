@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP,
-    PodCondition, PodIP, PodStatus, ResourceRequirements,
+    PodCondition, PodIP, PodStatus, ResourceRequirements, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -19,6 +19,7 @@ use super::termination::Termination;
 /// Prefix of container ids in the API.
 pub const ID_SCHEME: &str = "kontiki://";
 
+const RESTARTING_ALL: &str = "AllContainersRestarting";
 const RESIZE_PENDING: &str = "PodResizePending";
 const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
@@ -103,7 +104,7 @@ fn is_initialized(record: &ContainerRecord) -> bool {
     match record.kind {
         ContainerKind::Main | ContainerKind::Ephemeral => true,
         ContainerKind::Init => record.has_succeeded(),
-        ContainerKind::Sidecar => record.is_started || record.last.is_some() || record.terminated().is_some(),
+        ContainerKind::Sidecar => record.was_started(),
     }
 }
 
@@ -135,6 +136,14 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
         reason: Some("TerminationByKubelet"),
         message: Some(message),
     }));
+    if machine.is_restarting_all() {
+        own.push(OwnCondition {
+            type_: RESTARTING_ALL,
+            is_true: true,
+            reason: Some("RestartAllContainersStarted"),
+            message: None,
+        });
+    }
     // The scheduler sets PodScheduled, unless the pod was bound without one.
     if existing.iter().all(|condition| condition.type_ != "PodScheduled") {
         own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
@@ -155,7 +164,7 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
     };
     let mut out: Vec<PodCondition> = own.iter().map(condition).collect();
     let is_foreign = |condition: &PodCondition| {
-        let is_over = matches!(condition.type_.as_str(), RESIZE_PENDING | RESIZE_IN_PROGRESS);
+        let is_over = matches!(condition.type_.as_str(), RESIZE_PENDING | RESIZE_IN_PROGRESS | RESTARTING_ALL);
         !is_over && own.iter().all(|own| own.type_ != condition.type_)
     };
     out.extend(existing.into_iter().filter(is_foreign));
@@ -270,7 +279,19 @@ fn container_status(machine: &Machine, container: usize, record: &ContainerRecor
         container_id,
         allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
         resources: (record.kind != ContainerKind::Ephemeral).then(|| resources(machine, container, record)),
+        user: record.user.clone(),
+        volume_mounts: spec.volume_mounts.as_ref().map(|mounts| mounts.iter().map(mount_status).collect()),
         ..ContainerStatus::default()
+    }
+}
+
+fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
+    VolumeMountStatus {
+        name: mount.name.clone(),
+        mount_path: mount.mount_path.clone(),
+        read_only: mount.read_only,
+        recursive_read_only: (mount.read_only == Some(true)).then(|| "Enabled".to_owned()),
+        ..VolumeMountStatus::default()
     }
 }
 

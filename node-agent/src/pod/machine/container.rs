@@ -1,6 +1,6 @@
 //! The state of one container.
 
-use k8s_openapi::api::core::v1::ResourceRequirements;
+use k8s_openapi::api::core::v1::{ContainerUser, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::pod::backoff::{Backoff, Retry};
@@ -52,6 +52,11 @@ pub struct ContainerRecord {
     /// The latest start, counted from 0, and so the restart count. `None` before the first start.
     pub attempt: Option<u32>,
     pub image: Option<ImageRef>,
+    /// What the spec named when the image was looked up.
+    pub requested_image: Option<String>,
+    pub user: Option<ContainerUser>,
+    /// The whole pod has restarted since the previous instance.
+    pub is_starting_over: bool,
     /// Whether the image for the next start is available.
     pub is_image_ready: bool,
     pub image_failure: Option<ImageFailure>,
@@ -65,8 +70,8 @@ pub struct ContainerRecord {
     pub issued_grace_s: Option<i64>,
     /// Set if a probe or a resize requires a restart: the grace period for it.
     pub restart_grace_s: Option<i64>,
-    /// The container starts again with other resources, whatever its exit code and the pod's restart policy.
-    pub restarts_for_resize: bool,
+    /// The container starts again with a changed spec, whatever its exit code and the pod's restart policy.
+    pub restarts_for_update: bool,
     /// What the latest instance has. `None` if a previous agent did not report it.
     pub resources: Option<ResourceRequirements>,
 }
@@ -89,6 +94,9 @@ impl ContainerRecord {
             last: None,
             attempt: None,
             image: None,
+            requested_image: None,
+            user: None,
+            is_starting_over: false,
             is_image_ready: false,
             image_failure: None,
             image_backoff: Backoff::default(),
@@ -98,7 +106,7 @@ impl ContainerRecord {
             is_started: false,
             issued_grace_s: None,
             restart_grace_s: None,
-            restarts_for_resize: false,
+            restarts_for_update: false,
             resources: None,
         }
     }
@@ -110,6 +118,11 @@ impl ContainerRecord {
     /// Runs, and has finished its `postStart` hook.
     pub fn is_up(&self) -> bool {
         self.is_running() && self.post_start == PostStart::Ended
+    }
+
+    /// Later containers wait only for the first start of a sidecar.
+    pub fn was_started(&self) -> bool {
+        self.is_started || (!self.is_starting_over && (self.last.is_some() || self.terminated().is_some()))
     }
 
     /// A process exists or is being started.

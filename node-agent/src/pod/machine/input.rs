@@ -56,7 +56,8 @@ impl Machine {
                 record.image = Some(image);
             }
             Input::ImageFailed { container, reason, message } => self.on_image_failed(container, reason, message, now),
-            Input::Started { container, attempt, container_id, at } => {
+            Input::Started { container, attempt, container_id, at, user } => {
+                self.containers[container].user = user;
                 self.on_started(container, attempt, container_id, at)
             }
             Input::StartFailed { container, attempt, failure } => {
@@ -111,7 +112,7 @@ impl Machine {
         self.note(Some(container), false, "Created", format!("Created container: {name}"));
         self.note(Some(container), false, "Started", format!("Started container {name}"));
         let record = &mut self.containers[container];
-        record.activity = Activity::Idle;
+        (record.activity, record.restarts_for_update) = (Activity::Idle, false);
         record.start_retry.succeeded();
         if record.terminated().is_some_and(|termination| termination.attempt == attempt) {
             // The exit was reported before the start.
@@ -123,7 +124,6 @@ impl Machine {
         record.post_start = if has_hook { PostStart::Due } else { PostStart::Ended };
         (record.is_started, record.is_ready) = (false, false);
         (record.issued_grace_s, record.restart_grace_s) = (None, None);
-        record.restarts_for_resize = false;
         if !has_hook {
             self.on_up(container);
         }
@@ -166,6 +166,7 @@ impl Machine {
             StartFailure::Command { container_id, message } => {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();
+                record.restarts_for_update = false;
                 self.note(Some(container), true, "Failed", format!("Error: {message}"));
                 let termination = Termination {
                     attempt,
@@ -195,7 +196,7 @@ impl Machine {
         }
         record.last = record.terminated().cloned().or(record.last.take());
         record.attempt = Some(record.attempt.unwrap_or(0).max(termination.attempt));
-        record.run = RunState::Terminated(termination);
+        (record.run, record.is_starting_over) = (RunState::Terminated(termination), false);
         (record.is_ready, record.is_started, record.is_image_ready) = (false, false, false);
         (record.issued_grace_s, record.restart_grace_s) = (None, None);
     }

@@ -7,6 +7,7 @@
 mod container;
 mod input;
 mod resize;
+mod restart;
 mod restore;
 mod shutdown;
 mod startup;
@@ -15,7 +16,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, ContainerUser, Pod, PodSpec};
 use k8s_openapi::jiff::Timestamp;
 
 use super::backoff::Retry;
@@ -75,6 +76,7 @@ pub enum Input {
         attempt: u32,
         container_id: String,
         at: Timestamp,
+        user: Option<ContainerUser>,
     },
     StartFailed {
         container: usize,
@@ -253,6 +255,8 @@ pub struct Machine {
     pub disruption: Option<String>,
     policy: RestartPolicy,
     stop_grace_s: i64,
+    /// When the grace period of the whole pod ends.
+    stop_by: Option<Timestamp>,
     sandbox_retry: Retry,
     volumes_retry: Retry,
     is_delete_requested: bool,
@@ -280,7 +284,8 @@ impl Machine {
             finished: None,
             resizing: Resizing::of(spec),
             disruption: None,
-            stop_grace_s: GRACE_DEFAULT_S,
+            stop_grace_s: spec.termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S),
+            stop_by: None,
             sandbox_retry: Retry::default(),
             volumes_retry: Retry::default(),
             is_delete_requested: false,
@@ -298,7 +303,7 @@ impl Machine {
         self.check_deadline(now, &mut next);
         self.check_finished();
         if self.ending.is_some() || self.finished.is_some() {
-            self.shut_down(&mut next);
+            self.shut_down(now, &mut next);
         } else {
             self.start_up(now, &mut next);
         }

@@ -5,12 +5,10 @@
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 
-use super::{ContainerRecord, Machine, Next, Sandbox, Step, containers_of};
-use crate::limits::GRACE_DEFAULT_S;
+use super::{Machine, Next, Sandbox, Step};
 use crate::pod::backoff::Retry;
 use crate::pod::resources::{Amounts, pod_amounts};
-use crate::pod::restart::{ContainerKind, RestartPolicy, has_restart_rule};
-use crate::pod::termination::Termination;
+use crate::pod::restart::ContainerKind;
 
 /// Progress of the pod's resizes.
 #[derive(Debug, Default)]
@@ -57,11 +55,11 @@ impl Machine {
             (0..self.containers.len()).filter(|container| self.is_resized(*container)).collect();
         for container in &different {
             if self.must_restart(*container) {
-                self.restart_for_resize(*container);
+                self.restart_for_update(*container, "resize requires restart");
             }
         }
         // The pod must not shrink before them.
-        if self.containers.iter().any(|record| record.is_running() && record.restarts_for_resize) {
+        if self.containers.iter().any(|record| record.is_running() && record.restarts_for_update) {
             return;
         }
         let pod = pod_amounts(self.spec());
@@ -108,24 +106,6 @@ impl Machine {
             };
             is_changed && policy.restart_policy == "RestartContainer"
         })
-    }
-
-    fn restart_for_resize(&mut self, container: usize) {
-        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
-        let record = &mut self.containers[container];
-        if !record.restarts_for_resize {
-            (record.restarts_for_resize, record.restart_grace_s) = (true, Some(grace_s));
-            let message = format!("Container {} resize requires restart", record.name);
-            self.note(Some(container), false, "Killing", message);
-        }
-    }
-
-    /// Whether the container starts again after this end.
-    pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
-        let spec = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name).map(|(_, spec)| spec);
-        record.restarts_for_resize
-            || spec.is_some_and(|spec| has_restart_rule(spec, ended.exit_code))
-            || spec.and_then(RestartPolicy::of_container).unwrap_or(self.policy).restarts(record.kind, ended.exit_code)
     }
 
     pub(super) fn on_resize_deferred(&mut self, reason: Option<String>) {

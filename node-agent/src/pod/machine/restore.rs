@@ -22,6 +22,8 @@ pub struct Restored {
     pub containers: Vec<RestoredContainer>,
     /// Attempt number of each container's newest log file.
     pub log_attempts: std::collections::BTreeMap<String, u32>,
+    /// The image in the spec with which each container started, by container id.
+    pub images: std::collections::BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone)]
@@ -57,6 +59,11 @@ impl Machine {
         }
         for container in &restored.containers {
             self.restore_container(container, now);
+        }
+        for record in &mut self.containers {
+            if let RunState::Running { container_id, .. } = &record.run {
+                record.requested_image = restored.images.get(container_id).cloned();
+            }
         }
         self.terminate_unknown(restored, now);
         if restored.is_sandbox_lost {
@@ -95,6 +102,7 @@ impl Machine {
             record.attempt = was_started.then_some(restart_count);
             record.image = Some(ImageRef { name: reported.image.clone(), id: reported.image_id.clone() })
                 .filter(|image| !image.id.is_empty());
+            record.user.clone_from(&reported.user);
             record.resources.clone_from(&reported.resources);
             record.is_started = reported.started == Some(true);
             record.is_ready = reported.ready;

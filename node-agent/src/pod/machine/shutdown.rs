@@ -72,8 +72,8 @@ impl Machine {
     }
 
     /// Stops the containers, then removes the sandbox and the volumes. A finished pod keeps its logs until it is deleted.
-    pub(super) fn shut_down(&mut self, next: &mut Next) {
-        self.stop_containers(next);
+    pub(super) fn shut_down(&mut self, now: Timestamp, next: &mut Next) {
+        self.stop_containers(now, next);
         if self.containers.iter().any(super::ContainerRecord::is_active) {
             return;
         }
@@ -107,13 +107,18 @@ impl Machine {
         }
     }
 
-    /// Stops sidecars only after the other containers, which may need them until they exit.
-    fn stop_containers(&mut self, next: &mut Next) {
+    /// Stops sidecars last and in reverse order, because later containers may need them. All share one grace period.
+    fn stop_containers(&mut self, now: Timestamp, next: &mut Next) {
+        let stop_by =
+            after(now, SignedDuration::from_secs(self.stop_grace_s)).min(self.stop_by.unwrap_or(Timestamp::MAX));
+        self.stop_by = Some(stop_by);
+        let grace_s = stop_by.duration_since(now).as_secs().max(1).min(self.stop_grace_s);
+        let last_active = self.containers.iter().rposition(super::ContainerRecord::is_active);
         let is_main_active =
             self.containers.iter().any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
         for container in (0..self.containers.len()).rev() {
             let record = &mut self.containers[container];
-            let is_turn = record.kind != ContainerKind::Sidecar || !is_main_active;
+            let is_turn = record.kind != ContainerKind::Sidecar || (!is_main_active && last_active == Some(container));
             let is_shorter = record.issued_grace_s.is_none_or(|issued_s| self.stop_grace_s < issued_s);
             if !record.is_running() || !is_turn || !is_shorter {
                 continue;
@@ -125,7 +130,7 @@ impl Machine {
             if is_first && self.ending != Some(Ending::Gone) {
                 self.note(Some(container), false, "Killing", format!("Stopping container {name}"));
             }
-            next.steps.push(Step::Stop { container, grace_s: self.stop_grace_s });
+            next.steps.push(Step::Stop { container, grace_s });
         }
     }
 }

@@ -37,8 +37,12 @@ impl Machine {
             (Sandbox::Creating | Sandbox::Ready | Sandbox::Removing, _) => {}
         }
         self.resize(now, next);
-        for container in self.due() {
-            self.advance(container, now, next);
+        self.follow_images();
+        if self.is_restarting_all() {
+            self.restart_all();
+        }
+        if !self.is_restarting_all() {
+            self.due().into_iter().for_each(|container| self.advance(container, now, next));
         }
         self.run_hooks(next);
         self.stop_for_restart(next);
@@ -58,9 +62,7 @@ impl Machine {
                 }
                 ContainerKind::Sidecar => {
                     due.push(container);
-                    // The next container waits only for the sidecar's first start.
-                    let was_started = record.is_started || record.last.is_some() || record.terminated().is_some();
-                    if !was_started {
+                    if !record.was_started() {
                         return due;
                     }
                 }
@@ -99,7 +101,7 @@ impl Machine {
         let record = &mut self.containers[container];
         let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
         record.resources = Some(resources);
-        if record.ended().is_some() && record.start_retry == Default::default() && !record.restarts_for_resize {
+        if record.ended().is_some() && record.start_retry == Default::default() && !record.restarts_for_update {
             record.crash_backoff.step(now);
         }
         record.activity = Activity::Starting;
@@ -136,7 +138,7 @@ impl Machine {
     /// Whether the restart of a container is still delayed. Changes its state from terminated to waiting.
     fn is_crash_looping(&mut self, container: usize, now: Timestamp, next: &mut Next) -> bool {
         let record = &self.containers[container];
-        let Some(ended) = record.ended().filter(|_| !record.restarts_for_resize) else { return false };
+        let Some(ended) = record.ended().filter(|_| !record.restarts_for_update) else { return false };
         let Some(until) = record.crash_backoff.until(ended.finished_at, now) else { return false };
         next.wake_at(until);
         if record.terminated().is_some() {
@@ -161,7 +163,8 @@ impl Machine {
             .as_ref()
             .and_then(|failure| Some((failure.clone(), record.image_backoff.until(failure.at, now)?)));
         let Some((failure, until)) = waiting else {
-            record.activity = Activity::FindingImage;
+            (record.activity, record.requested_image) =
+                (Activity::FindingImage, Some(image).filter(|image| !image.is_empty()));
             return next.steps.push(Step::EnsureImage { container });
         };
         next.wake_at(until);

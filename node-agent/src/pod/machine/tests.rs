@@ -1,5 +1,7 @@
 //! Replays pod lifecycles. The expected texts are timelines of the machine's steps.
 
+mod updates;
+
 use std::sync::Arc;
 
 use expect_test::{Expect, expect};
@@ -79,7 +81,13 @@ impl Replay {
         self.starts += 1;
         self.see(
             second,
-            Input::Started { container, attempt, container_id: format!("id{}", self.starts), at: at(second) },
+            Input::Started {
+                container,
+                attempt,
+                container_id: format!("id{}", self.starts),
+                at: at(second),
+                user: None,
+            },
         )
     }
 
@@ -524,123 +532,5 @@ fn a_pod_can_be_deleted_while_a_hook_runs() {
         3: "Killing: Stopping container c"
         3: Stop { container: 0, grace_s: 30 }
         5: RemoveSandbox
-    "#]]);
-}
-
-fn with_ephemeral(pod: &Pod, name: &str) -> Arc<Pod> {
-    let mut pod = pod.clone();
-    let ephemeral = json!({"name": name, "image": "busybox", "targetContainerName": "c"});
-    pod.spec
-        .as_mut()
-        .unwrap()
-        .ephemeral_containers
-        .get_or_insert_default()
-        .push(serde_json::from_value(ephemeral).unwrap());
-    Arc::new(pod)
-}
-
-#[test]
-fn ephemeral_containers_start_at_once_and_never_again() {
-    let spec =
-        json!({"initContainers": [{"name": "i", "image": "debian"}], "containers": [{"name": "c", "image": "debian"}]});
-    let mut replay = Replay::new(pod(spec));
-    replay.prepared(0).started(1, 0, 0);
-    replay.script.clear();
-    let changed = with_ephemeral(&replay.machine.pod, "debug");
-    replay.see(2, Input::Pod(changed)).image(2, 2).started(3, 2, 0).exited(4, 2, 0, 1);
-    replay.script(expect![[r#"
-        2: EnsureImage { container: 2 }
-        2: Start { container: 2, attempt: 0 }
-        3: "Created: Created container: debug"
-        3: "Started: Started container debug"
-    "#]]);
-    assert_eq!(replay.machine.target_of(2), Some("c"));
-    let status = status::of(&replay.machine, None, &[], at(4));
-    let ephemeral = &status.ephemeral_container_statuses.unwrap()[0];
-    assert_eq!(ephemeral.state.as_ref().unwrap().terminated.as_ref().unwrap().exit_code, 1);
-    assert_eq!(status.phase.as_deref(), Some("Pending"));
-}
-
-#[test]
-fn a_finished_pod_does_not_wait_for_ephemeral_containers() {
-    let mut replay = Replay::new(one("Never"));
-    replay.prepared(0).started(1, 0, 0);
-    let changed = with_ephemeral(&replay.machine.pod, "debug");
-    replay.see(2, Input::Pod(changed)).image(2, 1).started(3, 1, 0);
-    replay.script.clear();
-    replay.exited(4, 0, 0, 0).script(expect![[r#"
-        4: "Killing: Stopping container debug"
-        4: Stop { container: 1, grace_s: 30 }
-    "#]]);
-    assert!(replay.status(4).starts_with("Succeeded "), "{}", replay.status(4));
-}
-
-/// A pod whose container may use this much CPU, and restarts if its memory changes.
-fn limited(policy: &str, cpu: &str, memory: &str) -> Arc<Pod> {
-    let resources = json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"cpu": cpu, "memory": memory}});
-    let resize = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
-    let container = json!({"name": "c", "image": "debian", "resources": resources, "resizePolicy": resize});
-    pod(json!({"restartPolicy": policy, "terminationGracePeriodSeconds": 5, "containers": [container]}))
-}
-
-impl Replay {
-    /// The CPU that the container has, and the conditions about its resize.
-    fn resize_status(&self, second: i64) -> String {
-        let status = status::of(&self.machine, None, &[], at(second));
-        let container = &status.container_statuses.as_ref().unwrap()[0];
-        let cpu = |list: &Option<
-            std::collections::BTreeMap<_, k8s_openapi::apimachinery::pkg::api::resource::Quantity>,
-        >| { list.as_ref().unwrap()["cpu"].0.clone() };
-        let mut out = format!(
-            "{} of {}",
-            cpu(&container.resources.as_ref().unwrap().requests),
-            cpu(&container.allocated_resources)
-        );
-        for condition in status.conditions.iter().flatten().filter(|condition| condition.type_.starts_with("PodResize"))
-        {
-            out += &format!(", {} {:?} {:?}", condition.type_, condition.reason, condition.message);
-        }
-        out
-    }
-}
-
-#[test]
-fn cpu_changes_while_the_container_runs() {
-    let mut replay = Replay::new(limited("Always", "1", "1Gi"));
-    replay.prepared(0).started(1, 0, 0);
-    replay.script.clear();
-    replay.see(2, Input::Pod(limited("Always", "2", "1Gi")));
-    expect!["1 of 2, PodResizeInProgress None None"].assert_eq(&replay.resize_status(2));
-    replay.see(3, Input::Resized { error: Some("busy".into()) });
-    expect![[r#"1 of 2, PodResizeInProgress Some("Error") Some("busy")"#]].assert_eq(&replay.resize_status(3));
-    replay.run(10).see(11, Input::Resized { error: None });
-    expect!["2 of 2"].assert_eq(&replay.resize_status(11));
-    replay.see(12, Input::ResizeDeferred(Some("full".into())));
-    expect![[r#"2 of 2, PodResizePending Some("Deferred") Some("full")"#]].assert_eq(&replay.resize_status(12));
-    replay.script(expect![[r#"
-        2: Resize { containers: [0] }
-        3: "ResizeError: Pod resize error: busy"
-        3: … until 3
-        10: Resize { containers: [0] }
-        11: "ResizeCompleted: Pod resize completed"
-        12: "ResizeDeferred: Pod resize Deferred: full"
-    "#]]);
-}
-
-#[test]
-fn a_container_restarts_for_a_resize_if_its_policy_says_so() {
-    let mut replay = Replay::new(limited("OnFailure", "1", "1Gi"));
-    replay.prepared(0).started(1, 0, 0);
-    replay.script.clear();
-    replay.see(2, Input::Pod(limited("OnFailure", "1", "2Gi"))).exited(3, 0, 0, 0);
-    replay.see(4, Input::Resized { error: None }).image(4, 0).started(5, 0, 1).script(expect![[r#"
-        2: "Killing: Container c resize requires restart"
-        2: Stop { container: 0, grace_s: 5 }
-        3: Resize { containers: [] }
-        3: EnsureImage { container: 0 }
-        4: "ResizeCompleted: Pod resize completed"
-        4: Start { container: 0, attempt: 1 }
-        5: "Created: Created container: c"
-        5: "Started: Started container c"
     "#]]);
 }

@@ -1,0 +1,78 @@
+//! Why containers start again: their policy, a rule that restarts the whole pod, or a changed spec.
+
+use k8s_openapi::api::core::v1::Container;
+
+use super::{Activity, ContainerRecord, Machine, containers_of};
+use crate::limits::GRACE_DEFAULT_S;
+use crate::pod::backoff::Backoff;
+use crate::pod::restart::{ContainerKind, RestartPolicy, rule_action};
+use crate::pod::termination::Termination;
+
+impl Machine {
+    /// Whether the container starts again after this end.
+    pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
+        let Some(spec) = self.lasting_spec(record) else { return false };
+        record.restarts_for_update
+            || self.is_restarting_all()
+            || rule_action(spec, ended.exit_code).is_some()
+            || RestartPolicy::of_container(spec).unwrap_or(self.policy).restarts(record.kind, ended.exit_code)
+    }
+
+    /// From the exit that triggers the rule until all other containers have stopped.
+    pub fn is_restarting_all(&self) -> bool {
+        let action = |record: &ContainerRecord| {
+            let exit_code = record.terminated()?.exit_code;
+            rule_action(self.lasting_spec(record)?, exit_code)
+        };
+        let is_over = self.ending.is_some() || self.finished.is_some();
+        !is_over && self.containers.iter().any(|record| action(record) == Some("RestartAllContainers"))
+    }
+
+    /// Kills the containers, and then starts over with the init containers. Sandbox and volumes stay.
+    pub(super) fn restart_all(&mut self) {
+        let is_lasting = |record: &ContainerRecord| record.kind != ContainerKind::Ephemeral;
+        let have_stopped = !self.containers.iter().any(|record| is_lasting(record) && record.is_active());
+        for record in self.containers.iter_mut().filter(|record| is_lasting(record)) {
+            if have_stopped {
+                record.wait("ContainerCreating", None);
+                record.is_starting_over = true;
+            } else if record.is_running() {
+                record.restart_grace_s = Some(0);
+            }
+        }
+    }
+
+    /// Replaces containers whose image has changed in the spec. A correction need not wait for the back-off of a mistake.
+    pub(super) fn follow_images(&mut self) {
+        for container in 0..self.containers.len() {
+            let record = &self.containers[container];
+            let is_changed =
+                record.requested_image.is_some() && record.requested_image != self.container_spec(container).image;
+            if !is_changed || record.activity != Activity::Idle {
+                continue;
+            }
+            if !record.is_running() {
+                let record = &mut self.containers[container];
+                (record.requested_image, record.is_image_ready, record.image_failure) = (None, false, None);
+                (record.image_backoff, record.crash_backoff) = (Backoff::default(), Backoff::default());
+            } else if record.kind != ContainerKind::Init {
+                self.restart_for_update(container, "definition changed, will be restarted");
+            }
+        }
+    }
+
+    pub(super) fn restart_for_update(&mut self, container: usize, why: &str) {
+        let grace_s = self.spec().termination_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
+        let record = &mut self.containers[container];
+        if !record.restarts_for_update {
+            (record.restarts_for_update, record.restart_grace_s) = (true, Some(grace_s));
+            let message = format!("Container {} {why}", record.name);
+            self.note(Some(container), false, "Killing", message);
+        }
+    }
+
+    /// `None` for an ephemeral container.
+    fn lasting_spec(&self, record: &ContainerRecord) -> Option<&Container> {
+        containers_of(self.spec()).map(|(_, spec)| spec).find(|spec| spec.name == record.name)
+    }
+}
