@@ -215,3 +215,6 @@ pub const CSI_ATTACH_PATIENCE: Duration = Duration::from_secs(15);
 pub const CSI_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Drivers and volumes in use are announced again, in case the Node was recreated.
 pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Size of all `fileKeyRef` files of a container. With more, it does not start.
+pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;

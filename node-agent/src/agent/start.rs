@@ -1,5 +1,7 @@
 //! Starts containers: builds the runtime's plans from pod specs.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +15,9 @@ use super::blocking;
 use super::context::Context;
 use super::volumes::place;
 use crate::image::Image;
+use crate::io::directory::Directory;
 use crate::io::files::write_text;
+use crate::limits::ENV_FILES_BYTES_MAX;
 use crate::pod::environment::{self, Inputs, services};
 use crate::pod::machine::{Input, StartFailure};
 use crate::pod::resources::{self, Amounts};
@@ -72,7 +76,8 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let config = StartFailure::Config;
     let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
     let spec = spec_of(pod);
-    let objects = context.fetch(pod, &environment::references(container)).await.map_err(config)?;
+    let mut objects = context.fetch(pod, &environment::references(container)).await.map_err(config)?;
+    objects.files = env_files(context, pod, container).await.map_err(config)?;
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
     let links = spec.enable_service_links != Some(false);
@@ -119,6 +124,38 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     ];
     mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);
     Ok(assemble(context, start, &privileges, argv, env, mounts))
+}
+
+/// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
+async fn env_files(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+) -> Result<BTreeMap<(String, String), String>, String> {
+    let sources =
+        container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+    let mut files = BTreeMap::new();
+    for (name, path) in BTreeSet::from_iter(sources.map(|source| (source.volume_name.clone(), source.path.clone()))) {
+        let is_empty_dir =
+            spec_of(pod).volumes.iter().flatten().any(|volume| volume.name == name && volume.empty_dir.is_some());
+        let (Some(volume::Place::Path(root)), true) = (place(&context.files, pod, &name), is_empty_dir) else {
+            return Err(format!("fileKeyRef: volume {name:?} is not an emptyDir on disk"));
+        };
+        let room = ENV_FILES_BYTES_MAX - files.values().map(String::len).sum::<usize>();
+        let key = (name, path.clone());
+        let read = move || {
+            let file = Directory::open(&root).and_then(|volume| volume.open_file(&path));
+            match file.and_then(|file| io::read_to_string(file.take(room as u64 + 1))) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+                Ok(text) if text.len() > room => {
+                    Err(format!("fileKeyRef: the files exceed {ENV_FILES_BYTES_MAX} bytes"))
+                }
+                text => text.map_err(|error| format!("fileKeyRef: {path}: {error}")),
+            }
+        };
+        files.insert(key, blocking(read).await?);
+    }
+    Ok(files)
 }
 
 /// Looks up the pod's `runAsUser`, or else the image's `USER`, in the image's files.

@@ -16,4 +16,6 @@ pub struct References {
 pub struct Objects {
     pub config_maps: BTreeMap<String, ConfigMap>,
     pub secrets: BTreeMap<String, Secret>,
+    /// Files with variables, by volume and path.
+    pub files: BTreeMap<(String, String), String>,
 }

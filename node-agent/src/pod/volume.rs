@@ -261,6 +261,7 @@ mod tests {
             pod: &pod,
             facts: &Facts::default(),
             objects: &Objects {
+                files: Default::default(),
                 config_maps: BTreeMap::from([("m".to_owned(), map)]),
                 secrets: BTreeMap::from([("s".to_owned(), secret)]),
             },

@@ -4,9 +4,10 @@
 //! fetches the objects in [`references`] first, so that nothing here blocks.
 
 mod expansion;
+mod file;
 pub mod services;
 
-use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, Pod};
+use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelector, Pod};
 
 use super::downward_api::{self, Facts, FieldError};
 use super::references::{Objects, References};
@@ -26,6 +27,10 @@ pub enum EnvironmentError {
     NoKey { kind: &'static str, namespace: String, name: String, key: String },
     #[error("{0}")]
     Field(#[from] FieldError),
+    #[error("{0}")]
+    File(#[from] file::Malformed),
+    #[error("environment variable key {key:?} not found in file {path:?}")]
+    NotInFile { key: String, path: String },
 }
 
 /// The objects that a container's environment refers to.
@@ -131,6 +136,13 @@ fn value_from(inputs: &Inputs<'_>, from: &EnvVarSource) -> Result<Option<String>
     if let Some(selector) = &from.resource_field_ref {
         return Ok(Some(downward_api::resource(inputs.pod, inputs.facts, Some(inputs.container), selector)?));
     }
+    if let Some(FileKeySelector { volume_name, path, key, optional }) = from.file_key_ref.clone() {
+        let text = inputs.objects.files.get(&(volume_name, path.clone())).map_or("", String::as_str);
+        return match file::lookup(text, &key)? {
+            None if optional != Some(true) => Err(EnvironmentError::NotInFile { key, path }),
+            value => Ok(value.map(str::to_owned)),
+        };
+    }
     if let Some(selector) = &from.config_map_key_ref {
         let (name, key, optional) = (&selector.name, &selector.key, selector.optional == Some(true));
         let Some(map) = inputs.objects.config_maps.get(name) else {
@@ -201,7 +213,11 @@ mod tests {
     fn objects() -> Objects {
         let map: ConfigMap = serde_json::from_value(json!({"data": {"color": "blue", "A": "map"}})).unwrap();
         let secret: Secret = serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
-        Objects { config_maps: BTreeMap::from([("m".into(), map)]), secrets: BTreeMap::from([("s".into(), secret)]) }
+        Objects {
+            files: Default::default(),
+            config_maps: BTreeMap::from([("m".into(), map)]),
+            secrets: BTreeMap::from([("s".into(), secret)]),
+        }
     }
 
     fn check(container: serde_json::Value, expected: Expect) {

@@ -23,7 +23,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSecurityContext", "seLinuxOptions", NO_SELINUX),
     ("SecurityContext", "appArmorProfile", "profiles are not applied"),
     ("SecurityContext", "seLinuxOptions", NO_SELINUX),
-    ("EnvVarSource", "fileKeyRef", "the variable is empty"),
     ("VolumeMount", "bindMountOptions", "volumes are always mounted with nodev and nosuid"),
     ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),
     ("GRPCAction", "mode", "probes do not use TLS"),
