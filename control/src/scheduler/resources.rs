@@ -1,7 +1,8 @@
 //! The resources that pods request and nodes have.
 //!
 //! CPU is measured in millicores, all else in whole units. A pod's request is its peak demand: all containers together,
-//! or an init container together with the sidecars started before it, plus the pod's overhead.
+//! or an init container together with the sidecars started before it, plus the pod's overhead. Requests of the pod
+//! itself replace those of its containers.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -134,6 +135,7 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
     }
     total.add(&sidecars);
     total.raise_to(&peak);
+    total.0.extend(Quantities::parse(spec.resources.as_ref().and_then(|own| own.requests.as_ref())).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()
 }

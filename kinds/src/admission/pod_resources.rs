@@ -54,7 +54,21 @@ pub fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     })
 }
 
+/// What the containers request at the same time, whatever the pod itself declares.
+#[must_use]
+pub fn requests_of_containers(spec: &Value) -> Amounts {
+    peak(spec, |container| amounts(&container["resources"]["requests"]))
+}
+
 fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
+    let declared =
+        amounts(&spec["resources"][list]).into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+    let mut sum = peak(spec, of_container);
+    sum.extend(declared);
+    sum
+}
+
+fn peak(spec: &Value, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
     let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
     for container in items(spec, "/containers") {
         add(&mut sum, &of_container(container));
@@ -72,8 +86,6 @@ fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> 
         raise(&mut peak, &own);
     }
     raise(&mut sum, &peak);
-    let declared = amounts(&spec["resources"][list]);
-    sum.extend(declared.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")));
     sum
 }
 

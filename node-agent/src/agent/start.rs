@@ -213,7 +213,7 @@ fn assemble(
     let spec = spec_of(pod);
     let uid = uid_of(pod);
     let id = container_id();
-    let amounts = Amounts::of(container.resources.as_ref());
+    let amounts = Amounts::of_container(spec, container);
     let memory_bytes = u64::try_from(context.allocatable.memory_bytes).unwrap_or(0);
     let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.config.working_dir);
     let message_path = container

@@ -379,7 +379,7 @@ impl Worker {
     fn resize(&self, uid: String, containers: &[usize]) -> BoxFuture<'static, Done> {
         let limits = |container: &usize| {
             let RunState::Running { container_id, .. } = &self.machine.containers[*container].run else { return None };
-            let amounts = Amounts::of(self.machine.container_spec(*container).resources.as_ref());
+            let amounts = Amounts::of_container(self.machine.spec(), self.machine.container_spec(*container));
             Some((container_id.clone(), container_limits(&amounts)))
         };
         let containers = containers.iter().filter_map(limits).collect();

@@ -84,7 +84,9 @@ pub fn resource(
         "requests" => resources.and_then(|resources| resources.requests.as_ref()),
         _ => return Err(unsupported()),
     };
-    let found = set.and_then(|map| map.get(resource)).map(|quantity| quantity.0.clone());
+    let of_pod =
+        pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.limits.as_ref()).filter(|_| side == "limits");
+    let found = set.into_iter().chain(of_pod).find_map(|map| map.get(resource)).map(|quantity| quantity.0.clone());
     let value = match (found, side, resource) {
         (Some(value), ..) => value,
         (None, "limits", "cpu") => format!("{}m", facts.allocatable.cpu_milli),

@@ -27,6 +27,16 @@ pub struct Amounts {
 }
 
 impl Amounts {
+    /// A container without limits gets those of its pod, so that it finds them in its cgroup.
+    pub fn of_container(spec: &PodSpec, container: &Container) -> Self {
+        let (pod, own) = (Self::of(spec.resources.as_ref()), Self::of(container.resources.as_ref()));
+        Self {
+            cpu_limit_milli: own.cpu_limit_milli.or(pod.cpu_limit_milli),
+            memory_limit_bytes: own.memory_limit_bytes.or(pod.memory_limit_bytes),
+            ..own
+        }
+    }
+
     pub fn of(resources: Option<&ResourceRequirements>) -> Self {
         let requests = resources.and_then(|resources| resources.requests.as_ref());
         let limits = resources.and_then(|resources| resources.limits.as_ref());
@@ -52,8 +62,10 @@ fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 }
 
 pub fn qos_class(spec: &PodSpec) -> QosClass {
-    let amounts: Vec<Amounts> =
-        all_containers(spec).map(|container| Amounts::of(container.resources.as_ref())).collect();
+    let amounts = match Amounts::of(spec.resources.as_ref()) {
+        own if own != Amounts::default() => vec![own],
+        _ => all_containers(spec).map(|container| Amounts::of(container.resources.as_ref())).collect(),
+    };
     let is_guaranteed = |amounts: &Amounts| {
         amounts.cpu_limit_milli.is_some()
             && amounts.memory_limit_bytes.is_some()
@@ -96,15 +108,16 @@ pub fn pod_limits(spec: &PodSpec) -> CgroupLimits {
 
 /// The pod's total: the sum of its main containers or the largest init container, whichever is more, and sidecars and
 /// `spec.overhead` in either case. A limit is `None` if any container has none, since the pod's cgroup would limit that
-/// container too.
+/// container too. `spec.resources` replaces the sum.
 pub fn pod_amounts(spec: &PodSpec) -> Amounts {
     let overhead = Amounts::of(Some(&ResourceRequirements { requests: spec.overhead.clone(), ..Default::default() }));
     let of = |pick: fn(&Amounts) -> Option<u64>, overhead: Option<u64>, needs_all: bool| -> Option<u64> {
         let value = |container: &Container| pick(&Amounts::of(container.resources.as_ref()));
-        if needs_all && all_containers(spec).any(|container| value(container).is_none()) {
+        let own = pick(&Amounts::of(spec.resources.as_ref()));
+        if own.is_none() && needs_all && all_containers(spec).any(|container| value(container).is_none()) {
             return None;
         }
-        Some(total(spec, value).saturating_add(overhead.unwrap_or(0))).filter(|total| *total > 0)
+        Some(own.unwrap_or_else(|| total(spec, value)).saturating_add(overhead.unwrap_or(0))).filter(|total| *total > 0)
     };
     Amounts {
         cpu_request_milli: of(|amounts| amounts.cpu_request_milli, overhead.cpu_request_milli, false),

@@ -3,6 +3,7 @@
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
+use crate::admission::pod_resources::requests_of_containers;
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::json_fields;
 use crate::catalog::json_fields::{items_mut, object_mut, set_default, set_default_zero};
@@ -15,6 +16,9 @@ pub fn pod_spec(spec: &mut Value) {
     set_default(spec, "securityContext", json!({}));
     set_default_zero(spec, "schedulerName", "default-scheduler");
     service_account(spec);
+    for list in ["/resources/limits", "/resources/requests"] {
+        quantity::canonicalise_list(spec.pointer_mut(list));
+    }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for item in items_mut(spec, list) {
             container(item);
@@ -41,6 +45,20 @@ pub fn pod_only(spec: &mut Value) {
             }
         }
     }
+    pod_requests(spec);
+}
+
+/// A pod with limits of its own requests what its containers do, or else these limits.
+fn pod_requests(spec: &mut Value) {
+    if json_fields::entries(spec, "/resources/limits").next().is_none() {
+        return;
+    }
+    for (name, amount) in requests_of_containers(spec) {
+        if let ("cpu" | "memory", Some(requests)) = (name.as_str(), object_mut(&mut spec["resources"], "requests")) {
+            set_default(requests, &name, amount.to_string());
+        }
+    }
+    requests_from_limits(spec);
 }
 
 /// `serviceAccount` is the deprecated alias of `serviceAccountName`, which takes precedence.

@@ -8,13 +8,17 @@ use serde_json::Value;
 use crate::catalog::json_fields;
 
 /// `Guaranteed` if all containers have limits for both and requests equal to them, `BestEffort` if there are neither
-/// requests nor limits, otherwise `Burstable`.
+/// requests nor limits, otherwise `Burstable`. A pod with resources of its own counts as a single container.
 #[must_use]
 pub fn class(spec: &Value) -> &'static str {
     let mut requests = BTreeMap::new();
     let mut limits = BTreeMap::new();
     let mut all_limited = true;
-    for container in json_fields::items(spec, "/containers").iter().chain(json_fields::items(spec, "/initContainers")) {
+    let containers = ["/containers", "/initContainers"].map(|list| json_fields::items(spec, list));
+    let has_own =
+        ["/resources/requests", "/resources/limits"].iter().any(|list| add(&mut BTreeMap::new(), spec, list) > 0);
+    let counted = if has_own { [std::slice::from_ref(spec), &[]] } else { containers };
+    for container in counted.into_iter().flatten() {
         add(&mut requests, container, "/resources/requests");
         all_limited &= add(&mut limits, container, "/resources/limits") == 2;
     }

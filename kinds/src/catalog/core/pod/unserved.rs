@@ -14,7 +14,6 @@ const NO_SELINUX: &str = "labels are not set";
 const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSpec", "evictionResponders", "nothing asks them"),
     ("PodSpec", "resourceClaims", "no device is allocated"),
-    ("PodSpec", "resources", "only the resources of containers are enforced"),
     ("PodSpec", "schedulingGroup", "each pod is scheduled by itself"),
     ("Container", "volumeDevices", "block devices are not supported"),
     ("EphemeralContainer", "volumeDevices", "block devices are not supported"),

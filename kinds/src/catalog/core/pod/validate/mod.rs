@@ -80,6 +80,7 @@ pub fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     let spread = json_fields::items(spec, "/topologySpreadConstraints");
     neighbours::spreading(spread, &format!("{path}.topologySpreadConstraints"), errors);
+    resources::of_pod(spec, path, errors);
     resources::claims(json_fields::items(spec, "/resourceClaims"), &format!("{path}.resourceClaims"), errors);
 }
 

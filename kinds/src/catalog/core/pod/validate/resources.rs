@@ -7,6 +7,7 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
+use crate::admission::pod_resources::{amounts, requests_of_containers};
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields;
 
@@ -33,6 +34,43 @@ pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<Field
         if request.nanos > limit.nanos {
             let detail = format!("must be less than or equal to {name} limit of {limit}");
             errors.push(FieldError::invalid(format!("{path}.requests"), &json!(request.to_string()), &detail));
+        }
+    }
+}
+
+/// Validates the `resources` of the pod spec at `path`, which must cover those of its containers.
+pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let Some(resources) = spec.get("resources") else { return };
+    let path = format!("{path}.resources");
+    requirements(resources, &path, errors);
+    if json_fields::is_set(resources, "/claims") {
+        errors
+            .push(FieldError::forbidden(format!("{path}.claims"), "claims may not be set for Resources at pod-level"));
+    }
+    let (requests, limits) = (amounts(&resources["requests"]), amounts(&resources["limits"]));
+    for (list, declared) in [("limits", &limits), ("requests", &requests)] {
+        for name in declared.keys().filter(|name| !matches!(name.as_str(), "cpu" | "memory")) {
+            errors.push(FieldError::not_supported(format!("{path}.{list}[{name}]"), name, &["cpu", "memory"]));
+        }
+    }
+    for (name, needed) in requests_of_containers(spec) {
+        if let Some(request) = requests.get(&name).filter(|request| request.nanos < needed.nanos) {
+            let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
+            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), &json!(request.to_string()), &detail));
+        }
+    }
+    for list in ["initContainers", "containers"] {
+        for (index, container) in json_fields::items(&spec[list], "").iter().enumerate() {
+            for (name, own) in amounts(&container["resources"]["limits"]) {
+                if let Some(limit) = limits.get(&name).filter(|limit| limit.nanos < own.nanos) {
+                    let detail = format!("must be less than or equal to pod limits of {limit}");
+                    errors.push(FieldError::invalid(
+                        format!("{path}.{list}[{index}][{name}].limits"),
+                        &json!(own.to_string()),
+                        &detail,
+                    ));
+                }
+            }
         }
     }
 }
@@ -140,5 +178,17 @@ mod tests {
             "{spec: {containers: [{name: a, image: b}], resourceClaims: [{}, {name: a, resourceClaimName: x},
               {name: a, resourceClaimTemplateName: x}]}}",
         ));
+    }
+
+    #[test]
+    fn the_resources_of_a_pod_cover_those_of_its_containers() {
+        let errors = invalid(
+            kind("", "pods"),
+            "{spec: {resources: {requests: {cpu: 1, ephemeral-storage: 1}, limits: {cpu: 2}},
+              containers: [{name: a, image: b, resources: {requests: {cpu: 2}, limits: {cpu: 3}}}]}}",
+        );
+        let fields =
+            Vec::from_iter(errors.lines().filter_map(|line| line.strip_prefix("spec.resources.")?.split(':').next()));
+        assert_eq!(fields, ["requests[ephemeral-storage]", "requests[cpu]", "containers[0][cpu].limits"]);
     }
 }
