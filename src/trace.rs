@@ -11,7 +11,7 @@ const CHART_WIDTH: f64 = 40.0;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Arguments {
-    /// The stages of a pod's start, since its agent first saw it.
+    /// The stages of a pod's start.
     Pod(why::Arguments),
 }
 

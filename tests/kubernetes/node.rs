@@ -49,7 +49,10 @@ fn a_command_runs_without_an_image(node: &Machine) {
     );
     await_log(node, "host", &node.succeed("cat /etc/os-release"));
     let stages = || node.succeed("kontiki trace pod host | sed -E 's/ +[0-9.]+ ms.*//' | sort | paste -sd,");
-    await_eq(stages, "host: image ready,host: running,reported,sandbox ready,seen by the agent,volumes ready\n");
+    await_eq(
+        stages,
+        "host: image ready,host: running,host: starting,reported,sandbox ready,saved,scheduled,seen by the agent,volumes ready\n",
+    );
     node.succeed("grep 'stdout F ID=' /var/log/containers/host_default_host-*.log");
     node.kubectl("delete pod host");
     await_eq(|| node.succeed("find /var/log/pods /var/log/containers -mindepth 1"), "");

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use http::Method;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use kontiki_rules::annotations::TIMELINE;
 use kube::Client;
 use rand::Rng;
 use serde_json::{Value, json};
@@ -266,13 +267,15 @@ impl Driver {
 
     fn bind(&mut self, pod: Arc<Pod>, node: String) {
         self.binding += 1;
+        let now = self.clock.now();
+        let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
         let client = self.client.clone();
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
             let body = json!({
                 "apiVersion": "v1",
                 "kind": "Binding",
-                "metadata": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid()},
+                "metadata": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid(), "annotations": annotations},
                 "target": {"apiVersion": "v1", "kind": "Node", "name": node},
             });
             let result = request(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());

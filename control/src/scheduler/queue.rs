@@ -36,6 +36,7 @@ struct Entry {
     uid: String,
     priority: i32,
     arrival: u64,
+    added_at: Timestamp,
     failures: u32,
     backoff_until: Timestamp,
     state: State,
@@ -68,10 +69,22 @@ impl PendingQueue {
         self.arrivals += 1;
         let order = (-i64::from(priority), self.arrivals);
         let state = State::Ready { order };
-        let entry =
-            Entry { uid: uid.to_owned(), priority, arrival: self.arrivals, failures: 0, backoff_until: now, state };
+        let entry = Entry {
+            uid: uid.to_owned(),
+            priority,
+            arrival: self.arrivals,
+            added_at: now,
+            failures: 0,
+            backoff_until: now,
+            state,
+        };
         self.entries.insert(key.clone(), entry);
         self.ready.insert((order, key.clone()));
+    }
+
+    #[must_use]
+    pub fn added_at(&self, key: &Key) -> Option<Timestamp> {
+        self.entries.get(key).map(|entry| entry.added_at)
     }
 
     pub fn remove(&mut self, key: &Key) {

@@ -30,7 +30,7 @@ impl PodTable {
     /// Adds a pod and returns the channel for its status updates.
     pub fn insert(&self, pod: Arc<Pod>) -> watch::Sender<PodStatus> {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
-        self.pods.write().insert(key(&pod), Entry { pod, status, timeline: Timeline::default() });
+        self.pods.write().insert(key(&pod), Entry { timeline: Timeline::of(&pod), pod, status });
         sender
     }
 

@@ -59,6 +59,7 @@ pub async fn start(context: Arc<Context>, start: Start) -> Input {
     let container_id = plan.id.clone();
     let supplemental_groups = Some(plan.user.groups.iter().copied().map(i64::from).collect());
     let user = LinuxContainerUser { uid: plan.user.uid.into(), gid: plan.user.gid.into(), supplemental_groups };
+    context.pod_table.mark(&start.pod, &format!("{}: starting", plan.name), Timestamp::now());
     match context.containers.start(&uid, plan).await {
         Ok(started) => {
             if let Err(error) = context.files.link_log(&start.pod, &start.spec.name, attempt, &container_id) {

@@ -1,6 +1,9 @@
-//! When a pod reached each stage of its start on this node.
+//! When a pod reached each stage of its start.
 
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::TIMELINE;
+use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Input, Machine};
@@ -9,6 +12,13 @@ use super::machine::{Input, Machine};
 pub struct Timeline(pub Vec<(String, Timestamp)>);
 
 impl Timeline {
+    /// The stages before the pod reached its node, by the scheduler's clock.
+    pub fn of(pod: &Pod) -> Self {
+        let times = pod.annotations().get(TIMELINE).into_iter().flat_map(|text| text.split(' '));
+        let stages = ["saved", "scheduled"].map(str::to_owned).into_iter();
+        Self(stages.zip(times.map_while(|time| time.parse().ok())).collect())
+    }
+
     /// Keeps the first time of each stage, so that restarts do not make the list grow.
     pub fn mark(&mut self, stage: &str, now: Timestamp) {
         if self.0.iter().all(|(reached, _)| reached != stage) {
