@@ -218,3 +218,8 @@ pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Size of all `fileKeyRef` files of a container. With more, it does not start.
 pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;
+
+/// A new pod reports its status once it runs, or after this.
+pub const PENDING_REPORT_DELAY: Duration = Duration::from_millis(100);
+/// Events are written after this, so that they do not compete with the start that they report.
+pub const EVENT_DELAY: Duration = Duration::from_millis(30);

@@ -63,3 +63,6 @@ pub const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
 
 /// After a node has been unready for this long, volumes that no pod needs there are detached although they may be mounted.
 pub const FORCED_DETACH_S: i64 = 360;
+
+/// Events are written after this, so that they do not compete with the start of the pod that they are about.
+pub const EVENT_DELAY: Duration = Duration::from_millis(30);

@@ -95,7 +95,7 @@ pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: Cancell
     }
     let restored = recover(&runtime, files).await?;
     let agent = Agent { config: Arc::new(config), client, runtime, images };
-    agent.serve(restored, shutdown).await
+    Box::pin(agent.serve(restored, shutdown)).await
 }
 
 /// Adopts the pods of the previous agent, and deletes the writable layers that a crash or a reboot has orphaned.
@@ -184,6 +184,7 @@ impl Agent {
         let (pod_rules, own_pods, host_ports) = PodRules::new();
         let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
         let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
+        // Large futures are boxed. Each level would copy them on the stack, which stays resident.
         let work = async {
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
@@ -192,17 +193,17 @@ impl Agent {
                 let range = self.set_up_network(&node, &network).await;
                 let pods = pods::Pods::new(context.clone(), restored, evictions, pressures_now);
                 tokio::join!(
-                    pods.run(self.client.clone(), &config.node_name, events),
+                    Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
                     policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
-                    self.serve_network(&node, range, &network, &services, host_ports),
+                    Box::pin(self.serve_network(&node, range, &network, &services, host_ports)),
                 );
             };
             tokio::join!(
                 lease.keep(),
                 pods,
-                reporter.keep_reporting(),
+                Box::pin(reporter.keep_reporting()),
                 evictor.run(),
-                context.csi.follow_drivers(),
+                Box::pin(context.csi.follow_drivers()),
                 self.static_pods(&pod_table, &shutdown)
             );
         };
@@ -267,7 +268,7 @@ impl Agent {
         let gateways = |address| ingress::gateways::serve(client(), address, services.clone());
         tokio::join!(
             services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
-            ingress::serve(client(), config, services.clone()),
+            Box::pin(ingress::serve(client(), config, services.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
             OptionFuture::from(dns.map(|dns| dns.serve(services.clone(), &config.cluster_domain))),
             OptionFuture::from(routed.map(|ranges| pod_network::follow(client(), config, node, ranges, outcome))),

@@ -110,7 +110,9 @@ impl Pods {
         }
     }
 
-    async fn apply(&mut self, pod: Pod) {
+    async fn apply(&mut self, mut pod: Pod) {
+        // Parsed, they take more memory than the rest of the pod.
+        pod.metadata.managed_fields = None;
         let Some(uid) = pod.metadata.uid.clone() else { return };
         let pod = Arc::new(pod);
         if self.workers.contains_key(&uid) {

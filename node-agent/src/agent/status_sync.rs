@@ -8,6 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
 use super::context::ApiFailure;
+use crate::limits::PENDING_REPORT_DELAY;
 use crate::pod::backoff::Retry;
 use crate::pod::machine::Machine;
 use crate::pod::status;
@@ -16,8 +17,11 @@ use crate::runtime::plan::ContainerKey;
 #[derive(Debug, Default)]
 pub struct StatusSync {
     computed: Option<PodStatus>,
-    latest: Option<Value>,
-    accepted: Option<Value>,
+    /// Patches as text, which takes a tenth of the memory.
+    latest: Option<String>,
+    accepted: Option<String>,
+    /// Until then, the phase `Pending` is not reported.
+    quiet_until: Option<Timestamp>,
     is_in_flight: bool,
     retry: Retry,
     retry_at: Option<Timestamp>,
@@ -42,6 +46,11 @@ pub struct Outcome {
 }
 
 impl StatusSync {
+    /// Most pods run within moments. Reporting the steps before would only slow them down.
+    pub fn for_new_pod(now: Timestamp) -> Self {
+        Self { quiet_until: now.checked_add(PENDING_REPORT_DELAY).ok(), ..Self::default() }
+    }
+
     /// Adds an exit, to be acknowledged once the API has it.
     pub fn exit_received(&mut self, key: ContainerKey) {
         self.received.push(key);
@@ -64,8 +73,9 @@ impl StatusSync {
 
     /// Sets the latest patch, and returns it if it should be sent now.
     pub fn begin(&mut self, patch: Value, now: Timestamp) -> Option<Value> {
-        self.latest = Some(patch);
-        self.retry_at = self.retry.until(now);
+        self.latest = Some(patch.to_string());
+        self.quiet_until.take_if(|until| *until <= now || patch["phase"] != "Pending");
+        self.retry_at = self.retry.until(now).or(self.quiet_until);
         // Even an unchanged status is sent to confirm an exit, since the runtime repeats exits after a restart of the
         // agent.
         let is_due = self.latest != self.accepted || !self.processed.is_empty() || !self.sent.is_empty();
@@ -74,7 +84,7 @@ impl StatusSync {
         }
         self.is_in_flight = true;
         self.sent.append(&mut self.processed);
-        self.latest.clone()
+        Some(patch)
     }
 
     pub fn complete(&mut self, saved: Saved, now: Timestamp) -> Outcome {
@@ -82,14 +92,14 @@ impl StatusSync {
         match saved.result {
             Ok(()) => {
                 self.retry.succeeded();
-                self.accepted = Some(saved.patch);
+                self.accepted = Some(saved.patch.to_string());
                 Outcome { is_gone: false, acknowledge: std::mem::take(&mut self.sent) }
             }
             Err(ApiFailure::Gone(_)) => Outcome { is_gone: true, acknowledge: self.abandon() },
             Err(ApiFailure::Refused(error)) => {
                 // The same patch would be rejected again, so wait for the next change.
                 tracing::warn!(error, "the API rejected a pod's status");
-                self.accepted = Some(saved.patch);
+                self.accepted = Some(saved.patch.to_string());
                 Outcome { is_gone: false, acknowledge: std::mem::take(&mut self.sent) }
             }
             Err(ApiFailure::Unavailable(error)) => {

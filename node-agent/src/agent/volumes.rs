@@ -109,8 +109,9 @@ async fn prepare_volume(
         let type_ = source.type_.clone().unwrap_or_default();
         return blocking(move || volumes::prepare_host_path(&path, &type_).map_err(|error| error.to_string())).await;
     }
-    let objects = context.fetch(pod, &volume::references(volume)).await?;
-    let tokens = current_tokens(context, pod, volume, tokens).await?;
+    let references = volume::references(volume);
+    let (objects, tokens) =
+        tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, tokens))?;
     let facts = context.facts(&[]);
     let inputs = volume::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
     let contents = volume::contents(volume, &inputs).map_err(|error| error.to_string())?;

@@ -93,7 +93,7 @@ impl Worker {
         let published_status = context.pod_table.insert(machine.pod.clone());
         context.pod_table.mark(&machine.pod, "seen by the agent", now);
         Self {
-            status_sync: StatusSync::default(),
+            status_sync: StatusSync::for_new_pod(now),
             in_flight: FuturesUnordered::new(),
             images: HashMap::new(),
             tokens: Tokens::default(),

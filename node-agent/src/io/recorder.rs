@@ -11,8 +11,9 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
-use crate::limits::{EVENT_QUEUE_LEN, EVENT_SERIES_MAX};
+use crate::limits::{EVENT_DELAY, EVENT_QUEUE_LEN, EVENT_SERIES_MAX};
 use crate::pod::machine::Note;
 
 const COMPONENT: &str = "kubelet";
@@ -27,6 +28,7 @@ struct Entry {
     about: ObjectReference,
     note: Note,
     at: Timestamp,
+    due: Instant,
 }
 
 /// Creates a recorder and the task that writes Events. The task ends when the last clone of the recorder is dropped.
@@ -35,6 +37,7 @@ pub fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Out
     let write = async move {
         let mut series = Series::default();
         while let Some(entry) = notes.recv().await {
+            tokio::time::sleep_until(entry.due).await;
             if let Err(error) = series.write(&client, &node_name, entry).await {
                 tracing::debug!(%error, "cannot write an Event");
             }
@@ -67,7 +70,8 @@ impl Recorder {
     }
 
     fn enqueue(&self, about: ObjectReference, note: Note) {
-        if self.queue.try_send(Entry { about, note, at: Timestamp::now() }).is_err() {
+        if self.queue.try_send(Entry { about, note, at: Timestamp::now(), due: Instant::now() + EVENT_DELAY }).is_err()
+        {
             tracing::debug!("dropping an Event: the queue is full");
         }
     }
@@ -84,7 +88,7 @@ struct Series {
 
 impl Series {
     async fn write(&mut self, client: &Client, node_name: &str, entry: Entry) -> Result<(), kube::Error> {
-        let Entry { about, note, at } = entry;
+        let Entry { about, note, at, due: _ } = entry;
         let namespace = about.namespace.clone().unwrap_or_else(|| "default".to_owned());
         let events = Api::<Event>::namespaced(client.clone(), &namespace);
         let key = (about.uid.clone(), note.field_path.clone(), note.reason, note.message.clone());

@@ -8,6 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::clock::Clock;
 use super::execute::{JSON, MERGE_PATCH, request};
@@ -17,7 +18,7 @@ use crate::controllers::plan::{EventRecord, Failure};
 use crate::controllers::resource::{Resource, Target};
 
 /// An event, and the client to write it with.
-pub type QueuedEvent = (Client, EventRecord);
+pub type QueuedEvent = (Client, EventRecord, Instant);
 
 /// The queue shared by all recorders.
 #[must_use]
@@ -40,7 +41,7 @@ impl EventRecorder {
 
     /// Queues an event, or drops it when the queue is full.
     pub fn record(&self, record: EventRecord) {
-        if self.queue.try_send((self.client.clone(), record)).is_err() {
+        if self.queue.try_send((self.client.clone(), record, Instant::now() + limits::EVENT_DELAY)).is_err() {
             tracing::debug!("event dropped, because the queue is full");
         }
     }
@@ -49,7 +50,8 @@ impl EventRecorder {
 /// Writes queued events until all recorders are dropped.
 pub async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>) {
     let mut series = Series::default();
-    while let Some((client, record)) = records.recv().await {
+    while let Some((client, record, due)) = records.recv().await {
+        tokio::time::sleep_until(due).await;
         let plan = series.next_write(record, clock.now());
         let result = match &plan {
             Write::Create { namespace, object } => {

@@ -195,10 +195,11 @@ async fn receive(
     buffer: &mut Vec<u8>,
     descriptors: &mut VecDeque<OwnedFd>,
 ) -> std::io::Result<usize> {
-    let mut bytes = [0u8; 16 << 10];
-    let length = reader
+    reader
         .as_ref()
         .async_io(Interest::READABLE, || {
+            // On the stack, not in the future of every idle connection.
+            let mut bytes = [0u8; 16 << 10];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let socket = reader.as_ref();
@@ -208,9 +209,8 @@ async fn receive(
                     descriptors.extend(received);
                 }
             }
+            buffer.extend_from_slice(&bytes[..received.bytes]);
             Ok(received.bytes)
         })
-        .await?;
-    buffer.extend_from_slice(&bytes[..length]);
-    Ok(length)
+        .await
 }
