@@ -94,7 +94,7 @@ fn the_kubernetes_benchmarks_run_and_clean_up() {
     let image = format!("--image={}", crate::support::images::busybox_image(images.path()).display());
     for (words, last) in [
         (&["api", "--shrink=500"][..], "memory of servers with these ConfigMaps"),
-        (&["pods", "--shrink=25", &image], "memory of agents with 6 pods in all"),
+        (&["pods", "--shrink=25", &image], "start 4 pods on two nodes"),
     ] {
         let printed = text(&succeed(Command::new(KONTIKI).env("TMPDIR", dir.path()).arg("bench").args(words)).stdout);
         assert!(printed.lines().last().unwrap().starts_with(last), "{printed}");

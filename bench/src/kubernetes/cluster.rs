@@ -70,6 +70,10 @@ impl Cluster {
         self.client.request_text(request).await.map(drop).with_context(|| format!("GET {path}"))
     }
 
+    pub async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.client.request(Request::get(path).body(Vec::new())?).await.with_context(|| format!("GET {path}"))
+    }
+
     pub async fn create(&self, path: &str, object: &Value) -> Result<()> {
         self.write(Method::POST, path, "application/json", object).await
     }
@@ -113,6 +117,17 @@ impl Watch {
 }
 
 impl Process {
+    /// Pages that it shares with other processes, such as its code, count in part.
+    pub fn proportional_memory(&self) -> Result<String> {
+        let totals = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.pid))?;
+        let megabytes = |key: &str| {
+            let kib: f64 = totals.split_whitespace().skip_while(|word| *word != key).nth(1)?.parse().ok()?;
+            Some(kib * 1024.0 / 1e6)
+        };
+        let (all, heap) = megabytes("Pss:").zip(megabytes("Pss_Anon:")).context("the kernel reports no PSS")?;
+        Ok(format!("{all:.1} MB, of which {heap:.1} are anonymous"))
+    }
+
     pub fn usage(&self) -> Result<Usage> {
         Usage::by(&[self.pid]).with_context(|| format!("process {} has exited", self.pid))
     }

@@ -5,6 +5,7 @@
 
 mod api;
 mod cluster;
+mod oci_runtimes;
 mod pods;
 
 use std::path::PathBuf;
@@ -71,15 +72,21 @@ fn pod(name: &str) -> Value {
 
 /// Runs an operation `count` times in a row, and reports its latency.
 async fn one_by_one(what: &str, count: u32, mut operation: impl AsyncFnMut(u32) -> Result<()>) -> Result<()> {
-    let mut latencies = histogram();
+    let mut times = Vec::new();
     for number in 0..count {
         let start = Instant::now();
         operation(number).await?;
-        latencies.saturating_record(micros(start.elapsed()));
+        times.push(start.elapsed());
     }
+    report_latency(what, &times);
+    Ok(())
+}
+
+fn report_latency(what: &str, times: &[Duration]) {
+    let mut latencies = histogram();
+    times.iter().for_each(|time| latencies.saturating_record(micros(*time)));
     let Latency { p50, p99, .. } = Latency::of(&latencies);
     report(what, format!("p50 {:.2} ms, p99 {:.2} ms", p50 as f64 / 1e3, p99 as f64 / 1e3));
-    Ok(())
 }
 
 /// Runs an operation `count` times, [`CLIENTS`] at a time.
