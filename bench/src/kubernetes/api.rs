@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, Process, Watch, memory};
+use super::cluster::{Cluster, Process, memory};
 use super::{PODS, Scale, concurrently, one_by_one, pod, rate, report};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -64,7 +63,10 @@ async fn fan_out(cluster: &Cluster, scale: Scale) -> Result<()> {
     }
     one_by_one(&format!("one change to {} watchers", watches.len()), scale.of(100), async |number| {
         cluster.patch(&format!("{CONFIG_MAPS}/watched"), &json!({"data": {"change": number.to_string()}})).await?;
-        try_join_all(watches.iter_mut().map(Watch::event)).await.map(drop)
+        for watch in &mut watches {
+            watch.event().await?;
+        }
+        Ok(())
     })
     .await
 }

@@ -1,5 +1,6 @@
 //! Watches: streams of newline-separated JSON events.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use kontiki_kinds::verbs::list::WatchOptions;
 use kontiki_kinds::verbs::table;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
-use tokio::time::{Instant, Interval};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Interval, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::negotiate::Format;
 use super::objects::{response_format, watch_options};
@@ -35,8 +36,9 @@ struct WatchResponse {
     initial_end: bool,
     bookmarks: Option<Interval>,
     last_bookmark: i64,
-    ends: Instant,
-    shutdown: CancellationToken,
+    /// Both are kept between events: registering them again takes locks that all watches share.
+    ends: Pin<Box<Sleep>>,
+    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set for token credentials, which may be revoked during the watch.
     token: Option<(HttpServer, Credentials)>,
     /// Column definitions are only sent with the first Table.
@@ -76,8 +78,8 @@ impl HttpServer {
             initial_end: options.mark_initial_end,
             bookmarks,
             last_bookmark: 0,
-            ends: Instant::now() + timeout(&options),
-            shutdown: self.inner.shutdown.clone(),
+            ends: Box::pin(tokio::time::sleep(timeout(&options))),
+            shutdown: Box::pin(self.inner.shutdown.clone().cancelled_owned()),
             token: token.map(|credentials| (self.clone(), credentials)),
             columns_sent: false,
             done: false,
@@ -100,7 +102,7 @@ fn streamed(body: Body) -> Response<Body> {
 }
 
 fn chunks(response: WatchResponse) -> impl Stream<Item = Result<Bytes, std::convert::Infallible>> {
-    futures::stream::unfold(response, |mut response| async move {
+    futures::stream::unfold(Box::new(response), |mut response| async move {
         let chunk = response.next_chunk().await?;
         // Checked before each chunk, so that no events are sent after the token is revoked.
         response.is_authenticated().then_some((Ok(chunk), response))
@@ -132,10 +134,9 @@ impl WatchResponse {
             return Some(out.freeze());
         }
         loop {
-            let shutdown = self.shutdown.clone();
             tokio::select! {
-                () = shutdown.cancelled() => return None,
-                () = tokio::time::sleep_until(self.ends) => {
+                () = &mut self.shutdown => return None,
+                () = &mut self.ends => {
                     self.done = true;
                     if self.bookmarks.is_some() && self.bookmark(&mut out, false) {
                         return Some(out.freeze());
@@ -228,6 +229,7 @@ fn encode_object(kind: &Kind, format: Format, entry: &Entry, revision: i64, colu
 }
 
 fn write_event(out: &mut BytesMut, kind: &str, object: &[u8]) {
+    out.reserve(object.len() + r#"{"type":"MODIFIED","object":} "#.len());
     out.extend_from_slice(b"{\"type\":\"");
     out.extend_from_slice(kind.as_bytes());
     out.extend_from_slice(b"\",\"object\":");
