@@ -143,7 +143,7 @@ impl Worker {
     }
 
     fn wake(&self, timer: Option<Timestamp>, now: Timestamp) -> Duration {
-        let times = [timer, self.status_sync.retry_at(), self.has_refreshed_volumes().then_some(self.refresh_at)];
+        let times = [timer, self.status_sync.retry_at(), self.can_refresh().then_some(self.refresh_at)];
         let first = times.into_iter().flatten().min().map(|at| at.duration_since(now));
         let wait = first.map_or(Duration::from_secs(3600), |wait| Duration::try_from(wait).unwrap_or_default());
         // Rounds up, because a timer that fires a fraction early would cause a busy loop.
@@ -160,7 +160,13 @@ impl Worker {
     fn handle_message(&mut self, message: Message) {
         let now = Timestamp::now();
         match message {
-            Message::Pod(pod) => self.handle(Input::Pod(pod), now),
+            Message::Pod(pod) => {
+                // For the downward API. As with a kubelet, this also lets users hurry a changed ConfigMap or Secret.
+                if (pod.labels(), pod.annotations()) != (self.machine.pod.labels(), self.machine.pod.annotations()) {
+                    self.refresh_at = now;
+                }
+                self.handle(Input::Pod(pod), now);
+            }
             Message::Gone => self.handle(Input::Gone, now),
             Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
             Message::Rejected { reason, message } => self.handle(Input::Rejected { reason, message }, now),
@@ -404,8 +410,9 @@ impl Worker {
         })
     }
 
-    fn has_refreshed_volumes(&self) -> bool {
+    fn can_refresh(&self) -> bool {
         self.machine.volumes == Volumes::Ready
+            && !self.is_refreshing
             && self.machine.finished.is_none()
             && (self.machine.spec().volumes.iter().flatten().any(is_refreshed)
                 || !self.context.csi.republished(&self.machine.pod).is_empty())
@@ -413,13 +420,11 @@ impl Worker {
 
     fn refresh(&mut self) {
         let now = Timestamp::now();
-        if self.refresh_at > now || !self.has_refreshed_volumes() {
+        if self.refresh_at > now || !self.can_refresh() {
             return;
         }
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
-        if std::mem::replace(&mut self.is_refreshing, true) {
-            return;
-        }
+        self.is_refreshing = true;
         let refreshing = volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.tokens.clone());
         self.in_flight.push(Box::pin(async move {
             refreshing.await;
