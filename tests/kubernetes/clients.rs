@@ -12,6 +12,11 @@ fn clients() -> PathBuf {
 }
 
 mod go {
+    #[path = "../csi.rs"]
+    mod csi;
+    #[path = "../operators.rs"]
+    mod operators;
+
     use super::*;
     use crate::support::images::image_of;
     use crate::support::machines::{KUBECONFIG, Machine, Network};

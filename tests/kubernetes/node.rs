@@ -1,5 +1,8 @@
 //! What a node offers besides ordinary pods, and what it keeps when its agent dies.
 
+mod containers;
+mod registry;
+
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -8,26 +11,27 @@ use crate::support::await_eq;
 use crate::support::images::{busybox_image, image_of};
 use crate::support::machines::{Machine, Network};
 
-const AGENT: &str = "kontiki node-agent --pod-manifest-path /var/lib/manifests";
+pub(super) const AGENT: &str = "kontiki node-agent --pod-manifest-path /var/lib/manifests";
 
 /// A server and an agent on one machine.
-fn boot(network: &mut Network, dir: &Path) -> Machine {
+pub(super) fn boot(network: &mut Network, dir: &Path) -> Machine {
     let node = Machine::boot(network, dir, "node");
-    node.succeed("mkdir /var/lib/manifests");
+    // As systemd does.
+    node.succeed("mount --make-rshared / && mkdir /var/lib/manifests");
     let join = node.create_cluster("--node-grace=600")[1].replace("kontiki node-agent", AGENT);
     node.spawn_agent(&format!("{join} --image busybox:1={}", busybox_image(dir).display()));
     node.await_node("node");
     node
 }
 
-fn pod(name: &str, script: &str) -> Value {
+pub(super) fn pod(name: &str, script: &str) -> Value {
     let container = json!({"name": "c", "image": "busybox:1", "command": ["sh", "-c", script]});
     let spec = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
 }
 
 #[track_caller]
-fn await_log(node: &Machine, pod: &str, expected: &str) {
+pub(super) fn await_log(node: &Machine, pod: &str, expected: &str) {
     await_eq(|| node.kubectl(&format!("logs {pod} 2>&1 || true")), expected);
 }
 

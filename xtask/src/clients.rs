@@ -9,7 +9,7 @@ use crate::{runner, setup};
 pub const TESTS: &str = "kubernetes::clients::";
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 7] = [
+const GO_PROGRAMS: [(&str, &str); 10] = [
     ("everyday", "./everyday"),
     ("operator", "./operator"),
     ("kubectl", "./kubectl"),
@@ -17,11 +17,24 @@ const GO_PROGRAMS: [(&str, &str); 7] = [
     ("echo", "sigs.k8s.io/gateway-api/conformance/echo-basic"),
     ("helm3", "helm.sh/helm/v3/cmd/helm"),
     ("helm4", "helm.sh/helm/v4/cmd/helm"),
+    ("csi-driver", "./csi-driver"),
+    ("csi-registrar", "github.com/kubernetes-csi/node-driver-registrar/cmd/csi-node-driver-registrar"),
+    ("csi-provisioner", "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner"),
 ];
+/// Built in its own module, because it needs older Kubernetes libraries.
+const KUEUE: &str = "sigs.k8s.io/kueue@v0.17.8";
 /// Files that tell the tests where data is, with its module and path.
-const GO_DATA: [(&str, &str, &str); 2] = [
+const GO_DATA: [(&str, &str, &str); 6] = [
     ("gateway-definitions", "sigs.k8s.io/gateway-api", "config/crd/standard"),
     ("gateway-manifests", "sigs.k8s.io/gateway-api/conformance", "base/manifests.yaml"),
+    ("kueue-chart", KUEUE, "charts/kueue"),
+    ("cert-manager-definitions", "github.com/cert-manager/cert-manager@v1.21.3", "deploy/crds"),
+    ("argo-definitions", "github.com/argoproj/argo-cd/v3@v3.3.0", "manifests/crds"),
+    (
+        "prometheus-definitions",
+        "github.com/prometheus-operator/prometheus-operator@v0.91.0",
+        "example/prometheus-operator-crd",
+    ),
 ];
 /// kubectl learns its version from the linker.
 const LINKER_FLAGS: &str = "-ldflags=-s -w -X k8s.io/component-base/version.gitMajor=1 \
@@ -74,20 +87,34 @@ pub fn prepare() -> Result<Clients, Failure> {
 }
 
 fn build_go(home: &Path) -> Result<(), Failure> {
-    step("building Helm and the Go clients (about four minutes on two cores the first time)");
+    step("building Helm and the Go clients (about eight minutes on two cores the first time)");
     let module = workspace().join("tests/kubernetes/clients/go");
-    GO_PROGRAMS.iter().try_for_each(|(name, package)| {
+    let build = |module: &Path, name: &str, package: &str| {
         let mut go = Command::new("go");
-        // The operator runs in an image without a C library. Skipping optimisation shortens the build.
-        go.current_dir(&module).env("CGO_ENABLED", "0");
-        go.args(["build", "-trimpath", "-buildvcs=false", "-gcflags=all=-N -l -dwarf=false", LINKER_FLAGS]);
+        // Operators run in images without a C library. Skipping optimisation shortens the build.
+        go.current_dir(module).env("CGO_ENABLED", "0");
+        go.args([
+            "build",
+            "-mod=readonly",
+            "-trimpath",
+            "-buildvcs=false",
+            "-gcflags=all=-N -l -dwarf=false",
+            LINKER_FLAGS,
+        ]);
         run(go.arg("-o").arg(home.join(name)).arg(package))
-    })?;
-    GO_DATA.iter().try_for_each(|(name, dependency, path)| {
-        let directory =
-            output(Command::new("go").current_dir(&module).args(["list", "-m", "-f", "{{.Dir}}", dependency]))?;
-        write(&home.join(name), &format!("{}/{path}", directory.trim()))
-    })
+    };
+    let download = |dependency: &str| {
+        // Inside our module, Go would add those with a version of their own to `go.sum`.
+        let place = if dependency.contains('@') { home } else { &module };
+        let about = output(Command::new("go").current_dir(place).args(["mod", "download", "-json", dependency]))?;
+        let directory = about.split_once("\"Dir\": \"").and_then(|(_, rest)| rest.split('"').next());
+        directory.map(str::to_owned).ok_or_else(|| Failure::new(format!("cannot download {dependency}: {about}")))
+    };
+    GO_PROGRAMS.iter().try_for_each(|(name, package)| build(&module, name, package))?;
+    build(download(KUEUE)?.as_ref(), "kueue", "./cmd/kueue")?;
+    GO_DATA
+        .iter()
+        .try_for_each(|(name, dependency, path)| write(&home.join(name), &format!("{}/{path}", download(dependency)?)))
 }
 
 fn install_javascript(home: &Path) -> Result<(), Failure> {

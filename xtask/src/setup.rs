@@ -89,6 +89,28 @@ const CNI: Need = Need {
     present: || Path::new("/usr/lib/cni/ptp").is_file(),
     unpack_only: false,
 };
+const OCI_TOOLS: &[Need] = &[
+    Need { what: "runc", package: "runc", present: || on_path("runc").is_some(), unpack_only: false },
+    Need { what: "crun", package: "crun", present: || on_path("crun").is_some(), unpack_only: false },
+    Need {
+        what: "skopeo (pushes images)",
+        package: "skopeo",
+        present: || on_path("skopeo").is_some(),
+        unpack_only: false,
+    },
+    Need {
+        what: "openssl (signs images)",
+        package: "openssl",
+        present: || on_path("openssl").is_some(),
+        unpack_only: false,
+    },
+    Need {
+        what: "an image registry",
+        package: "docker-registry",
+        present: || on_path("docker-registry").is_some(),
+        unpack_only: true,
+    },
+];
 /// `redis-check-rdb` is the server under another name. The package `redis-server` would start a service.
 const REDIS: Need = Need {
     what: "Redis (the database of the guestbook)",
@@ -122,8 +144,11 @@ pub const DEMO: &[&[Need]] = &[COMPILERS, &[KUBECTL, DEBOOTSTRAP]];
 /// Needed to test the packages.
 pub const PACKAGES: &[&[Need]] = &[COMPILERS, &[DEBOOTSTRAP]];
 /// Needed for the tests.
-pub const ALL: &[&[Need]] =
-    &[COMPILERS, &[DEBIANS_KUBECTL, ETCDCTL, ETCD, BUSYBOX, MKE2FS, IP, NFT, CNI, REDIS, PROTOC, PROTOC_TYPES, PYTHON]];
+pub const ALL: &[&[Need]] = &[
+    COMPILERS,
+    OCI_TOOLS,
+    &[DEBIANS_KUBECTL, ETCDCTL, ETCD, BUSYBOX, MKE2FS, IP, NFT, CNI, REDIS, PROTOC, PROTOC_TYPES, PYTHON],
+];
 /// Needed for `vm-test`.
 pub const VM: &[&[Need]] = &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]];
 

@@ -173,3 +173,35 @@ fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     };
     String::from_utf8_lossy(&names).split('\0').filter(|name| is_allowed(name)).map(record).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_packed_layer_unpacks_to_the_same_files() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let shell = |dir: &Path, script: &str| {
+            let output = Command::new("/bin/busybox").args(["sh", "-ec", script]).current_dir(dir).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let create = "mkdir d; echo x > d/f; chown 7:8 d/f; chmod 4750 d/f; ln d/f hard; ln -s /etc soft; mkfifo pipe";
+        shell(original.path(), &format!("{create}; mknod -m 0 gone c 0 0"));
+        let attributes = [("d", OPAQUE_XATTR), ("d/f", "user.note")];
+        for (path, name) in attributes {
+            rustix::fs::setxattr(original.path().join(path), name, b"y", rustix::fs::XattrFlags::empty()).unwrap();
+        }
+        let mut file = tempfile::tempfile().unwrap();
+        pack(original.path(), &file).unwrap();
+        file.rewind().unwrap();
+        crate::image::layer::unpack(file, copy.path()).unwrap();
+        let list = "stat -c '%N %F %a %u:%g %h' * d/*; cat hard";
+        assert_eq!(shell(copy.path(), list), shell(original.path(), list));
+        for (path, name) in attributes {
+            assert_eq!(rustix::fs::getxattr(copy.path().join(path), name, &mut [0_u8]), Ok(1), "{name}");
+        }
+    }
+}

@@ -130,3 +130,33 @@ fn bundle(bytes: &[u8], image: &str) -> Option<Signed> {
     let header = format!("DSSEv1 {} {STATEMENT} {} ", STATEMENT.len(), payload.len());
     vouches.then(|| Signed { message: [header.as_bytes(), &payload].concat(), signature })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Made by `cosign generate-key-pair` and `cosign sign --key` 3.0.
+    const KEY: &[u8] = include_bytes!("signature/cosign.pub");
+    const BUNDLE: &[u8] = include_bytes!("signature/bundle.json");
+    const IMAGE: &str = "sha256:6e5ed691b4dc0dac8ee64a85cea6c553bceac2b1563599cbc8bce513a38ed816";
+
+    #[test]
+    fn a_bundle_vouches_for_one_image() {
+        let (key, mut signed) = (TrustedKey::new("*", KEY).unwrap(), bundle(BUNDLE, IMAGE).unwrap());
+        assert!(key.has_signed(&signed));
+        signed.message.push(b' ');
+        assert!(!key.has_signed(&signed));
+        assert!(bundle(BUNDLE, &digest::of(b"other")).is_none());
+    }
+
+    #[test]
+    fn a_scope_covers_whole_components_in_any_spelling() {
+        let key = TrustedKey::new("r.example/team", KEY).unwrap();
+        let covers = |name| key.covers(&Reference::parse(name).unwrap());
+        assert_eq!(
+            ["r.example/team", "R.example:443/team/app", "r.example/teams/app"].map(covers),
+            [true, true, false]
+        );
+        assert!(TrustedKey::new("team", KEY).is_err());
+    }
+}

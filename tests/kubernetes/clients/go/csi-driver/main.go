@@ -1,0 +1,128 @@
+// A CSI driver whose volumes are directories in /disks, or a tmpfs if they are inline. It prints each change.
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc"
+)
+
+type driver struct {
+	csi.UnimplementedIdentityServer
+	csi.UnimplementedControllerServer
+	csi.UnimplementedNodeServer
+	mounted sync.Map
+}
+
+var rack = &csi.Topology{Segments: map[string]string{"disks.example.com/rack": "7"}}
+
+func main() {
+	listener, err := net.Listen("unix", os.Args[1])
+	if err != nil {
+		log.Fatal(err)
+	}
+	server, d := grpc.NewServer(), &driver{}
+	csi.RegisterIdentityServer(server, d)
+	csi.RegisterControllerServer(server, d)
+	csi.RegisterNodeServer(server, d)
+	log.Fatal(server.Serve(listener))
+}
+
+func (*driver) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, error) {
+	return &csi.ProbeResponse{}, nil
+}
+
+func (*driver) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse, error) {
+	return &csi.GetPluginInfoResponse{Name: "disks.example.com", VendorVersion: "1"}, nil
+}
+
+func (*driver) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
+	service := func(kind csi.PluginCapability_Service_Type) *csi.PluginCapability {
+		return &csi.PluginCapability{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: kind}}}
+	}
+	return &csi.GetPluginCapabilitiesResponse{Capabilities: []*csi.PluginCapability{
+		service(csi.PluginCapability_Service_CONTROLLER_SERVICE),
+		service(csi.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS),
+	}}, nil
+}
+
+func (*driver) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
+	rpc := &csi.ControllerServiceCapability_RPC{Type: csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME}
+	all := []*csi.ControllerServiceCapability{{Type: &csi.ControllerServiceCapability_Rpc{Rpc: rpc}}}
+	return &csi.ControllerGetCapabilitiesResponse{Capabilities: all}, nil
+}
+
+func (*driver) CreateVolume(_ context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	if os.Mkdir("/disks/"+r.Name, 0o700) == nil {
+		fmt.Println("create")
+	}
+	return &csi.CreateVolumeResponse{Volume: &csi.Volume{VolumeId: r.Name, AccessibleTopology: []*csi.Topology{rack}}}, nil
+}
+
+func (*driver) DeleteVolume(_ context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
+	if _, err := os.Stat("/disks/" + r.VolumeId); err == nil {
+		fmt.Println("delete")
+	}
+	return &csi.DeleteVolumeResponse{}, os.RemoveAll("/disks/" + r.VolumeId)
+}
+
+func (*driver) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
+	return &csi.NodeGetInfoResponse{NodeId: "machine-1", MaxVolumesPerNode: 8, AccessibleTopology: rack}, nil
+}
+
+func (*driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
+	rpc := &csi.NodeServiceCapability_RPC{Type: csi.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME}
+	all := []*csi.NodeServiceCapability{{Type: &csi.NodeServiceCapability_Rpc{Rpc: rpc}}}
+	return &csi.NodeGetCapabilitiesResponse{Capabilities: all}, nil
+}
+
+func (d *driver) NodeStageVolume(_ context.Context, r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
+	line := fmt.Sprintf("stage %s %s %s", r.PublishContext["device"], r.Secrets["password"], r.VolumeCapability.GetMount().MountFlags)
+	return &csi.NodeStageVolumeResponse{}, d.mount(line, "/disks/"+r.VolumeId, r.StagingTargetPath)
+}
+
+func (d *driver) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	if r.VolumeContext["csi.storage.k8s.io/serviceAccount.tokens"] == "" {
+		return nil, errors.New("no token")
+	}
+	if err := os.Mkdir(r.TargetPath, 0o700); err != nil && !os.IsExist(err) {
+		return nil, err
+	}
+	line := "publish " + r.VolumeContext["csi.storage.k8s.io/pod.name"]
+	return &csi.NodePublishVolumeResponse{}, d.mount(line, r.StagingTargetPath, r.TargetPath)
+}
+
+func (d *driver) NodeUnpublishVolume(_ context.Context, r *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
+	return &csi.NodeUnpublishVolumeResponse{}, d.unmount("unpublish", r.TargetPath)
+}
+
+func (d *driver) NodeUnstageVolume(_ context.Context, r *csi.NodeUnstageVolumeRequest) (*csi.NodeUnstageVolumeResponse, error) {
+	return &csi.NodeUnstageVolumeResponse{}, d.unmount("unstage", r.StagingTargetPath)
+}
+
+func (d *driver) mount(line, source, target string) error {
+	if _, known := d.mounted.LoadOrStore(target, true); known {
+		return nil
+	}
+	fmt.Println(line)
+	if source == "" {
+		return syscall.Mount("tmpfs", target, "tmpfs", 0, "")
+	}
+	return syscall.Mount(source, target, "", syscall.MS_BIND, "")
+}
+
+func (d *driver) unmount(line, target string) error {
+	if _, known := d.mounted.LoadAndDelete(target); !known {
+		return nil
+	}
+	fmt.Println(line)
+	return syscall.Unmount(target, 0)
+}
