@@ -8,3 +8,5 @@ pub const EVENT_TTL_S: i64 = 3600;
 pub const SELECTOR_TERMS_MAX: usize = 1000;
 /// Warnings in one response. Clients reject large headers, so further ones are dropped.
 pub const WARNINGS_MAX: usize = 100;
+/// Restart rules of a container, as in Kubernetes. With more, the pod is invalid.
+pub const RESTART_RULES_MAX: usize = 20;

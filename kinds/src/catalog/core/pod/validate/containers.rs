@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{environment, probes, resources, security, volumes};
 use crate::catalog::field_rules::{enumerated, port_error, required};
 use crate::catalog::{checks, json_fields};
+use crate::limits;
 
 /// Validates all containers of the pod spec at `path`.
 pub(super) fn containers(spec: &Value, path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
@@ -29,7 +30,10 @@ pub(super) fn containers(spec: &Value, path: &str, volume_names: &HashSet<&str>,
             if !name.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
-            if list == "initContainers" { init_rules(item, &path, errors) } else { main_rules(item, &path, errors) }
+            restart_rules(item, &path, errors);
+            if list == "initContainers" {
+                init_rules(item, &path, errors);
+            }
         }
     }
     for (index, item) in json_fields::items(spec, "/ephemeralContainers").iter().enumerate() {
@@ -101,15 +105,39 @@ fn container(container: &Value, path: &str, volume_names: &HashSet<&str>, errors
     }
 }
 
-fn main_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if json_fields::is_set(container, "/restartPolicy") {
-        errors.push(FieldError::forbidden(format!("{path}.restartPolicy"), "may not be set for non-init containers"));
+fn restart_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    checks::optional_one_of(container, "restartPolicy", &["Always", "Never", "OnFailure"], path, errors);
+    let rules = json_fields::items(container, "/restartPolicyRules");
+    if !rules.is_empty() && container["restartPolicy"].is_null() {
+        let detail = "must specify restartPolicy when restart rules are used";
+        errors.push(FieldError::required(format!("{path}.restartPolicy"), detail));
+    }
+    if rules.len() > limits::RESTART_RULES_MAX {
+        return errors.push(FieldError::too_many(
+            format!("{path}.restartPolicyRules"),
+            rules.len(),
+            limits::RESTART_RULES_MAX,
+        ));
+    }
+    for (index, rule) in rules.iter().enumerate() {
+        let path = format!("{path}.restartPolicyRules[{index}]");
+        checks::one_of(
+            json_fields::text(rule, "/action"),
+            &["Restart", "RestartAllContainers"],
+            format!("{path}.action"),
+            errors,
+        );
+        checks::one_of(
+            json_fields::text(rule, "/exitCodes/operator"),
+            &["In", "NotIn"],
+            format!("{path}.exitCodes.operator"),
+            errors,
+        );
     }
 }
 
 /// Only sidecars run long enough for probes and hooks.
 fn init_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::optional_one_of(container, "restartPolicy", &["Always"], path, errors);
     if container["restartPolicy"] == "Always" {
         return;
     }
@@ -203,12 +231,12 @@ mod tests {
             spec.containers[1].image: Invalid value: " b": must not have leading or trailing whitespace
             spec.containers[2].imagePullPolicy: Unsupported value: "Maybe": supported values: "Always", "IfNotPresent", "Never"
             spec.containers[3].name: Duplicate value: "c"
-            spec.containers[3].restartPolicy: Forbidden: may not be set for non-init containers
+            spec.containers[3].restartPolicy: Unsupported value: "Often": supported values: "Always", "Never", "OnFailure"
             spec.initContainers[0].name: Duplicate value: "c"
             spec.initContainers[0].readinessProbe: Forbidden: may not be set for init containers without restartPolicy=Always"#]].assert_eq(&invalid(
             kind("", "pods"),
             "{spec: {containers: [{}, {name: A, image: ' b'}, {name: c, image: b, imagePullPolicy: Maybe},
-              {name: c, image: b, restartPolicy: Always}], initContainers: [{name: c, image: b, readinessProbe: {exec: {command: [a]}}}]}}",
+              {name: c, image: b, restartPolicy: Often}], initContainers: [{name: c, image: b, readinessProbe: {exec: {command: [a]}}}]}}",
         ));
     }
 

@@ -59,6 +59,7 @@ fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ("resourceFieldRef", resource_ref),
         ("configMapKeyRef", key_ref),
         ("secretKeyRef", key_ref),
+        ("fileKeyRef", file_ref),
     ] {
         if source[kind].is_object() {
             count += 1;
@@ -66,7 +67,7 @@ fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
     }
     let message = if count == 0 {
-        "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`"
+        "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
     } else if json_fields::is_set(variable, "/value") {
         "may not be specified when `value` is not empty"
     } else if count > 1 {
@@ -75,6 +76,13 @@ fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     };
     errors.push(FieldError::invalid(path, &json!(""), message));
+}
+
+fn file_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["key", "volumeName", "path"] {
+        required(source, field, path, errors);
+    }
+    super::volumes::relative_path(source, "path", path, errors);
 }
 
 fn variable_field(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -159,7 +167,7 @@ mod tests {
         expect![[r#"
             spec.containers[0].env[0].name: Required value
             spec.containers[0].env[1].name: Invalid value: "A=B": a valid environment variable name must consist only of printable ASCII characters other than '='
-            spec.containers[0].env[2].valueFrom: Invalid value: "": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`
+            spec.containers[0].env[2].valueFrom: Invalid value: "": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`
             spec.containers[0].env[3].valueFrom: Invalid value: "": may not be specified when `value` is not empty
             spec.containers[0].env[4].valueFrom.fieldRef.fieldPath: Invalid value: "spec.containers": error converting fieldPath: field label not supported: spec.containers
             spec.containers[0].env[5].valueFrom.secretKeyRef.key: Invalid value: "a/b": a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')
