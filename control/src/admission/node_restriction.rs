@@ -167,16 +167,29 @@ fn is_own_certificate(node: &str, spec: &Value) -> bool {
 /// Checks a TokenRequest for the account `name`. `pod` is the stored object of `spec.boundObjectRef`.
 ///
 /// # Errors
-/// 403 for an agent, unless a pod on its node uses the account and mounts a token for that audience.
-pub fn check_token(user: &User, name: &str, request: &Value, pod: Option<&Value>) -> Result<(), ApiError> {
+/// 403 for an agent, unless a pod on its node uses the account and mounts a token for that audience, or one of the
+/// pod's CSI drivers asks for it.
+pub fn check_token(
+    user: &User,
+    name: &str,
+    request: &Value,
+    pod: Option<&Value>,
+    driver_audiences: &[String],
+) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
-    match token_error(node, name, request, pod) {
+    match token_error(node, name, request, pod, driver_audiences) {
         Some(why) => Err(ApiError::forbidden("", "serviceaccounts", name, &why)),
         None => Ok(()),
     }
 }
 
-fn token_error(node: &str, account: &str, request: &Value, pod: Option<&Value>) -> Option<String> {
+fn token_error(
+    node: &str,
+    account: &str,
+    request: &Value,
+    pod: Option<&Value>,
+    driver_audiences: &[String],
+) -> Option<String> {
     let reference = &request["spec"]["boundObjectRef"];
     let is_pod = text(reference, "/kind") == "Pod" && text(reference, "/apiVersion") == "v1";
     let Some(pod) = pod.filter(|_| is_pod) else {
@@ -200,7 +213,7 @@ fn token_error(node: &str, account: &str, request: &Value, pod: Option<&Value>) 
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return Some("node may only request 0 or 1 audiences".to_owned()),
     };
-    (!mounts_token(pod, audience)).then(|| {
+    (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
         format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this \
              audience",

@@ -14,6 +14,7 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
     ("networking.k8s.io", "servicecidrs", "the range of Service addresses is fixed"),
     ("resource.k8s.io", "resourceclaims", "no device is allocated to it"),
     ("resource.k8s.io", "resourceclaimtemplates", "no claim is created from it"),
+    ("storage.k8s.io", "csistoragecapacities", "the scheduler does not read it"),
     ("storagemigration.k8s.io", "storageversionmigrations", "nothing is migrated"),
 ];
 

@@ -146,7 +146,7 @@ fn agents_update_only_their_own_objects_and_no_taints_or_restricted_labels() {
 fn agents_get_only_tokens_that_their_pods_mount() {
     let asked = |account: &str, spec: Value, pod: Option<&str>| {
         let pod = pod.map(object);
-        why(check_token(&agent(), account, &json!({"spec": spec}), pod.as_ref()))
+        why(check_token(&agent(), account, &json!({"spec": spec}), pod.as_ref(), &[]))
     };
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "u1"});
     let vault = json!({"audiences": ["vault"], "boundObjectRef": bound});

@@ -135,7 +135,7 @@ impl HttpServer {
         self.inner.api.cache(kind("networking.k8s.io", "networkpolicies"))
     }
 
-    fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+    pub(super) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         let key = if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
         self.inner.api.cache(core_kind(resource)).get(&key).map(|entry| entry.object())
     }

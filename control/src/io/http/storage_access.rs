@@ -1,10 +1,11 @@
 //! What a node agent may read to mount the volumes of its pods: the PersistentVolumes of their claims, the Secrets that
-//! these name for nodes, and the node's VolumeAttachments.
+//! these name for nodes, the node's VolumeAttachments, and tokens for drivers.
 
 use std::sync::Arc;
 
-use kontiki_kinds::catalog::json_fields::text;
+use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
+use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
@@ -32,6 +33,27 @@ impl HttpServer {
             "persistentvolumes" => cache.get(name).is_some_and(|entry| is_used(&entry.object())),
             _ => cache.all().iter().map(|entry| entry.object()).any(|volume| names_secret(&volume) && is_used(&volume)),
         }
+    }
+
+    /// The audiences of the tokens that the CSI drivers of a pod's volumes ask for. The agent retries if a cache lags.
+    pub(super) fn driver_audiences(&self, pod: &Value) -> Vec<String> {
+        let drivers = items(pod, "/spec/volumes").iter().filter_map(|volume| {
+            let name = self.driver_of(pod, volume)?;
+            Some(self.inner.api.cache(kind("storage.k8s.io", "csidrivers")).get(&name)?.object())
+        });
+        let requests = drivers.flat_map(|driver| items(&driver, "/spec/tokenRequests").to_vec());
+        requests.map(|request| text(&request, "/audience").to_owned()).collect()
+    }
+
+    fn driver_of(&self, pod: &Value, volume: &Value) -> Option<String> {
+        let driver = |source: &Value| source["csi"]["driver"].as_str().map(str::to_owned);
+        let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+            Some(name) => name.to_owned(),
+            None if volume["ephemeral"].is_object() => format!("{}-{}", meta(pod, "name"), text(volume, "/name")),
+            None => return driver(volume),
+        };
+        let claim = self.cached("persistentvolumeclaims", meta(pod, "namespace"), &claim)?;
+        driver(&self.cached("persistentvolumes", "", text(&claim, "/spec/volumeName"))?["spec"])
     }
 
     pub(super) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {

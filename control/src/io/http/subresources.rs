@@ -149,7 +149,8 @@ impl HttpServer {
         let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
         let reference = &request["spec"]["boundObjectRef"];
         let bound = self.bound_object(namespace, reference).await?;
-        node_restriction::check_token(&call.user, key.name, &request, bound.as_ref())?;
+        let audiences = bound.as_ref().map(|pod| self.driver_audiences(pod)).unwrap_or_default();
+        node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
         let bound = bound.map(|object| meta(&object, "uid").to_owned());
         let signing_key = &self.inner.access.signing_key;
