@@ -41,6 +41,7 @@ fn a_node_serves_its_files_images_and_manifests_until_it_shuts_down() {
     let mut network = Network::enter().unwrap();
     let node = boot(&mut network, dir.path());
     a_command_runs_without_an_image(&node);
+    a_pod_bound_by_hand_cannot_take_a_host_port(&node);
     restricted_pods_do_not_get_the_nodes_files(&node);
     an_image_volume_stays_while_it_is_mounted(&node, dir.path());
     a_static_pod_follows_its_manifest(&node);
@@ -60,6 +61,19 @@ fn a_command_runs_without_an_image(node: &Machine) {
     node.succeed("grep 'stdout F ID=' /var/log/containers/host_default_host-*.log");
     node.kubectl("delete pod host");
     await_eq(|| node.succeed("find /var/log/pods /var/log/containers -mindepth 1"), "");
+}
+
+fn a_pod_bound_by_hand_cannot_take_a_host_port(node: &Machine) {
+    for (name, protocol, state) in
+        [("first", "TCP", "Running"), ("udp", "UDP", "Running"), ("late", "TCP", "FailedNodePorts")]
+    {
+        let mut pod = pod(name, "sleep 1000");
+        pod["spec"]["nodeName"] = "node".into();
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080, "protocol": protocol}]);
+        node.apply(&pod.to_string());
+        await_eq(|| node.kubectl(&format!("get pod {name} -o jsonpath={{.status.phase}}{{.status.reason}}")), state);
+    }
+    node.kubectl("delete pod first udp late");
 }
 
 fn restricted_pods_do_not_get_the_nodes_files(node: &Machine) {

@@ -23,7 +23,7 @@ use super::worker::{Message, Worker};
 use crate::eviction::EVICTED;
 use crate::eviction::pressure::{Pressure, refusal};
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
-use crate::pod::admission::{Grant, Usage, other_os, rejection};
+use crate::pod::admission::{Grant, Usage, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Machine, Restored, containers_of};
 use crate::runtime::RuntimeEvent;
@@ -31,6 +31,8 @@ use crate::runtime::RuntimeEvent;
 struct Handle {
     inbox: mpsc::Sender<Message>,
     grant: Grant,
+    /// The pod is gone from the API, so the scheduler takes its ports for free.
+    is_deleted: bool,
 }
 
 pub struct Pods {
@@ -105,6 +107,9 @@ impl Pods {
             Event::Apply(pod) => self.apply(pod).await,
             Event::Delete(pod) => {
                 let uid = pod.metadata.uid.unwrap_or_default();
+                if let Some(handle) = self.workers.get_mut(&uid) {
+                    handle.is_deleted = true;
+                }
                 self.send(&uid, Message::Gone).await;
             }
         }
@@ -135,7 +140,11 @@ impl Pods {
         let used = self.used_by_others(&uid);
         let rejected = is_new.then(|| {
             let refusal = refusal(&pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-            other_os(&pod).or(refusal).or_else(|| rejection(usage, used, &self.context.allocatable))
+            let is_live = |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted);
+            let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
+            let conflict =
+                port_conflict(&pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
+            other_os(&pod).or(refusal).or(conflict).or_else(|| rejection(usage, used, &self.context.allocatable))
         });
         let rejected = rejected.flatten();
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
@@ -210,7 +219,7 @@ impl Pods {
             worker.run().await;
             name
         });
-        self.workers.insert(uid.to_owned(), Handle { inbox, grant });
+        self.workers.insert(uid.to_owned(), Handle { inbox, grant, is_deleted: false });
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.

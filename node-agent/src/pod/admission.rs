@@ -4,10 +4,12 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 
 use super::allocation::Allocation;
+use super::machine::containers_of;
 use super::resources::{Allocatable, Amounts, pod_amounts};
+use super::restart::ContainerKind;
 
 /// Resources requested by one or more pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +69,28 @@ pub fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
     let os = &pod.spec.as_ref()?.os.as_ref()?.name;
     let message = "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS";
     (os != "linux").then(|| ("PodOSNotSupported", message.to_owned()))
+}
+
+/// Reason and message for a pod that wants a `hostPort` of one of the `others`.
+pub fn port_conflict(pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
+    let wanted = Some(host_ports(pod)).filter(|ports| !ports.is_empty())?;
+    let is_any = |port: &ContainerPort| matches!(port.host_ip.as_deref(), None | Some("" | "0.0.0.0"));
+    let collides = |taken: &&ContainerPort| {
+        let mut same =
+            wanted.iter().filter(|port| (port.host_port, &port.protocol) == (taken.host_port, &taken.protocol));
+        same.any(|port| is_any(port) || is_any(taken) || port.host_ip == taken.host_ip)
+    };
+    let port = others().iter().flat_map(host_ports).find(collides)?.host_port?;
+    Some(("NodePorts", format!("Pod was rejected: another pod has the hostPort {port}")))
+}
+
+/// Those of the containers that keep running.
+fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
+    let containers = pod.spec.iter().flat_map(containers_of).filter(|(kind, _)| *kind != ContainerKind::Init);
+    containers
+        .flat_map(|(_, container)| container.ports.iter().flatten())
+        .filter(|port| port.host_port > Some(0))
+        .collect()
 }
 
 /// Reason and message of the rejection; `None` if the pod fits.

@@ -191,6 +191,7 @@ fn known_reason(reason: &str) -> Option<&'static str> {
         "OutOfmemory",
         "OutOfpods",
         "NodeAffinity",
+        "NodePorts",
         "PodOSNotSupported",
         "UnexpectedAdmissionError",
     ];
