@@ -267,13 +267,9 @@ fn claim(root: &Path) -> Result<()> {
     }
 }
 
+/// Stops at mount points: a CSI driver may have left a volume mounted.
 fn remove_tree(dir: &Path) -> Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", dir.display()))
-        }
-        _ => Ok(()),
-    }
+    kontiki_node_agent::io::removal::remove_tree(dir).with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 struct ArgumentList(Vec<OsString>);
