@@ -223,3 +223,6 @@ pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;
 pub const PENDING_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Events are written after this, so that they do not compete with the start that they report.
 pub const EVENT_DELAY: Duration = Duration::from_millis(30);
+/// What references may add to a container's environment, to its argv or to its subpaths. With more, it does not start.
+/// By default, the kernel allows no more for environment and argv together.
+pub const EXPANDED_BYTES_MAX: usize = 2 << 20;

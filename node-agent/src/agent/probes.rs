@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::context::Context;
 use crate::io::{grpc_probe, http_probe};
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
-use crate::pod::environment::expand;
+use crate::pod::environment::{Budget, TooLarge, expand};
 use crate::pod::machine::{Machine, Note, Verdict};
 use crate::pod::probe::Counter;
 
@@ -192,7 +192,7 @@ impl ProbeTask {
 
     /// Runs the command, and kills it after `timeout`.
     async fn exec(&self, action: &ExecAction, timeout: Duration) -> Result<(), Failure> {
-        let argv = expanded(action, &self.container);
+        let argv = expanded(action, &self.container).map_err(|error| Failure::Impossible(error.to_string()))?;
         let command = argv.join(" ");
         let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
         let run = self.context.containers.run(uid, &self.container.name, argv);
@@ -230,7 +230,7 @@ impl Failure {
 }
 
 /// The command, in which variables with a literal value are expanded.
-fn expanded(action: &ExecAction, container: &Container) -> Vec<String> {
+fn expanded(action: &ExecAction, container: &Container) -> Result<Vec<String>, TooLarge> {
     let lookup = |name: &str| {
         let variables = container.env.iter().flatten().rev();
         variables
@@ -239,7 +239,8 @@ fn expanded(action: &ExecAction, container: &Container) -> Vec<String> {
             .value
             .as_deref()
     };
-    action.command.iter().flatten().map(|word| expand(word, lookup)).collect()
+    let mut budget = Budget::default();
+    action.command.iter().flatten().map(|word| expand(word, lookup, &mut budget)).collect()
 }
 
 #[cfg(test)]
@@ -252,6 +253,6 @@ mod tests {
         let env = json!([{"name": "A", "value": "1"}, {"name": "B", "valueFrom": {}}, {"name": "A", "value": "2"}]);
         let container = serde_json::from_value(json!({"name": "c", "env": env})).unwrap();
         let words = ["$(A)", "$(B)", "$$(A)", "$(C)x"].map(str::to_owned).to_vec();
-        assert_eq!(expanded(&ExecAction { command: Some(words) }, &container), ["2", "$(B)", "$(A)", "$(C)x"]);
+        assert_eq!(expanded(&ExecAction { command: Some(words) }, &container).unwrap(), ["2", "$(B)", "$(A)", "$(C)x"]);
     }
 }

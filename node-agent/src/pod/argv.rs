@@ -1,10 +1,14 @@
 //! Combines a pod's `command` and `args` with the image's ENTRYPOINT and CMD into the container's argv.
 
-use super::environment::expand;
+use super::environment::{Budget, TooLarge, expand};
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("no command specified")]
-pub struct NoCommand;
+pub enum ArgvError {
+    #[error("no command specified")]
+    NoCommand,
+    #[error("{0}")]
+    TooLarge(#[from] TooLarge),
+}
 
 /// `command` replaces both ENTRYPOINT and CMD, `args` alone only CMD. `environment` is the container's final
 /// environment.
@@ -14,20 +18,21 @@ pub fn resolve(
     entrypoint: &[String],
     cmd: &[String],
     environment: &[(String, String)],
-) -> Result<Vec<String>, NoCommand> {
-    let expanded = |words: &[String]| -> Vec<String> {
+) -> Result<Vec<String>, ArgvError> {
+    let mut budget = Budget::default();
+    let mut expanded = |words: &[String]| -> Result<Vec<String>, TooLarge> {
         let lookup =
             |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        words.iter().map(|word| expand(word, lookup)).collect()
+        words.iter().map(|word| expand(word, lookup, &mut budget)).collect()
     };
     let command = command.filter(|words| !words.is_empty());
     let args = args.filter(|words| !words.is_empty());
     let argv = match (command, args) {
-        (Some(command), args) => [expanded(command), expanded(args.unwrap_or_default())].concat(),
-        (None, Some(args)) => [entrypoint.to_vec(), expanded(args)].concat(),
+        (Some(command), args) => [expanded(command)?, expanded(args.unwrap_or_default())?].concat(),
+        (None, Some(args)) => [entrypoint.to_vec(), expanded(args)?].concat(),
         (None, None) => [entrypoint, cmd].concat(),
     };
-    if argv.is_empty() { Err(NoCommand) } else { Ok(argv) }
+    if argv.is_empty() { Err(ArgvError::NoCommand) } else { Ok(argv) }
 }
 
 #[cfg(test)]
@@ -38,7 +43,7 @@ mod tests {
         text.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn check(command: &str, args: &str, entrypoint: &str, cmd: &str, expected: Result<&str, NoCommand>) {
+    fn check(command: &str, args: &str, entrypoint: &str, cmd: &str, expected: Result<&str, ArgvError>) {
         let environment = [("A".to_owned(), "alpha".to_owned())];
         let found = resolve(Some(&words(command)), Some(&words(args)), &words(entrypoint), &words(cmd), &environment);
         assert_eq!(found, expected.map(words), "{command} | {args} | {entrypoint} | {cmd}");
@@ -51,7 +56,7 @@ mod tests {
         check("", "arg", "/entry", "cmd", Ok("/entry arg"));
         check("run", "arg", "/entry", "cmd", Ok("run arg"));
         check("", "", "", "cmd", Ok("cmd"));
-        check("", "", "", "", Err(NoCommand));
+        check("", "", "", "", Err(ArgvError::NoCommand));
     }
 
     #[test]

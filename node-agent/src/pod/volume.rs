@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::downward_api::{self, Facts};
-use super::environment::expand;
+use super::environment::{Budget, TooLarge, expand};
 use super::references::{Objects, References};
 use crate::limits::PROJECTED_BYTES_MAX;
 use crate::runtime::plan::{Mount, MountSource, Propagation};
@@ -43,6 +43,8 @@ pub enum VolumeError {
     NoVolume(String),
     #[error("{0}")]
     Field(#[from] downward_api::FieldError),
+    #[error("subPathExpr: {0}")]
+    Expansion(#[from] TooLarge),
 }
 
 const MODE_DEFAULT: i32 = 0o644;
@@ -214,14 +216,26 @@ pub fn mounts(
     place: impl Fn(&str) -> Option<Place>,
     env: &[(String, String)],
 ) -> Result<Vec<Mount>, VolumeError> {
-    container.volume_mounts.iter().flatten().map(|mount| resolve_mount(mount, place(&mount.name), env)).collect()
+    let mut budget = Budget::default();
+    container
+        .volume_mounts
+        .iter()
+        .flatten()
+        .map(|mount| resolve_mount(mount, place(&mount.name), env, &mut budget))
+        .collect()
 }
 
-fn resolve_mount(mount: &VolumeMount, place: Option<Place>, env: &[(String, String)]) -> Result<Mount, VolumeError> {
+fn resolve_mount(
+    mount: &VolumeMount,
+    place: Option<Place>,
+    env: &[(String, String)],
+    budget: &mut Budget,
+) -> Result<Mount, VolumeError> {
     let place = place.ok_or_else(|| VolumeError::NoVolume(mount.name.clone()))?;
     let lookup = |name: &str| env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-    let expression = mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()).map(|path| expand(path, lookup));
-    let sub_path = expression.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty());
+    let expression =
+        mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()).map(|path| expand(path, lookup, budget));
+    let sub_path = expression.transpose()?.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty());
     if let Some(path) = &sub_path
         && (path.starts_with('/') || path.split('/').any(|part| part == ".."))
     {

@@ -3,8 +3,29 @@
 //! As in Kubernetes, unknown names and an unclosed `$(` stay as written, `$$` escapes a dollar sign, and inserted
 //! values are not expanded again.
 
+use crate::limits::EXPANDED_BYTES_MAX;
+
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("variables expand to more than {EXPANDED_BYTES_MAX} bytes")]
+pub struct TooLarge;
+
+/// Counts the bytes that references insert. Without a limit, forty lines of `A=$(A)$(A)` would take a terabyte.
+#[derive(Debug, Default)]
+pub struct Budget(usize);
+
+impl Budget {
+    pub fn charge(&mut self, bytes: usize) -> Result<(), TooLarge> {
+        self.0 += bytes;
+        if self.0 > EXPANDED_BYTES_MAX { Err(TooLarge) } else { Ok(()) }
+    }
+}
+
 /// Replaces every `$(NAME)` for which `lookup` has a value.
-pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> String {
+pub fn expand<'a>(
+    text: &str,
+    lookup: impl Fn(&str) -> Option<&'a str>,
+    budget: &mut Budget,
+) -> Result<String, TooLarge> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -15,7 +36,10 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
             match lookup(name) {
-                Some(value) => out.push_str(value),
+                Some(value) => {
+                    budget.charge(value.len())?;
+                    out.push_str(value);
+                }
                 None => {
                     out.push_str("$(");
                     out.push_str(name);
@@ -28,7 +52,7 @@ pub fn expand<'a>(text: &str, lookup: impl Fn(&str) -> Option<&'a str>) -> Strin
         }
     }
     out.push_str(rest);
-    out
+    Ok(out)
 }
 
 #[cfg(test)]
@@ -42,7 +66,7 @@ mod tests {
             "EMPTY" => Some(""),
             _ => None,
         };
-        assert_eq!(expand(text, lookup), expected, "{text}");
+        assert_eq!(expand(text, lookup, &mut Budget::default()).unwrap(), expected, "{text}");
     }
 
     #[test]

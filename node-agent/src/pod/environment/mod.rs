@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelecto
 use super::downward_api::{self, Facts, FieldError};
 use super::references::{Objects, References};
 
-pub use expansion::expand;
+pub use expansion::{Budget, TooLarge, expand};
 
 /// PATH, unless the image or the pod sets it.
 pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -29,6 +29,8 @@ pub enum EnvironmentError {
     Field(#[from] FieldError),
     #[error("{0}")]
     File(#[from] file::Malformed),
+    #[error("{0}")]
+    TooLarge(#[from] TooLarge),
     #[error("environment variable key {key:?} not found in file {path:?}")]
     NotInFile { key: String, path: String },
 }
@@ -82,13 +84,14 @@ pub fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, EnvironmentEr
 }
 
 fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
-    let mut own = Variables::default();
+    let (mut own, mut budget) = (Variables::default(), Budget::default());
     for source in inputs.container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &source.config_map_ref {
             match inputs.objects.config_maps.get(&reference.name) {
                 Some(map) => {
                     for (key, value) in map.data.iter().flatten() {
+                        budget.charge(prefix.len() + key.len() + value.len())?;
                         own.set(&format!("{prefix}{key}"), value.clone());
                     }
                 }
@@ -100,6 +103,7 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
             match inputs.objects.secrets.get(&reference.name) {
                 Some(secret) => {
                     for (key, value) in secret.data.iter().flatten() {
+                        budget.charge(prefix.len() + key.len() + value.0.len())?;
                         own.set(&format!("{prefix}{key}"), String::from_utf8_lossy(&value.0).into_owned());
                     }
                 }
@@ -109,7 +113,7 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
         }
     }
     for variable in inputs.container.env.iter().flatten() {
-        if let Some(value) = value_of(inputs, &own, variable)? {
+        if let Some(value) = value_of(inputs, &own, variable, &mut budget)? {
             own.set(&variable.name, value);
         }
     }
@@ -117,15 +121,20 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
 }
 
 /// The value of one entry of `env`; `None` if its optional source does not exist.
-fn value_of(inputs: &Inputs<'_>, own: &Variables, variable: &EnvVar) -> Result<Option<String>, EnvironmentError> {
+fn value_of(
+    inputs: &Inputs<'_>,
+    own: &Variables,
+    variable: &EnvVar,
+    budget: &mut Budget,
+) -> Result<Option<String>, EnvironmentError> {
     if let Some(text) = variable.value.as_deref().filter(|text| !text.is_empty()) {
         let service = |name: &str| inputs.services.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-        return Ok(Some(expand(text, |name| own.get(name).or_else(|| service(name)))));
+        return Ok(Some(expand(text, |name| own.get(name).or_else(|| service(name)), budget)?));
     }
-    match &variable.value_from {
-        Some(from) => value_from(inputs, from),
-        None => Ok(Some(String::new())),
-    }
+    let Some(from) = &variable.value_from else { return Ok(Some(String::new())) };
+    let value = value_from(inputs, from)?;
+    budget.charge(value.as_ref().map_or(0, String::len))?;
+    Ok(value)
 }
 
 fn value_from(inputs: &Inputs<'_>, from: &EnvVarSource) -> Result<Option<String>, EnvironmentError> {
@@ -297,5 +306,11 @@ mod tests {
             HOME=/root
         "#]],
         );
+    }
+
+    #[test]
+    fn a_variable_that_keeps_doubling_is_refused() {
+        let env = vec![json!({"name": "A", "value": "$(A)$(A)"}); 20];
+        check(json!({"env": env}), expect!["error: variables expand to more than 2097152 bytes\n"]);
     }
 }
