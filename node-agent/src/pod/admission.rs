@@ -2,6 +2,7 @@
 //!
 //! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is resized needs room again.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
@@ -73,18 +74,28 @@ pub fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
 
 /// Reason and message for a pod that wants a `hostPort` of one of the `others`.
 pub fn port_conflict(pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
-    let wanted = Some(host_ports(pod)).filter(|ports| !ports.is_empty())?;
-    let is_any = |port: &ContainerPort| matches!(port.host_ip.as_deref(), None | Some("" | "0.0.0.0"));
+    // Indexed, because a pod can list tens of thousands.
+    let mut wanted: HashMap<_, HashSet<_>> = HashMap::new();
+    for port in host_ports(pod) {
+        wanted.entry((port.host_port, port.protocol.clone())).or_default().insert(host_ip(port));
+    }
+    if wanted.is_empty() {
+        return None;
+    }
     let collides = |taken: &&ContainerPort| {
-        let mut same =
-            wanted.iter().filter(|port| (port.host_port, &port.protocol) == (taken.host_port, &taken.protocol));
-        same.any(|port| is_any(port) || is_any(taken) || port.host_ip == taken.host_ip)
+        let (ips, ip) = (wanted.get(&(taken.host_port, taken.protocol.clone())), host_ip(taken));
+        ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
     };
     let port = others().iter().flat_map(host_ports).find(collides)?.host_port?;
     Some(("NodePorts", format!("Pod was rejected: another pod has the hostPort {port}")))
 }
 
-/// Those of the containers that keep running.
+/// `None` is every address of the node.
+fn host_ip(port: &ContainerPort) -> Option<&str> {
+    port.host_ip.as_deref().filter(|ip| !matches!(*ip, "" | "0.0.0.0"))
+}
+
+/// The host ports of main containers and sidecars.
 fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
     let containers = pod.spec.iter().flat_map(containers_of).filter(|(kind, _)| *kind != ContainerKind::Init);
     containers

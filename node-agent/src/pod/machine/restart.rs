@@ -1,7 +1,5 @@
 //! Why containers start again: their policy, a rule that restarts the whole pod, or a changed spec.
 
-use k8s_openapi::api::core::v1::Container;
-
 use super::{Activity, ContainerRecord, Machine, containers_of};
 use crate::limits::GRACE_DEFAULT_S;
 use crate::pod::backoff::Backoff;
@@ -11,7 +9,9 @@ use crate::pod::termination::Termination;
 impl Machine {
     /// Whether the container starts again after this end.
     pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
-        let Some(spec) = self.lasting_spec(record) else { return false };
+        let Some((_, spec)) = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name) else {
+            return false;
+        };
         record.restarts_for_update
             || self.is_restarting_all()
             || rule_action(spec, ended.exit_code).is_some()
@@ -20,12 +20,9 @@ impl Machine {
 
     /// From the exit that triggers the rule until all other containers have stopped.
     pub fn is_restarting_all(&self) -> bool {
-        let action = |record: &ContainerRecord| {
-            let exit_code = record.terminated()?.exit_code;
-            rule_action(self.lasting_spec(record)?, exit_code)
-        };
-        let is_over = self.ending.is_some() || self.finished.is_some();
-        !is_over && self.containers.iter().any(|record| action(record) == Some("RestartAllContainers"))
+        let records = self.containers.iter().zip(containers_of(self.spec()));
+        let mut actions = records.filter_map(|(record, (_, spec))| rule_action(spec, record.terminated()?.exit_code));
+        self.ending.is_none() && self.finished.is_none() && actions.any(|action| action == "RestartAllContainers")
     }
 
     /// Kills the containers, and then starts over with the init containers. Sandbox and volumes stay.
@@ -42,7 +39,7 @@ impl Machine {
         }
     }
 
-    /// Replaces containers whose image has changed in the spec. A correction need not wait for the back-off of a mistake.
+    /// Replaces containers whose image has changed in the spec. A new image resets the back-off.
     pub(super) fn follow_images(&mut self) {
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
@@ -69,10 +66,5 @@ impl Machine {
             let message = format!("Container {} {why}", record.name);
             self.note(Some(container), false, "Killing", message);
         }
-    }
-
-    /// `None` for an ephemeral container.
-    fn lasting_spec(&self, record: &ContainerRecord) -> Option<&Container> {
-        containers_of(self.spec()).map(|(_, spec)| spec).find(|spec| spec.name == record.name)
     }
 }
