@@ -3,8 +3,8 @@
 //! Reading order: [`pod`] (pure functions that decide the next steps), [`agent`] (the loop that runs them), [`image`]
 //! (from an image reference to layer directories), [`runtime`] (linux namespaces, cgroups, processes, the shim), [`streaming`] (the protocols of exec and port-forward), [`services`]
 //! and [`dns`] (how pods find each other), [`ingress`] (how others find them), [`policies`] (who may talk to whom),
-//! [`pod_network`] (how pods of other nodes are reached), [`eviction`] (who must go when the node runs short). Only
-//! [`io`], [`image`] and [`runtime`] have side effects.
+//! [`pod_network`] (how pods of other nodes are reached), [`eviction`] (who must go when the node runs short), [`csi`]
+//! (volumes of storage drivers). Only [`io`], [`csi`], [`image`] and [`runtime`] have side effects.
 
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]

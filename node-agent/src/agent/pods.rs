@@ -31,7 +31,7 @@ use crate::runtime::RuntimeEvent;
 struct Handle {
     inbox: mpsc::Sender<Message>,
     grant: Grant,
-    /// The pod is gone from the API, so the scheduler takes its ports for free.
+    /// The pod is gone from the API, so the scheduler considers its host ports free.
     is_deleted: bool,
 }
 

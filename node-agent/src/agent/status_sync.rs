@@ -17,7 +17,7 @@ use crate::runtime::plan::ContainerKey;
 #[derive(Debug, Default)]
 pub struct StatusSync {
     computed: Option<PodStatus>,
-    /// Patches as text, which takes a tenth of the memory.
+    /// Patches as text, which is smaller than parsed JSON.
     latest: Option<String>,
     accepted: Option<String>,
     /// Until then, the phase `Pending` is not reported.
