@@ -1,5 +1,6 @@
 //! Rules of Kubernetes that the control plane and the node agent share, as pure functions.
 
+pub mod affinity;
 pub mod annotations;
 pub mod csi;
 pub mod gateway;
@@ -8,4 +9,6 @@ pub mod ingress;
 pub mod load_balancer;
 pub mod names;
 pub mod network;
+pub mod node_labels;
 pub mod quantity;
+pub mod sysctls;

@@ -11,34 +11,13 @@ use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_kinds::verbs::meta;
+use kontiki_rules::node_labels::is_agent_label;
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
 use crate::authentication::user::{node_name, of_node};
 use crate::authorization::node::{LEASES, first_reference};
-
-/// Labels in Kubernetes' own namespaces that an agent may set on its node. They describe the machine and isolate no
-/// workloads.
-const AGENT_LABELS: [&str; 11] = [
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "kubernetes.io/arch",
-    "beta.kubernetes.io/os",
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "node.kubernetes.io/instance-type",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-];
-
-/// Label namespaces reserved for agents.
-const AGENT_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-
-/// Namespace of labels that isolate workloads on trusted nodes. Agents must not set them.
-const RESTRICTED_PREFIX: &str = "node-restriction.kubernetes.io";
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
 
@@ -267,16 +246,6 @@ fn is_own_lease(node: &str, lease: &Value) -> bool {
 fn forbidden_labels(old: &Value, new: &Value) -> Option<String> {
     let labels: Vec<&str> = changed_labels(old, new).into_iter().filter(|key| !is_agent_label(key)).collect();
     (!labels.is_empty()).then(|| labels.join(", "))
-}
-
-/// Whether an agent may set this label on its node: labels that describe the machine, and all outside Kubernetes'
-/// namespaces.
-fn is_agent_label(key: &str) -> bool {
-    let Some((prefix, _)) = key.split_once('/') else { return true };
-    let is_below = |domain: &str| prefix == domain || prefix.strip_suffix(domain).is_some_and(|sub| sub.ends_with('.'));
-    let is_kubernetes = is_below("kubernetes.io") || is_below("k8s.io");
-    !is_below(RESTRICTED_PREFIX)
-        && (!is_kubernetes || AGENT_LABELS.contains(&key) || AGENT_PREFIXES.iter().any(|domain| is_below(domain)))
 }
 
 /// Keys of added, removed and changed labels.

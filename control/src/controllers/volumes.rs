@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_kinds::verbs::selector::LabelSelector;
+use kontiki_rules::affinity;
 pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
@@ -19,7 +20,6 @@ use super::object::{self, Object};
 use super::plan::Action;
 use super::pods;
 use super::resource::{Key, Resource};
-use crate::scheduler::affinity;
 
 /// Present on a claim once it is bound, also in `spec`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";

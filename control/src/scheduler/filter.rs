@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
-use super::affinity::Selection;
 use super::resources::Request;
+use super::selection::Selection;
 use super::view::node::{HostPort, NodeView, host_ports};
 use super::view::{Candidate, ClusterView};
 use crate::controllers::node::tolerates;

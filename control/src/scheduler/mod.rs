@@ -12,7 +12,6 @@ use crate::controllers::informers::Watched;
 use crate::controllers::io::clock::Clock;
 use crate::controllers::io::events::EventRecorder;
 
-pub mod affinity;
 pub mod decide;
 mod driver;
 pub mod explain;
@@ -26,6 +25,7 @@ pub mod profile;
 pub mod queue;
 pub mod resources;
 pub mod score;
+mod selection;
 pub mod view;
 pub mod volumes;
 

@@ -1,6 +1,7 @@
 //! The scheduler's scores. Each rates a node from 0 to 100, and the pod's profile weights them.
 
-use super::affinity;
+use kontiki_rules::affinity;
+
 use super::filter::{PodInfo, untolerated};
 use super::incoming::Incoming;
 use super::neighbours::spread;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kontiki_rules::affinity;
 
 use self::images::Images;
 use self::node::{NodeView, PlacedPod};
@@ -19,7 +20,7 @@ use super::neighbours::{Look, Rule, Term};
 use super::profile::Profiles;
 use super::resources::Request;
 use super::volumes::Storage;
-use super::{affinity, limits, resources};
+use super::{limits, resources};
 use crate::controllers::informers::cache::ObjectCache;
 use crate::controllers::object::Object;
 use crate::controllers::pods;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, PodTemplateSpec, Toleration,
 };
+use kontiki_rules::affinity;
 
 use super::{Changes, View, event};
 use crate::controllers::object::Object;
 use crate::controllers::{limits, pods};
-use crate::scheduler::affinity;
 use crate::scheduler::filter::untolerated;
 
 /// Conditions of a node that daemons have to live with.

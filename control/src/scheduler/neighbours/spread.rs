@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use kontiki_kinds::verbs::selector::LabelSelector;
+use kontiki_rules::affinity;
 
 use super::tally::Tally;
 use super::{Look, Term};
 use crate::controllers::object::Object;
-use crate::scheduler::affinity;
 use crate::scheduler::filter::{PodInfo, Refusal, untolerated};
 use crate::scheduler::view::node::PlacedPod;
 use crate::scheduler::view::{Candidate, ClusterView, NodeId};

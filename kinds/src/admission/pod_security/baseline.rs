@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::sysctls::SAFE_SYSCTLS;
 use serde_json::Value;
 
 use super::checks::{Subject, Violation, named, plural, quoted, quoted_set};
@@ -21,23 +22,6 @@ const CAPABILITIES: [&str; 13] = [
     "SETPCAP",
     "SETUID",
     "SYS_CHROOT",
-];
-/// Safe sysctls, and the version that allowed each.
-const SYSCTLS: [(&str, u32); 14] = [
-    ("kernel.shm_rmid_forced", 0),
-    ("net.ipv4.ip_local_port_range", 0),
-    ("net.ipv4.tcp_syncookies", 0),
-    ("net.ipv4.ping_group_range", 0),
-    ("net.ipv4.ip_unprivileged_port_start", 0),
-    ("net.ipv4.ip_local_reserved_ports", 27),
-    ("net.ipv4.tcp_keepalive_time", 29),
-    ("net.ipv4.tcp_fin_timeout", 29),
-    ("net.ipv4.tcp_keepalive_intvl", 29),
-    ("net.ipv4.tcp_keepalive_probes", 29),
-    ("net.ipv4.tcp_rmem", 32),
-    ("net.ipv4.tcp_wmem", 32),
-    ("net.ipv4.tcp_slow_start_after_idle", 37),
-    ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 const SELINUX_TYPES: [(&str, u32); 5] =
     [("", 0), ("container_t", 0), ("container_init_t", 0), ("container_kvm_t", 0), ("container_engine_t", 31)];
@@ -233,7 +217,7 @@ fn seccomp_annotations(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn sysctls(pod: Subject<'_>) -> Option<Violation> {
-    let is_allowed = |name: &str| SYSCTLS.iter().any(|(safe, since)| *safe == name && *since <= pod.minor);
+    let is_allowed = |name: &str| SAFE_SYSCTLS.iter().any(|(safe, since)| *safe == name && *since <= pod.minor);
     let set = items(pod.spec, "/securityContext/sysctls").iter().map(|sysctl| text(sysctl, "/name"));
     let forbidden: Vec<&str> = set.filter(|name| !is_allowed(name)).collect();
     (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))

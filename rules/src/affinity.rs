@@ -6,47 +6,14 @@ use k8s_openapi::api::core::v1::{
     Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PreferredSchedulingTerm,
 };
 
-use super::view::topology::Topology;
-use super::view::{Candidate, ClusterView, NodeId};
-use crate::controllers::object::Object;
-
-/// [`accepts`] for many nodes. It looks labels up in topologies, because reading a node costs several cache misses.
-#[derive(Debug)]
-pub struct Selection<'a> {
-    domains: Vec<(&'a Topology, Option<usize>)>,
-    /// The pod, if the domains do not cover all that it requires.
-    unindexed: Option<&'a Pod>,
-}
-
-impl<'a> Selection<'a> {
-    #[must_use]
-    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
-        let domain = |(key, value): (&String, &String)| {
-            view.cached_topology(key).map(|topology| (topology, topology.domain_of_value(value)))
-        };
-        let domains: Vec<_> = selector(pod).filter_map(domain).collect();
-        let is_covered = domains.len() == selector(pod).count() && required(pod).is_none();
-        Self { domains, unindexed: (!is_covered).then_some(pod) }
-    }
-
-    /// Whether the topologies alone rule the node out.
-    #[must_use]
-    pub fn excludes(&self, node: NodeId) -> bool {
-        self.domains.iter().any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
-    }
-
-    #[must_use]
-    pub fn accepts(&self, found: Candidate<'_>) -> bool {
-        !self.excludes(found.id) && self.unindexed.is_none_or(|pod| accepts(pod, found.node))
-    }
-}
-
 /// The labels of `spec.nodeSelector`.
 pub fn selector(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
     pod.spec.iter().flat_map(|spec| spec.node_selector.iter().flatten())
 }
 
-fn required(pod: &Pod) -> Option<&NodeSelector> {
+/// The required node affinity.
+#[must_use]
+pub fn required(pod: &Pod) -> Option<&NodeSelector> {
     let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
     affinity.required_during_scheduling_ignored_during_execution.as_ref()
 }
@@ -60,7 +27,7 @@ pub fn is_selective(pod: &Pod) -> bool {
 /// Whether the node satisfies the pod's node selector and required affinity.
 #[must_use]
 pub fn accepts(pod: &Pod, node: &Node) -> bool {
-    selector(pod).all(|(key, value)| node.label(key) == Some(value))
+    selector(pod).all(|(key, value)| node.metadata.labels.as_ref().and_then(|labels| labels.get(key)) == Some(value))
         && required(pod).is_none_or(|required| satisfies(required, node))
 }
 
@@ -85,7 +52,7 @@ fn is_empty(term: &NodeSelectorTerm) -> bool {
 
 /// An empty term matches nothing.
 fn matches(term: &NodeSelectorTerm, node: &Node) -> bool {
-    let name = || BTreeMap::from([("metadata.name".to_owned(), node.name().to_owned())]);
+    let name = || BTreeMap::from([("metadata.name".to_owned(), node.metadata.name.clone().unwrap_or_default())]);
     let none = BTreeMap::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
     !is_empty(term)
