@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess};
+use k8s_openapi::api::core::v1::Taint;
+use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess, flags};
 use kontiki_node_agent::eviction::threshold::{self, Thresholds};
+use kontiki_node_agent::limits::PODS_MAX_DEFAULT;
 use kontiki_node_agent::pod_network::routes::Mode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -79,6 +81,22 @@ pub struct Arguments {
     /// With --network cni: directory of the plugins [default: /opt/cni/bin].
     #[arg(long, value_name = "DIR")]
     cni_bin_dir: Option<PathBuf>,
+    /// Labels of the Node.
+    #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = flags::label)]
+    node_labels: Vec<(String, String)>,
+    /// Taints of the Node, if it is new. Change them later with `kubectl taint`.
+    #[arg(long, value_name = "KEY=VALUE:EFFECT,…", value_delimiter = ',', value_parser = flags::taint)]
+    register_with_taints: Vec<Taint>,
+    /// Number of pods that the node accepts.
+    #[arg(long, default_value_t = PODS_MAX_DEFAULT)]
+    max_pods: u32,
+    /// Resources that pods cannot request, such as cpu=500m,memory=1Gi. Repeated amounts add up.
+    #[arg(long, visible_alias = "kube-reserved", value_name = "RESOURCE=AMOUNT,…")]
+    #[arg(value_delimiter = ',', value_parser = flags::reserved)]
+    system_reserved: Vec<flags::Reserved>,
+    /// Namespaced sysctls that pods may set besides the safe ones, such as net.core.somaxconn,kernel.msg*.
+    #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
+    allowed_unsafe_sysctls: Vec<String>,
     /// Evict pods while the node has less available than this, in the kubelet's syntax.
     #[arg(long, value_name = "SIGNAL<AMOUNT,…", default_value = threshold::DEFAULT)]
     eviction_hard: Thresholds,
@@ -193,6 +211,11 @@ impl Arguments {
         config.kubelet_dir = or_usual(&self.kubelet_dir, "/var/lib/kubelet").context("--kubelet-dir")?;
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.manifest_dir.clone_from(&self.pod_manifest_path);
+        config.labels = self.node_labels.iter().cloned().collect();
+        config.taints.clone_from(&self.register_with_taints);
+        config.capacity.pods = Some(self.max_pods);
+        config.reserved.clone_from(&self.system_reserved);
+        config.unsafe_sysctls.clone_from(&self.allowed_unsafe_sysctls);
         config.network = self.network;
         config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
         config.cni.bin_dir = self.cni_bin_dir.clone().unwrap_or(config.cni.bin_dir);

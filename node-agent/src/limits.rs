@@ -226,3 +226,5 @@ pub const EVENT_DELAY: Duration = Duration::from_millis(30);
 /// What references may add to a container's environment, to its argv or to its subpaths. With more, it does not start.
 /// By default, the kernel allows no more for environment and argv together.
 pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
+/// For reading the Node's labels before a pod is rejected. After it, the pod is admitted.
+pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(2);

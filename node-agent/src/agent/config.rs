@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine as _;
+use k8s_openapi::api::core::v1::Taint;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::sync::watch;
 
 use super::AgentError;
+use super::flags::Reserved;
 use crate::eviction::threshold::Thresholds;
 use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
@@ -49,6 +51,11 @@ pub struct AgentConfig {
     pub eviction_hard: Thresholds,
     /// Additional labels of the Node object.
     pub labels: BTreeMap<String, String>,
+    /// Of a new Node object. An agent cannot change them later.
+    pub taints: Vec<Taint>,
+    pub reserved: Vec<Reserved>,
+    /// Names or patterns that pods may set besides the safe ones.
+    pub unsafe_sysctls: Vec<String>,
     pub lease_renew_interval: Duration,
     /// Time without a renewal after which the node's lease expires.
     pub lease_duration: Duration,
@@ -101,6 +108,9 @@ impl AgentConfig {
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
             eviction_hard: Thresholds::default(),
             labels: BTreeMap::new(),
+            taints: Vec::new(),
+            reserved: Vec::new(),
+            unsafe_sysctls: Vec::new(),
             lease_renew_interval: Duration::from_secs(1),
             lease_duration: Duration::from_secs(4),
             status_interval: Duration::from_secs(300),

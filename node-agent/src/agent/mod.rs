@@ -9,6 +9,7 @@ mod api_backoff;
 mod config;
 pub mod context;
 pub mod eviction;
+pub mod flags;
 mod hooks;
 mod image_pull;
 mod ingress;
@@ -159,15 +160,15 @@ impl Agent {
             KubeletApi::bind(config.listen, access, pod_table.clone(), files.clone(), sessions, usage.clone()).await?;
         let network = watch::Sender::new(None);
         let (pressures, pressures_now) = watch::channel(Vec::new());
-        let reporter = NodeReporter::new(
+        let reporter = Arc::new(NodeReporter::new(
             self.client.clone(),
             config.clone(),
             self.images.clone(),
             allocatable,
             server.port(),
             network.subscribe(),
-            pressures_now.clone(),
-        );
+            pressures_now,
+        ));
         let (recorder, recording) = recorder::recorder(self.client.clone(), config.node_name.clone());
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
         let evictor = Evictor {
@@ -191,7 +192,7 @@ impl Agent {
             let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
-                let pods = pods::Pods::new(context.clone(), restored, evictions, pressures_now);
+                let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
                     policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),

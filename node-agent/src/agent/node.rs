@@ -9,7 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeStatus,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+    NodeRuntimeHandler, NodeSpec, NodeStatus, Pod,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -18,17 +19,21 @@ use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::api_backoff::retry;
 use super::config::AgentConfig;
 use super::pod_network::{Outcome, has_bad_link, published_link, wireguard_key};
-use crate::eviction::pressure::{Pressure, Texts};
+use super::sandbox::runtime_handlers;
+use crate::eviction::EVICTED;
+use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
-use crate::limits::{NODE_IMAGES_MAX, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
+use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
+use crate::pod::admission::{forbidden_sysctl, other_node};
 use crate::pod::resources::Allocatable;
 use crate::pod_network::routes::Mode;
 use crate::pod_network::{LINK, WIREGUARD_KEY};
@@ -36,9 +41,17 @@ use crate::pod_network::{LINK, WIREGUARD_KEY};
 /// What pods can request without causing evictions.
 pub fn allocatable(config: &AgentConfig) -> Allocatable {
     let (all, thresholds) = (capacity(config), &config.eviction_hard);
+    let left = |resource: &str, usable: i64| {
+        let reserved = config.reserved.iter().filter(|reserved| reserved.resource == resource);
+        reserved.fold(usable, |left, reserved| left.saturating_sub(reserved.amount)).max(0)
+    };
     Allocatable {
-        memory_bytes: thresholds.usable(Signal::Memory, all.memory_bytes),
-        ephemeral_storage_bytes: thresholds.usable(Signal::NodeDisk, all.ephemeral_storage_bytes),
+        cpu_milli: left("cpu", all.cpu_milli),
+        memory_bytes: left("memory", thresholds.usable(Signal::Memory, all.memory_bytes)),
+        ephemeral_storage_bytes: left(
+            "ephemeral-storage",
+            thresholds.usable(Signal::NodeDisk, all.ephemeral_storage_bytes),
+        ),
         ..all
     }
 }
@@ -65,6 +78,8 @@ pub struct NodeReporter {
     network: watch::Receiver<Outcome>,
     pressures: watch::Receiver<Vec<Pressure>>,
     is_shutting_down: AtomicBool,
+    /// Name and labels of the Node, as last seen.
+    seen: Mutex<Node>,
 }
 
 impl NodeReporter {
@@ -77,7 +92,30 @@ impl NodeReporter {
         network: watch::Receiver<Outcome>,
         pressures: watch::Receiver<Vec<Pressure>>,
     ) -> Self {
-        Self { client, config, images, allocatable, port, network, pressures, is_shutting_down: false.into() }
+        Self {
+            client,
+            config,
+            images,
+            allocatable,
+            port,
+            network,
+            pressures,
+            is_shutting_down: false.into(),
+            seen: Mutex::default(),
+        }
+    }
+
+    /// Reason and message, if the node's settings, labels or shortages rule out a new pod.
+    pub async fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
+        let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
+        if let Some(refused) = forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage) {
+            return Some(refused);
+        }
+        other_node(pod, &self.seen.lock())?;
+        // The scheduler may have seen a new label first. If in doubt, trust it.
+        let nodes = Api::<Node>::all(self.client.clone());
+        let current = tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await;
+        other_node(pod, &current.ok()?.ok()?)
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
@@ -101,7 +139,11 @@ impl NodeReporter {
             annotations: Some(present.collect()),
             ..ObjectMeta::default()
         };
-        let node = Node { metadata, ..Node::default() };
+        let spec = NodeSpec {
+            taints: Some(self.config.taints.clone()).filter(|taints| !taints.is_empty()),
+            ..NodeSpec::default()
+        };
+        let node = Node { metadata, spec: Some(spec), ..Node::default() };
         match nodes.create(&PostParams::default(), &node).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {
@@ -142,6 +184,10 @@ impl NodeReporter {
         let nodes = Api::<Node>::all(self.client.clone());
         let changes = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
         let mut taken_for_dead = pin!(changes.filter(|node| {
+            if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
+                self.seen.lock().metadata =
+                    ObjectMeta { name: name.clone(), labels: labels.clone(), ..ObjectMeta::default() };
+            }
             let is_unready =
                 matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down.load(Ordering::Relaxed);
             async move { is_unready }
@@ -184,6 +230,7 @@ impl NodeReporter {
             names: Some(image.repo_tags.into_iter().chain(image.repo_digests).collect()),
             size_bytes: i64::try_from(image.size_bytes).ok(),
         };
+        let handler = |name: &str| NodeRuntimeHandler { name: Some(name.to_owned()), features: None };
         NodeStatus {
             addresses: Some(vec![
                 address("InternalIP", self.config.address.to_string()),
@@ -202,6 +249,8 @@ impl NodeReporter {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
             }),
             images: Some(images.into_iter().take(NODE_IMAGES_MAX).map(image).collect()),
+            features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
+            runtime_handlers: Some(runtime_handlers().map(handler).collect()),
             node_info: Some(machine::system_info()),
             ..NodeStatus::default()
         }

@@ -12,16 +12,15 @@ use k8s_openapi::jiff::Timestamp;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::api_backoff::ApiBackoff;
 use super::context::Context;
 use super::eviction::Order;
+use super::node::NodeReporter;
 use super::pod_rules::OwnPod;
 use super::worker::{Message, Worker};
-use crate::eviction::EVICTED;
-use crate::eviction::pressure::{Pressure, refusal};
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
 use crate::pod::admission::{Grant, Usage, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
@@ -37,8 +36,7 @@ struct Handle {
 
 pub struct Pods {
     evictions: mpsc::Receiver<Order>,
-    /// Shortages of the node, because of which it refuses pods.
-    pressures: watch::Receiver<Vec<Pressure>>,
+    node: Arc<NodeReporter>,
     context: Arc<Context>,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
@@ -55,11 +53,11 @@ impl Pods {
         context: Arc<Context>,
         restored: HashMap<String, Restored>,
         evictions: mpsc::Receiver<Order>,
-        pressures: watch::Receiver<Vec<Pressure>>,
+        node: Arc<NodeReporter>,
     ) -> Self {
         Self {
             evictions,
-            pressures,
+            node,
             context,
             restored,
             workers: HashMap::new(),
@@ -137,16 +135,7 @@ impl Pods {
         let is_new =
             pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(&uid);
         let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
-        let used = self.used_by_others(&uid);
-        let rejected = is_new.then(|| {
-            let refusal = refusal(&pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-            let is_live = |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted);
-            let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
-            let conflict =
-                port_conflict(&pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
-            other_os(&pod).or(refusal).or(conflict).or_else(|| rejection(usage, used, &self.context.allocatable))
-        });
-        let rejected = rejected.flatten();
+        let rejected = if is_new { self.reject(&uid, &pod, usage).await } else { None };
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
         let is_resized = allocation != Allocation::of(&pod);
         self.spawn(&uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None });
@@ -161,6 +150,16 @@ impl Pods {
         for event in own {
             self.handle_runtime_event(event).await;
         }
+    }
+
+    /// Reason and message, if the node cannot run this new pod.
+    async fn reject(&self, uid: &str, pod: &Pod, usage: Usage) -> Option<(&'static str, String)> {
+        let refusal = self.node.refusal(pod).await;
+        let is_live = |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted);
+        let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
+        let conflict = port_conflict(pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
+        let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
+        other_os(pod).or(refusal).or(conflict).or_else(shortage)
     }
 
     fn used_by_others(&self, uid: &str) -> Usage {

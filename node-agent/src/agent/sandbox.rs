@@ -12,6 +12,8 @@ use super::volumes;
 use crate::pod::{name_resolution, resources, spec_of};
 use crate::runtime::plan::{NetworkMode, SandboxPlan, TmpfsPlan};
 
+const BUILT_IN: &str = "kontiki";
+const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 const MEMORY_VOLUME_MODE: u32 = 0o777;
 
 /// Returns the pod's addresses.
@@ -96,13 +98,20 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, St
     let handler =
         context.api.runtime_handler(class).await.map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
     match handler.as_str() {
-        "kontiki" => Ok(None),
-        "runc" | "crun" | "youki" => {
-            let path = std::env::var_os("PATH").unwrap_or_default();
-            let found = std::env::split_paths(&path).map(|dir| dir.join(&handler)).find(|program| program.is_file());
-            found.map(Some).ok_or_else(|| format!("RuntimeClass {class:?}: {handler} is not installed on this node"))
-        }
+        BUILT_IN => Ok(None),
+        name if OCI_RUNTIMES.contains(&name) => find_program(name)
+            .map(Some)
+            .ok_or_else(|| format!("RuntimeClass {class:?}: {name} is not installed on this node")),
         // The pod may count on stronger isolation than it would get.
         _ => Err(format!("RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}")),
     }
+}
+
+/// The handlers that work on this node. The empty name is the default.
+pub fn runtime_handlers() -> impl Iterator<Item = &'static str> {
+    ["", BUILT_IN].into_iter().chain(OCI_RUNTIMES.into_iter().filter(|name| find_program(name).is_some()))
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(name)).find(|program| program.is_file())
 }

@@ -1,11 +1,13 @@
-//! Checks whether the node has room for a pod that was bound to it.
+//! Checks whether the node can run a pod that was bound to it.
 //!
 //! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is resized needs room again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerPort, Pod};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
+use kontiki_rules::affinity;
+use kontiki_rules::sysctls::SAFE_SYSCTLS;
 
 use super::allocation::Allocation;
 use super::machine::containers_of;
@@ -70,6 +72,26 @@ pub fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
     let os = &pod.spec.as_ref()?.os.as_ref()?.name;
     let message = "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS";
     (os != "linux").then(|| ("PodOSNotSupported", message.to_owned()))
+}
+
+/// Reason and message for a pod that does not select this node.
+pub fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String)> {
+    let message = "Pod was rejected: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
+    (!affinity::accepts(pod, node)).then(|| ("NodeAffinity", message.to_owned()))
+}
+
+/// Reason and message for a pod with a sysctl that is neither safe nor `allowed`. Patterns may end in `*`.
+pub fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
+    let is_allowed = |name: &str| {
+        let name = name.replace('/', ".");
+        let patterns = SAFE_SYSCTLS.iter().map(|(safe, _)| *safe).chain(allowed.iter().map(String::as_str));
+        let mut dotted = patterns.map(|pattern| pattern.replace('/', "."));
+        dotted.any(|pattern| pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix)))
+    };
+    let sysctls = pod.spec.as_ref()?.security_context.as_ref()?.sysctls.as_ref()?;
+    let name = &sysctls.iter().find(|sysctl| !is_allowed(&sysctl.name))?.name;
+    let message = format!("Pod was rejected: forbidden sysctl: {name:?} not allowlisted by --allowed-unsafe-sysctls");
+    Some(("SysctlForbidden", message))
 }
 
 /// Reason and message for a pod that wants a `hostPort` of one of the `others`.

@@ -1,0 +1,70 @@
+//! Parses the values of flags that describe the Node, in the kubelet's syntax.
+//!
+//! The API server would refuse a bad label or taint too, but the agent would retry its registration forever.
+
+use k8s_openapi::api::core::v1::Taint;
+use kontiki_rules::names::{label_value, qualified_name};
+use kontiki_rules::node_labels::is_agent_label;
+
+use crate::pod::quantity;
+
+/// A part of the machine that pods cannot request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reserved {
+    pub resource: String,
+    /// Bytes, or thousandths of a core.
+    pub amount: i64,
+}
+
+/// `KEY=VALUE`
+pub fn label(text: &str) -> Result<(String, String), String> {
+    let (key, value) = key_and_value(text)?;
+    if is_agent_label(&key) {
+        Ok((key, value))
+    } else {
+        Err("a node cannot give itself this label: use `kubectl label node`".to_owned())
+    }
+}
+
+/// `KEY[=VALUE]:EFFECT`
+pub fn taint(text: &str) -> Result<Taint, String> {
+    let Some((rest, effect @ ("NoSchedule" | "PreferNoSchedule" | "NoExecute"))) = text.split_once(':') else {
+        return Err("it must end in :NoSchedule, :PreferNoSchedule or :NoExecute".to_owned());
+    };
+    let (key, value) = key_and_value(rest)?;
+    Ok(Taint { key, value: Some(value).filter(|value| !value.is_empty()), effect: effect.to_owned(), time_added: None })
+}
+
+/// `RESOURCE=QUANTITY`
+pub fn reserved(text: &str) -> Result<Reserved, String> {
+    let (resource, amount) = match text.split_once('=') {
+        Some((resource @ "cpu", amount)) => (resource, quantity::milli(amount)),
+        Some((resource @ ("memory" | "ephemeral-storage"), amount)) => (resource, quantity::units(amount)),
+        _ => return Err("it must start with cpu=, memory= or ephemeral-storage=".to_owned()),
+    };
+    let amount = amount.filter(|amount| *amount >= 0).ok_or("expected a quantity such as 500m or 1Gi")?;
+    Ok(Reserved { resource: resource.to_owned(), amount })
+}
+
+fn key_and_value(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').unwrap_or((text, ""));
+    qualified_name(key).or(label_value(value)).map_or(Ok((key.to_owned(), value.to_owned())), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_values_are_refused() {
+        for text in ["=a", "a=b c", "node-role.kubernetes.io/worker="] {
+            assert!(label(text).is_err(), "{text}");
+        }
+        for text in ["a=b", "a:Never", ":NoSchedule"] {
+            assert!(taint(text).is_err(), "{text}");
+        }
+        for text in ["cpu", "cpu=-1", "memory=much", "gpu=1"] {
+            assert!(reserved(text).is_err(), "{text}");
+        }
+    }
+}
