@@ -329,14 +329,14 @@ fn probes_and_hooks_run_commands_in_the_container() {
 #[test]
 fn a_probe_whose_command_does_not_exist_is_explained() {
     on_a_node(|node| async move {
-        let probe = json!({"exec": {"command": ["nope"]}, "failureThreshold": 1});
+        let probe = json!({"exec": {"command": ["nope"]}, "failureThreshold": 1, "periodSeconds": 1});
         let container =
             json!({"name": "c", "image": "busybox:1", "command": ["sleep", "1000"], "livenessProbe": probe});
         let run = run(node, json!({"terminationGracePeriodSeconds": 0, "containers": [container]}));
         let expected = "Unhealthy: Liveness probe errored and resulted in unknown state: OCI runtime exec failed: exec failed: \
                         unable to start container process: exec: \"nope\": executable file not found in $PATH: unknown";
-        wait_until("the Event", || run.api.notes.lock().iter().any(|note| note == expected)).await;
-        run.until("a restart", |status| status["containerStatuses"][0]["restartCount"] == 1).await;
+        wait_until("two Events", || run.api.notes.lock().iter().filter(|note| *note == expected).count() > 1).await;
+        assert!(!run.api.notes.lock().iter().any(|note| note.starts_with("Killing")), "an error is not a failure");
         // Or else its worker would replace the sandbox that is removed after the test.
         run.delete(0).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;

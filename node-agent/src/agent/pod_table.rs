@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::pod::probe::ProbeSeries;
 use crate::pod::timeline::Timeline;
 
 #[derive(Debug, Default)]
@@ -24,13 +25,16 @@ struct Entry {
     pod: Arc<Pod>,
     status: watch::Receiver<PodStatus>,
     timeline: Timeline,
+    probes: HashMap<ProbeSeries, u64>,
 }
 
 impl PodTable {
     /// Adds a pod and returns the channel for its status updates.
     pub fn insert(&self, pod: Arc<Pod>) -> watch::Sender<PodStatus> {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
-        self.pods.write().insert(key(&pod), Entry { timeline: Timeline::of(&pod), pod, status });
+        self.pods
+            .write()
+            .insert(key(&pod), Entry { timeline: Timeline::of(&pod), pod, status, probes: HashMap::new() });
         sender
     }
 
@@ -57,10 +61,22 @@ impl PodTable {
     }
 
     pub fn mark(&self, pod: &Pod, stage: &str, now: Timestamp) {
+        self.edit(pod, |entry| entry.timeline.mark(stage, now));
+    }
+
+    pub fn count_probe(&self, pod: &Pod, series: ProbeSeries) {
+        self.edit(pod, |entry| *entry.probes.entry(series).or_default() += 1);
+    }
+
+    pub fn probe_counts(&self) -> Vec<(Arc<Pod>, HashMap<ProbeSeries, u64>)> {
+        self.pods.read().values().map(|entry| (entry.pod.clone(), entry.probes.clone())).collect()
+    }
+
+    fn edit(&self, pod: &Pod, edit: impl FnOnce(&mut Entry)) {
         if let Some(entry) =
             self.pods.write().get_mut(&key(pod)).filter(|entry| entry.pod.metadata.uid == pod.metadata.uid)
         {
-            entry.timeline.mark(stage, now);
+            edit(entry);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Probes the running containers of a pod, with one task per container.
 //!
-//! Liveness and readiness probes start once the startup probe has succeeded.
+//! Liveness and readiness probes start once the startup probe has succeeded. While a deleted pod stops, only
+//! readiness probes go on: they tell Services whether it still serves.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::Context;
@@ -15,7 +17,7 @@ use crate::io::{grpc_probe, http_probe};
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
 use crate::pod::environment::{Budget, TooLarge, expand};
 use crate::pod::machine::{Machine, Note, Verdict};
-use crate::pod::probe::Counter;
+use crate::pod::probe::{Counter, ProbeSeries};
 
 /// Container, attempt and verdict.
 type Update = (usize, u32, Verdict);
@@ -24,18 +26,22 @@ pub struct Probes {
     tasks: HashMap<(usize, u32), AbortOnDropHandle<()>>,
     sender: mpsc::Sender<Update>,
     verdicts: mpsc::Receiver<Update>,
+    ending: CancellationToken,
 }
 
 impl Default for Probes {
     fn default() -> Self {
         let (sender, verdicts) = mpsc::channel(POD_QUEUE_LEN);
-        Self { tasks: HashMap::new(), sender, verdicts }
+        Self { tasks: HashMap::new(), sender, verdicts, ending: CancellationToken::new() }
     }
 }
 
 impl Probes {
     /// Probes exactly the `running` containers (index and attempt) from now on.
     pub fn follow(&mut self, running: &[(usize, u32)], machine: &Machine, context: &Arc<Context>) {
+        if machine.ending.is_some() {
+            self.ending.cancel();
+        }
         self.tasks.retain(|key, _| running.contains(key));
         for (container, attempt) in running {
             let spec = machine.container_spec(*container);
@@ -52,6 +58,7 @@ impl Probes {
                 field_path: machine.field_path(*container),
                 key: (*container, *attempt),
                 sender: self.sender.clone(),
+                ending: self.ending.clone(),
             };
             self.tasks.insert((*container, *attempt), AbortOnDropHandle::new(tokio::spawn(task.run())));
         }
@@ -71,6 +78,7 @@ struct ProbeTask {
     field_path: String,
     key: (usize, u32),
     sender: mpsc::Sender<Update>,
+    ending: CancellationToken,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -101,13 +109,13 @@ impl Kind {
 impl ProbeTask {
     async fn run(self) {
         if let Some(probe) = &self.container.startup_probe
-            && !self.repeat(Kind::Startup, probe).await
+            && self.ending.run_until_cancelled(self.repeat(Kind::Startup, probe)).await != Some(true)
         {
             return;
         }
         let liveness = async {
             if let Some(probe) = &self.container.liveness_probe {
-                self.repeat(Kind::Liveness, probe).await;
+                self.ending.run_until_cancelled(self.repeat(Kind::Liveness, probe)).await;
             }
         };
         let readiness = async {
@@ -132,11 +140,10 @@ impl ProbeTask {
             ticks.tick().await;
             let timeout = seconds(probe.timeout_seconds, 1).max(Duration::from_secs(1));
             let result = self.with_retries(probe, timeout).await;
-            if let Err(failure) = &result {
-                let message = failure.message(kind);
-                let note =
-                    Note { is_warning: true, reason: "Unhealthy", message, field_path: Some(self.field_path.clone()) };
-                self.context.api.record(&self.pod, note);
+            self.record(kind, &result);
+            // That says nothing about the container, and a restart would not help.
+            if matches!(result, Err(Failure::Impossible(_))) {
+                continue;
             }
             let Some(is_success) = counter.add(result.is_ok()) else { continue };
             let failed = Verdict::Failed { probe: kind.name(), grace_s: probe.termination_grace_period_seconds };
@@ -158,8 +165,25 @@ impl ProbeTask {
         }
     }
 
+    fn record(&self, kind: Kind, outcome: &Outcome) {
+        let result = match outcome {
+            Ok(_) => "successful",
+            Err(Failure::Unhealthy(_)) => "failed",
+            Err(Failure::Impossible(_)) => "unknown",
+        };
+        let series = ProbeSeries { container: self.container.name.clone(), probe_type: kind.title(), result };
+        self.context.pod_table.count_probe(&self.pod, series);
+        let (reason, message) = match outcome {
+            Ok(None) => return,
+            Ok(Some(warning)) => ("ProbeWarning", format!("{} probe warning: {warning}", kind.title())),
+            Err(failure) => ("Unhealthy", failure.message(kind)),
+        };
+        let note = Note { is_warning: true, reason, message, field_path: Some(self.field_path.clone()) };
+        self.context.api.record(&self.pod, note);
+    }
+
     /// Probes again if it was impossible to probe, as the kubelet does.
-    async fn with_retries(&self, probe: &Probe, timeout: Duration) -> Result<(), Failure> {
+    async fn with_retries(&self, probe: &Probe, timeout: Duration) -> Outcome {
         let mut result = self.once(probe, timeout).await;
         for _ in 1..PROBE_ATTEMPTS {
             if !matches!(result, Err(Failure::Impossible(_))) {
@@ -170,18 +194,18 @@ impl ProbeTask {
         result
     }
 
-    async fn once(&self, probe: &Probe, timeout: Duration) -> Result<(), Failure> {
+    async fn once(&self, probe: &Probe, timeout: Duration) -> Outcome {
         if let Some(action) = &probe.exec {
-            return self.exec(action, timeout).await;
+            return self.exec(action, timeout).await.map(|()| None);
         }
         if let Some(action) = &probe.grpc {
-            return grpc_probe::check(action, &self.ip, timeout).await.map_err(Failure::Unhealthy);
+            return grpc_probe::check(action, &self.ip, timeout).await.map(|()| None).map_err(Failure::Unhealthy);
         }
         let request = async {
             if let Some(action) = &probe.http_get {
                 http_probe::probe(action, &self.ip, &self.container).await
             } else if let Some(action) = &probe.tcp_socket {
-                http_probe::connect(action, &self.ip, &self.container).await
+                http_probe::connect(action, &self.ip, &self.container).await.map(|()| None)
             } else {
                 Err("missing probe handler".to_owned())
             }
@@ -207,6 +231,9 @@ impl ProbeTask {
         }
     }
 }
+
+/// A success may come with a warning.
+type Outcome = Result<Option<String>, Failure>;
 
 /// Why a probe did not succeed.
 #[derive(Debug)]

@@ -432,10 +432,10 @@ impl Worker {
         }));
     }
 
-    /// Probes exactly the running containers, and none while the pod ends.
+    /// Probes exactly the running containers, while the pod may serve.
     fn probe(&mut self) {
         let running = self.machine.containers.iter().enumerate();
-        let running = running.filter(|(_, record)| record.is_up() && self.machine.ending.is_none());
+        let running = running.filter(|(_, record)| record.is_up() && self.machine.may_serve());
         let running: Vec<(usize, u32)> =
             running.map(|(container, record)| (container, record.attempt.unwrap_or(0))).collect();
         self.probes.follow(&running, &self.machine, &self.context);

@@ -13,9 +13,9 @@ use tokio::net::TcpStream;
 use super::unverified_tls;
 use crate::limits::PROBE_REDIRECTS_MAX;
 
-/// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. The error is the
-/// message of the Event.
-pub async fn probe(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<(), String> {
+/// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
+/// about a redirect that was not followed. The error is the message of the Event.
+pub async fn probe(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Option<String>, String> {
     let mut target = Target::of(action, pod_ip, container)?;
     let first_host = target.host.clone();
     for _ in 0..PROBE_REDIRECTS_MAX {
@@ -24,7 +24,8 @@ pub async fn probe(action: &HTTPGetAction, pod_ip: &str, container: &Container) 
         let location = response.headers().get(http::header::LOCATION).and_then(|value| value.to_str().ok());
         match location.filter(|_| status.is_redirection()).and_then(|location| target.join(location)) {
             Some(next) if next.host == first_host => target = next,
-            _ if status.is_success() || status.is_redirection() => return Ok(()),
+            _ if status.is_success() => return Ok(None),
+            _ if status.is_redirection() => return Ok(Some("Probe terminated redirects".to_owned())),
             _ => return Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
         }
     }
@@ -168,7 +169,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Answers one request per response. Returns the result and the last request.
-    async fn check(mut action: HTTPGetAction, responses: &[&str]) -> (Result<(), String>, String) {
+    async fn check(mut action: HTTPGetAction, responses: &[&str]) -> (Result<Option<String>, String>, String) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         action.port = IntOrString::Int(listener.local_addr().unwrap().port().into());
         let serve = async {
@@ -188,16 +189,17 @@ mod tests {
 
     #[tokio::test]
     async fn status_codes_decide_and_local_redirects_are_followed() {
-        let rows: [(&[&str], Result<(), &str>); 5] = [
-            (&["200 OK"], Ok(())),
-            (&["302 Found"], Ok(())),
-            (&["302 Found\r\nlocation: http://elsewhere.example/"], Ok(())),
+        // `true` is a success with a warning.
+        let rows: [(&[&str], Result<bool, &str>); 5] = [
+            (&["200 OK"], Ok(false)),
+            (&["302 Found"], Ok(true)),
+            (&["302 Found\r\nlocation: http://elsewhere.example/"], Ok(true)),
             (&["302 Found\r\nlocation: /other", "500 Oh"], Err("HTTP probe failed with statuscode: 500")),
             (&["404 Not Found"], Err("HTTP probe failed with statuscode: 404")),
         ];
         for (responses, expected) in rows {
             let (result, _) = check(HTTPGetAction::default(), responses).await;
-            assert_eq!(result, expected.map_err(str::to_owned), "{responses:?}");
+            assert_eq!(result.map(|warning| warning.is_some()), expected.map_err(str::to_owned), "{responses:?}");
         }
     }
 
@@ -216,7 +218,7 @@ mod tests {
         let mut lines: Vec<&str> = request.trim().lines().collect();
         lines.sort_unstable();
         let expected = ["GET /ready?full=1 HTTP/1.1", "host: app.example", "user-agent: kube-probe/kontiki", "x-a: b"];
-        assert_eq!((result, lines.as_slice()), (Ok(()), expected.as_slice()));
+        assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));
     }
 
     #[test]

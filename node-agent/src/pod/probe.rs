@@ -2,6 +2,14 @@
 
 use k8s_openapi::api::core::v1::Probe;
 
+/// What the results of a pod's probes are counted by, for metrics.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ProbeSeries {
+    pub container: String,
+    pub probe_type: &'static str,
+    pub result: &'static str,
+}
+
 /// Counts consecutive equal results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counter {

@@ -10,6 +10,12 @@ use crate::pod::restart::ContainerKind;
 use crate::pod::termination::DEADLINE_EXCEEDED;
 
 impl Machine {
+    /// Whether containers can be ready. A deleted pod gets the traffic of Services that have no other. One that the node
+    /// ends has no deletion timestamp, so only its readiness can turn traffic away.
+    pub fn may_serve(&self) -> bool {
+        self.ending.is_none() || self.pod.metadata.deletion_timestamp.is_some()
+    }
+
     /// Enforces `activeDeadlineSeconds`, counted from the pod's start.
     pub(super) fn check_deadline(&mut self, now: Timestamp, next: &mut Next) {
         let Some(limit_s) = self.spec().active_deadline_seconds else { return };
@@ -117,6 +123,7 @@ impl Machine {
         let is_main_active =
             self.containers.iter().any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
         for container in (0..self.containers.len()).rev() {
+            let may_serve = self.may_serve();
             let record = &mut self.containers[container];
             let is_turn = record.kind != ContainerKind::Sidecar || (!is_main_active && last_active == Some(container));
             let is_shorter = record.issued_grace_s.is_none_or(|issued_s| self.stop_grace_s < issued_s);
@@ -125,7 +132,7 @@ impl Machine {
             }
             let is_first = record.issued_grace_s.is_none();
             record.issued_grace_s = Some(self.stop_grace_s);
-            record.is_ready = false;
+            record.is_ready &= may_serve;
             let name = record.name.clone();
             if is_first && self.ending != Some(Ending::Gone) {
                 self.note(Some(container), false, "Killing", format!("Stopping container {name}"));
