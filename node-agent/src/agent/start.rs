@@ -19,7 +19,7 @@ use crate::io::directory::Directory;
 use crate::io::files::write_text;
 use crate::limits::ENV_FILES_BYTES_MAX;
 use crate::pod::environment::{self, Inputs, services};
-use crate::pod::machine::{Input, StartFailure};
+use crate::pod::machine::{Input, Note, StartFailure};
 use crate::pod::resources::{self, Amounts};
 use crate::pod::security::{self, ImageUser, Privileges};
 use crate::pod::{argv, name_resolution, spec_of, volume};
@@ -114,13 +114,13 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let place = |name: &str| place(&context.files, pod, name);
     let mut mounts = volume::mounts(container, place, &env).map_err(|error| config(error.to_string()))?;
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
+    let (resolv_conf, warning) = name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
+    if let Some(message) = warning {
+        context.api.record(pod, Note { is_warning: true, reason: "DNSConfigForming", message, field_path: None });
+    }
     let texts = [
         ("/etc/hosts", context.files.hosts(uid_of(pod)), hosts),
-        (
-            "/etc/resolv.conf",
-            context.files.resolv_conf(uid_of(pod)),
-            name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns),
-        ),
+        ("/etc/resolv.conf", context.files.resolv_conf(uid_of(pod)), resolv_conf),
         ("/etc/hostname", context.files.hostname(uid_of(pod)), format!("{short}\n")),
     ];
     mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);

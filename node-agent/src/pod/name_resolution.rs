@@ -82,8 +82,13 @@ pub fn nameservers(resolv_conf: &str) -> Vec<std::net::IpAddr> {
 }
 
 /// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`. Without `cluster_dns`, `ClusterFirst` falls back to the
-/// node's own.
-pub fn resolv_conf(spec: &PodSpec, namespace: &str, node: &NodeNames, cluster_dns: &[String]) -> String {
+/// node's own. Also returns a warning if entries had to be left out.
+pub fn resolv_conf(
+    spec: &PodSpec,
+    namespace: &str,
+    node: &NodeNames,
+    cluster_dns: &[String],
+) -> (String, Option<String>) {
     let host_network = spec.host_network == Some(true);
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     let cluster_first = match policy {
@@ -140,7 +145,8 @@ fn append_new<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>
 }
 
 /// Applies the limits of libc's resolver, like the kubelet.
-fn render(mut resolver: Resolver) -> String {
+fn render(mut resolver: Resolver) -> (String, Option<String>) {
+    let (nameservers, searches) = (resolver.nameservers.len(), resolver.searches.len());
     resolver.nameservers.truncate(NAMESERVERS_MAX);
     resolver.searches.truncate(SEARCH_DOMAINS_MAX);
     while resolver.searches.join(" ").len() > SEARCH_CHARS_MAX {
@@ -156,7 +162,9 @@ fn render(mut resolver: Resolver) -> String {
     if !resolver.options.is_empty() {
         out.push_str(&format!("options {}\n", resolver.options.join(" ")));
     }
-    out
+    let lists = [("nameservers", nameservers, resolver.nameservers), ("search domains", searches, resolver.searches)];
+    let cut = lists.into_iter().find(|(_, wanted, kept)| kept.len() < *wanted);
+    (out, cut.map(|(what, _, kept)| format!("Too many {what}. Only these apply: {}", kept.join(" "))))
 }
 
 #[cfg(test)]
@@ -216,7 +224,7 @@ mod tests {
 
     #[test]
     fn dns_policies() {
-        let of = |value| resolv_conf(&spec(value), "ns", &node(), &["10.96.0.10".into()]);
+        let of = |value| resolv_conf(&spec(value), "ns", &node(), &["10.96.0.10".into()]).0;
         expect![[r#"
             search ns.svc.cluster.local svc.cluster.local cluster.local example.org
             nameserver 10.96.0.10
