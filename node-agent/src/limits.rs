@@ -228,3 +228,5 @@ pub const EVENT_DELAY: Duration = Duration::from_millis(30);
 pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
 /// For reading the Node's labels before a pod is rejected. After it, the pod is admitted.
 pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// `VOLUME` paths of an image that stay writable in a read-only root. Each takes a mount; further ones are read-only.
+pub const IMAGE_VOLUME_PATHS_MAX: usize = 64;

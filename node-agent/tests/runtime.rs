@@ -13,6 +13,8 @@ mod limits;
 mod pids;
 #[path = "runtime/pod_rules.rs"]
 mod pod_rules;
+#[path = "runtime/sandboxes.rs"]
+mod sandboxes;
 #[path = "runtime/services.rs"]
 mod services;
 mod support;

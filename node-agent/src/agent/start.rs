@@ -17,7 +17,7 @@ use super::volumes::place;
 use crate::image::Image;
 use crate::io::directory::Directory;
 use crate::io::files::write_text;
-use crate::limits::ENV_FILES_BYTES_MAX;
+use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
 use crate::pod::environment::{self, Inputs, services};
 use crate::pod::machine::{Input, Note, StartFailure};
 use crate::pod::resources::{self, Amounts};
@@ -244,6 +244,13 @@ fn assemble(
         mounts,
         masked_paths: if privileges.unmasked_proc { Vec::new() } else { default_masked_paths() },
         read_only_paths: if privileges.unmasked_proc { Vec::new() } else { default_read_only_paths() },
+        writable_paths: image
+            .config
+            .volumes
+            .iter()
+            .take(IMAGE_VOLUME_PATHS_MAX)
+            .map(|path| PathBuf::from("/").join(path))
+            .collect(),
         rlimits: Vec::new(),
         oom_score_adj: Some(resources::oom_score_adj(resources::qos_class(spec), &amounts, memory_bytes)),
         host_pid: spec.host_pid == Some(true),

@@ -69,7 +69,7 @@ pub struct ImageConfig {
     /// `user`, `uid`, `user:group` or `uid:gid`; empty is root.
     pub user: String,
     pub stop_signal: Option<String>,
-    /// `VOLUME` paths. Nothing is mounted there.
+    /// `VOLUME` paths. They stay writable in a read-only root.
     pub volumes: Vec<String>,
 }
 

@@ -131,6 +131,9 @@ pub struct ContainerPlan {
     /// `readOnlyRootFilesystem`.
     #[serde(default)]
     pub read_only_root: bool,
+    /// Directories that are exempt from `read_only_root`.
+    #[serde(default)]
+    pub writable_paths: Vec<PathBuf>,
     /// Not empty. `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
     pub argv: Vec<String>,
     /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when absent.

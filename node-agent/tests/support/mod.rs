@@ -133,6 +133,7 @@ impl Node {
             layers: vec![self.directory.join("rootfs")],
             scratch_dir: self.directory.join("scratch"),
             read_only_root: false,
+            writable_paths: Vec::new(),
             argv: argv.iter().map(|argument| (*argument).to_owned()).collect(),
             env: vec!["GREETING=hello".to_owned()],
             cwd: PathBuf::new(),

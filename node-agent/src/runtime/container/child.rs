@@ -14,7 +14,9 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 
-use super::filesystems::{attach, attach_volume, existing, make_read_only, mask, mount_dev, mount_proc, mount_sys};
+use super::filesystems::{
+    attach, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev, mount_proc, mount_sys,
+};
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
 use super::prepare::{Prepared, PreparedProcess};
@@ -151,6 +153,9 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     rustix::process::umask(Mode::empty());
     let root = prepared.root.as_fd();
     at(Step::Root, 0, attach_root(prepared))?;
+    for target in &prepared.writable {
+        at(Step::Root, 1, keep_writable(root, target))?;
+    }
     at(Step::Proc, 0, mount_proc(root))?;
     at(Step::Sys, 0, mount_sys(root, plan.privileged, prepared.is_unified))?;
     let null = at(Step::Dev, 0, mount_dev(root, prepared))?;

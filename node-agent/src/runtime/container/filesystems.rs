@@ -177,6 +177,14 @@ pub(super) fn mask(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
     attach(clone_of(cover.as_fd())?, found)
 }
 
+/// Mounts a directory on itself, so that it stays writable when the root becomes read-only. An image cannot exempt its
+/// whole root this way, not even through a symlink.
+pub(super) fn keep_writable(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
+    let found = existing(root, target)?.map_or_else(|| paths::make_directory(root, target), Ok)?;
+    let identity = |fd| rustix::fs::fstat(fd).map(|status| (status.st_dev, status.st_ino));
+    if identity(found.as_fd())? == identity(root)? { Ok(()) } else { attach(clone_of(found.as_fd())?, &found) }
+}
+
 pub(super) fn make_read_only(root: BorrowedFd<'_>, target: &Target) -> io::Result<()> {
     let Some(found) = existing(root, target)? else { return Ok(()) };
     let tree = clone_of(found.as_fd())?;

@@ -37,6 +37,7 @@ pub(super) enum Devices {
 pub(super) struct Prepared {
     pub(super) root: OwnedFd,
     pub(super) root_read_only: bool,
+    pub(super) writable: Vec<Target>,
     pub(super) shm: OwnedFd,
     /// A new devpts instance, so that the container cannot open terminals of the node.
     pub(super) pts: OwnedFd,
@@ -77,6 +78,7 @@ pub(super) fn prepare(
     let cgroups = cgroup_mounts(cgroups).map_err(cannot_mount("/sys/fs/cgroup"))?;
     Ok(Prepared {
         root_read_only: plan.read_only_root,
+        writable: if plan.read_only_root { targets(&plan.writable_paths)? } else { Vec::new() },
         shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten())
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
