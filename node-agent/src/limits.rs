@@ -230,3 +230,5 @@ pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
 pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// `VOLUME` paths of an image that stay writable in a read-only root. Each takes a mount; further ones are read-only.
 pub const IMAGE_VOLUME_PATHS_MAX: usize = 64;
+/// An older token is renewed, however long it is valid.
+pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;

@@ -15,7 +15,7 @@ use super::image_pull::ensure_image;
 use crate::csi::{CsiVolume, Mounted};
 use crate::io::files::{Files, write_text};
 use crate::io::volumes;
-use crate::limits::TOKEN_LIFETIME_S;
+use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
 use crate::pod::claim::{self, Source};
 use crate::pod::volume::{self, Place};
 
@@ -239,7 +239,8 @@ async fn current_tokens(
                 let response = context.api.token(pod, audience, lifetime_s).await;
                 let (token, expires) = response.map_err(|error| format!("failed to fetch token: {error}"))?;
                 let life_s = expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
-                let due = crate::pod::backoff::after(now, SignedDuration::from_secs(life_s * 4 / 5));
+                let due =
+                    crate::pod::backoff::after(now, SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)));
                 issued.lock().insert(key, (token.clone(), due));
                 token
             }

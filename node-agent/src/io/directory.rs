@@ -13,7 +13,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Component, Path};
 
-use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags};
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Uid};
 use rustix::io::Errno;
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -108,18 +108,25 @@ impl Directory {
                 file.set_len(0)?;
                 file.write_all(bytes)
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.write_new_file(name, bytes, mode, None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.write_new_file(name, bytes, mode, None, None),
             Err(error) => Err(error),
         }
     }
 
     /// Creates a file, which must not exist.
-    pub fn write_new_file(&self, name: &OsStr, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<()> {
+    pub fn write_new_file(
+        &self,
+        name: &OsStr,
+        bytes: &[u8],
+        mode: u32,
+        owner: Option<u32>,
+        group: Option<u32>,
+    ) -> io::Result<()> {
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(&self.fd, component(name)?, flags, Mode::RUSR | Mode::WUSR)?);
         file.write_all(bytes)?;
         // Before `fchmod`, because `fchown` clears the set-user-id and set-group-id bits.
-        rustix::fs::fchown(&file, None, group.map(Gid::from_raw))?;
+        rustix::fs::fchown(&file, owner.map(Uid::from_raw), group.map(Gid::from_raw))?;
         Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
     }
 

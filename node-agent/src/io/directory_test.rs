@@ -45,11 +45,11 @@ fn paths_outside_cannot_be_reached() {
     }
     for name in ["relative", "absolute"] {
         assert!(fixture.shared.write_file(OsStr::new(name), b"x", 0o644).is_err(), "{name}");
-        assert!(fixture.shared.write_new_file(OsStr::new(name), b"x", 0o644, None).is_err(), "{name}");
+        assert!(fixture.shared.write_new_file(OsStr::new(name), b"x", 0o644, None, None).is_err(), "{name}");
     }
     for name in ["../secret", "", ".", "..", "directory/secret"] {
         let name = OsStr::new(name);
-        assert!(fixture.shared.write_new_file(name, b"x", 0o644, None).is_err(), "{name:?}");
+        assert!(fixture.shared.write_new_file(name, b"x", 0o644, None, None).is_err(), "{name:?}");
         assert!(
             fixture.shared.rename(OsStr::new("inner"), name).is_err() && fixture.shared.remove(name).is_err(),
             "{name:?}"

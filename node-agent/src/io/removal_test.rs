@@ -37,7 +37,7 @@ fn deep_trees_do_not_overflow_the_stack() {
     for _ in 0..5000 {
         deepest = deepest.make("d", 0o700).unwrap();
     }
-    deepest.write_new_file(OsStr::new("file"), b"x", 0o600, None).unwrap();
+    deepest.write_new_file(OsStr::new("file"), b"x", 0o600, None, None).unwrap();
     let removing = || remove_tree(&tree).unwrap();
     std::thread::scope(|scope| {
         std::thread::Builder::new().stack_size(128 << 10).spawn_scoped(scope, removing).unwrap().join().unwrap();

@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMapProjection, Container, DownwardAPIProjection, KeyToPath, Pod, SecretProjection, Volume, VolumeMount,
-    VolumeProjection,
+    ConfigMapProjection, Container, DownwardAPIProjection, KeyToPath, Pod, PodSpec, SecretProjection, Volume,
+    VolumeMount, VolumeProjection,
 };
 
 use super::downward_api::{self, Facts};
 use super::environment::{Budget, TooLarge, expand};
+use super::machine::containers_of;
 use super::references::{Objects, References};
+use super::security::requested_uid;
+use super::spec_of;
 use crate::limits::PROJECTED_BYTES_MAX;
 use crate::runtime::plan::{Mount, MountSource, Propagation};
 
@@ -21,6 +24,8 @@ pub type Contents = BTreeMap<String, FileContent>;
 pub struct FileContent {
     pub bytes: Vec<u8>,
     pub mode: u32,
+    /// `None` is root.
+    pub owner: Option<u32>,
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -148,9 +153,22 @@ fn project(out: &mut Contents, inputs: &Inputs<'_>, source: &VolumeProjection, m
     if let Some(source) = &source.service_account_token
         && let Some(token) = inputs.tokens.get(&source.path)
     {
-        put(out, &source.path, token.as_bytes(), mode);
+        let spec = spec_of(inputs.pod);
+        let (owner, group) = (only_user(spec), spec.security_context.as_ref().and_then(|context| context.fs_group));
+        if owner.is_some() || group.is_some() {
+            out.insert(source.path.clone(), FileContent { bytes: token.clone().into_bytes(), mode: 0o600, owner });
+        } else {
+            put(out, &source.path, token.as_bytes(), mode);
+        }
     }
     Ok(())
+}
+
+/// The `runAsUser` that all containers share.
+fn only_user(spec: &PodSpec) -> Option<u32> {
+    let mut users = containers_of(spec).map(|(_, container)| requested_uid(spec, container));
+    let first = users.next()??;
+    u32::try_from(first).ok().filter(|_| users.all(|user| user == Some(first)))
 }
 
 /// Adds the selected `items`, or all keys if there are none. The error is a missing key.
@@ -183,7 +201,7 @@ fn select(
 /// Clears set-user-id bits, which would let anyone with write access to a ConfigMap create programs that run as root.
 fn put(out: &mut Contents, path: &str, bytes: &[u8], mode: i32) {
     let bytes = bytes.to_vec();
-    out.insert(path.to_owned(), FileContent { bytes, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777 });
+    out.insert(path.to_owned(), FileContent { bytes, mode: u32::try_from(mode).unwrap_or(0o644) & 0o777, owner: None });
 }
 
 /// Normalises a path. Rejects one that leaves the volume or collides with its `..data` link.
@@ -270,7 +288,10 @@ mod tests {
         let map: ConfigMap =
             serde_json::from_value(json!({"data": {"a": "1", "b": "2"}, "binaryData": {"c": "AAE="}})).unwrap();
         let secret: Secret = serde_json::from_value(json!({"data": {"token": "c2VjcmV0"}})).unwrap();
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "labels": {"x": "y"}}})).unwrap();
+        let pod: Pod = serde_json::from_value(
+            json!({"metadata": {"name": "p", "labels": {"x": "y"}}, "spec": {"containers": []}}),
+        )
+        .unwrap();
         let inputs = Inputs {
             pod: &pod,
             facts: &Facts::default(),

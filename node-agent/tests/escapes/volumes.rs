@@ -24,7 +24,7 @@ fn mount(place: Place, mount: Value) -> Vec<Mount> {
 }
 
 fn settings(color: &str) -> Contents {
-    [("color".to_owned(), FileContent { bytes: color.as_bytes().to_vec(), mode: 0o644 })].into()
+    [("color".to_owned(), FileContent { bytes: color.as_bytes().to_vec(), mode: 0o644, owner: None })].into()
 }
 
 /// A directory of the node that pods must neither read nor change.

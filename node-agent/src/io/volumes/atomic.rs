@@ -56,13 +56,13 @@ fn next_version(volume: &Directory) -> io::Result<OsString> {
 }
 
 fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -> io::Result<()> {
-    for (path, FileContent { bytes, mode }) in contents {
+    for (path, FileContent { bytes, mode, owner }) in contents {
         let path = Path::new(path);
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = version.make(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
         // Members of the fsGroup have the owner's permissions.
         let mode = if group.is_some() { mode | ((mode & 0o700) >> 3) } else { *mode };
-        parent.write_new_file(name, bytes, mode, group)?;
+        parent.write_new_file(name, bytes, mode, *owner, group)?;
     }
     Ok(())
 }

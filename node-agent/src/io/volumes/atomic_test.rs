@@ -2,7 +2,7 @@ use super::*;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
 fn contents(files: &[(&str, &str)]) -> Contents {
-    let file = |text: &str| FileContent { bytes: text.as_bytes().to_vec(), mode: 0o640 };
+    let file = |text: &str| FileContent { bytes: text.as_bytes().to_vec(), mode: 0o640, owner: None };
     files.iter().map(|(path, text)| ((*path).to_owned(), file(text))).collect()
 }
 
