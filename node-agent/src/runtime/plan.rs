@@ -98,6 +98,9 @@ pub struct CgroupLimits {
     pub pids: Option<u64>,
 }
 
+/// The kernel's range for `cpu_shares`.
+pub const CPU_SHARES_MIN: u64 = 2;
+pub const CPU_SHARES_MAX: u64 = 262_144;
 /// The period of `cpu_quota_us`.
 pub const CPU_PERIOD_US: u64 = 100_000;
 
@@ -105,7 +108,7 @@ impl CgroupLimits {
     /// Converts a CPU request in thousandths of a core, as the kubelet does.
     #[must_use]
     pub fn shares_from_milli_cpu(milli: u64) -> u64 {
-        (milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
+        (milli.saturating_mul(1024) / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
     }
 
     /// Converts a CPU limit in thousandths of a core. The kernel's minimum is one millisecond.

@@ -1,6 +1,8 @@
 //! What the runtime arranges around containers.
 
-use crate::support::on_a_node;
+use kontiki_node_agent::runtime::plan::{CgroupLimits, QosClass, SandboxPlan};
+
+use crate::support::{is_unified, on_a_node, sandbox};
 
 #[test]
 fn only_the_volume_paths_of_a_read_only_root_are_writable() {
@@ -11,5 +13,28 @@ fn only_the_volume_paths_of_a_read_only_root_are_writable() {
         plan.read_only_root = true;
         plan.writable_paths = ["/", "/all", "/etc", "/new", "/proc"].map(Into::into).into();
         assert_eq!(node.run("p", plan).await.1, "/etc/passwd\n/new/x\n");
+    });
+}
+
+#[test]
+fn qos_classes_weigh_what_their_pods_request() {
+    on_a_node(|node| async move {
+        let assert_weight = |class: &str, shares: &str, weight: &str| {
+            let (root, file, expected) = if is_unified() { ("", "weight", weight) } else { ("cpu", "shares", shares) };
+            let path =
+                format!("/sys/fs/cgroup/{root}/{}/kubepods/{class}/cpu.{file}", node.config.cgroup_parent.display());
+            assert_eq!(std::fs::read_to_string(path).unwrap().trim(), expected);
+        };
+        let limits = |shares| CgroupLimits { cpu_shares: Some(shares), ..CgroupLimits::default() };
+        for (uid, qos, shares) in
+            [("a", QosClass::Burstable, 1000), ("b", QosClass::Burstable, 2000), ("c", QosClass::BestEffort, 2)]
+        {
+            node.runtime.create_sandbox(SandboxPlan { qos, limits: limits(shares), ..sandbox(uid) }).await.unwrap();
+        }
+        assert_weight("besteffort", "2", "1");
+        assert_weight("burstable", "3000", "115");
+        node.runtime.resize("a", limits(500), Vec::new()).await.unwrap();
+        node.runtime.remove_sandbox("b").await.unwrap();
+        assert_weight("burstable", "500", "19");
     });
 }

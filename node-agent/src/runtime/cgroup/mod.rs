@@ -78,13 +78,16 @@ pub(super) fn favour_dynamic_modification() -> Option<String> {
 
 /// `kubepods[/qos]/pod<uid>` below the agent's cgroup parent, as with the kubelet.
 pub(super) fn pod_path(parent: &Path, qos: QosClass, pod_uid: &str) -> PathBuf {
+    class_path(parent, qos).join(format!("pod{pod_uid}"))
+}
+
+pub(super) fn class_path(parent: &Path, qos: QosClass) -> PathBuf {
     let kubepods = parent.join("kubepods");
-    let class = match qos {
+    match qos {
         QosClass::Guaranteed => kubepods,
         QosClass::Burstable => kubepods.join("burstable"),
         QosClass::BestEffort => kubepods.join("besteffort"),
-    };
-    class.join(format!("pod{pod_uid}"))
+    }
 }
 
 /// The cgroup of all shims. It is not below the agent's, which systemd kills with the service, nor below a pod's.

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -106,6 +106,8 @@ struct Pod {
     shim: ShimProcess,
     /// Of the protocol.
     shim_version: u32,
+    /// As planned, or since the last resize.
+    cpu_shares: AtomicU64,
     /// Set before the shim is asked to exit, so that its exit is not reported as a loss.
     removing: AtomicBool,
 }

@@ -1,11 +1,12 @@
 //! Changes the limits of running pods. The agent does so itself: shims only know the limits with which they started.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
-use super::Runtime;
+use super::{Inner, Runtime};
 use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::error::RuntimeError;
-use crate::runtime::plan::CgroupLimits;
+use crate::runtime::plan::{CPU_SHARES_MAX, CPU_SHARES_MIN, CgroupLimits, QosClass};
 
 impl Runtime {
     /// Changes the limits of a pod, and of some of its running containers, by id. Limits that are `None` stay.
@@ -20,7 +21,30 @@ impl Runtime {
         let driver = self.inner.driver.clone();
         // The kernel may have to free memory first.
         let work = tokio::task::spawn_blocking(move || resize(driver.as_ref(), &path, &limits, &containers));
-        work.await.expect("invariant: resizing does not panic").map_err(RuntimeError::Refused)
+        work.await.expect("invariant: resizing does not panic").map_err(RuntimeError::Refused)?;
+        if let Some(shares) = limits.cpu_shares {
+            pod.cpu_shares.store(shares, Ordering::Relaxed);
+            self.inner.weigh(pod.plan.qos);
+        }
+        Ok(())
+    }
+}
+
+impl Inner {
+    /// Sets the CPU weight of a QoS class. With the kernel's default, pods without requests would get as much as all
+    /// burstable ones together.
+    pub(super) fn weigh(&self, class: QosClass) {
+        // Held during the write, so that the last sum wins.
+        let pods = self.pods.lock();
+        let members = pods.values().filter(|pod| pod.plan.qos == class);
+        let shares: u64 = match class {
+            QosClass::Guaranteed => return,
+            QosClass::Burstable => members.map(|pod| pod.cpu_shares.load(Ordering::Relaxed)).sum(),
+            QosClass::BestEffort => 0,
+        };
+        let limits =
+            CgroupLimits { cpu_shares: Some(shares.clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)), ..CgroupLimits::default() };
+        self.warn(self.driver.resize(&cgroup::class_path(&self.config.cgroup_parent, class), &limits));
     }
 }
 

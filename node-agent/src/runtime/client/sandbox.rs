@@ -81,6 +81,9 @@ impl Runtime {
         }
         let address = inner.clean_up(pod_uid, qos).await?;
         inner.pods.lock().remove(pod_uid);
+        if let Some(class) = qos {
+            inner.weigh(class);
+        }
         if let Some(address) = address {
             inner.network.release(address);
         }
@@ -185,8 +188,10 @@ impl Inner {
     /// Registers the pod, and reports the loss of its shim.
     fn supervise(self: &Arc<Self>, plan: SandboxPlan, shim_pid: u32, shim_version: u32, connection: Connection) {
         let shim = ShimProcess::open(shim_pid);
-        let pod = Arc::new(Pod { plan, connection, shim, shim_version, removing: AtomicBool::new(false) });
+        let cpu_shares = plan.limits.cpu_shares.unwrap_or(0).into();
+        let pod = Arc::new(Pod { plan, cpu_shares, connection, shim, shim_version, removing: AtomicBool::new(false) });
         self.pods.lock().insert(pod.plan.pod_uid.clone(), Arc::clone(&pod));
+        self.weigh(pod.plan.qos);
         let inner = Arc::clone(self);
         tokio::spawn(async move {
             pod.connection.closed().await;
