@@ -138,11 +138,13 @@ fn an_agent_that_is_killed_at_random_loses_nothing() {
     let mut network = Network::enter().unwrap();
     let node = boot(&mut network, dir.path());
     let resources = || {
-        node.succeed("ps -e -o comm | grep shim; ls /run/kontiki/node-agent/pods /var/lib/kontiki/node-agent/[ps]*/ /var/log/pods; grep -c . /proc/net/dev /proc/mounts")
+        node.succeed("ps -e -o comm | grep shim; ls /run/kontiki/node-agent/pods /var/lib/kontiki/node-agent/[ps]*/ /var/log/pods | sed s/^spare-.*/spare/; grep -c . /proc/net/dev /proc/mounts")
     };
     let pods = 1..=std::env::var("KONTIKI_TRIALS").map_or(10, |count| count.parse().unwrap());
     node.apply(&pod("steady", "echo up; sleep 10000").to_string());
     await_log(&node, "steady", "up\n");
+    // One link for the pod and one for the spare sandbox.
+    await_eq(|| node.succeed("grep -c '^kp' /proc/net/dev"), "2\n");
     let before = resources();
     node.succeed("mkdir -p /var/lib/kontiki/node-agent/scratch/before-the-reboot/upper");
     for number in pods.clone() {

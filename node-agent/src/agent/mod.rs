@@ -254,7 +254,7 @@ impl Agent {
         }
     }
 
-    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes. Never returns.
+    /// Serves DNS, Services, Ingresses and Gateways, and keeps the routes to other nodes and a spare sandbox. Never returns.
     async fn serve_network(
         &self,
         node: &Node,
@@ -268,6 +268,7 @@ impl Agent {
         let routed = ranges.filter(|_| config.network != Mode::Cni);
         let gateways = |address| ingress::gateways::serve(client(), address, services.clone());
         tokio::join!(
+            Box::pin(self.runtime.keep_spare()),
             services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
             Box::pin(ingress::serve(client(), config, services.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),

@@ -47,12 +47,6 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         Some((volume.name.clone(), TmpfsPlan { size, mode: MEMORY_VOLUME_MODE }))
     });
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
-    // containerd's defaults, which let unprivileged processes ping and listen on port 80.
-    let defaults = [("net.ipv4.ip_unprivileged_port_start", "0"), ("net.ipv4.ping_group_range", "0 2147483647")];
-    let defaults = defaults
-        .into_iter()
-        .filter(|_| spec.host_network != Some(true))
-        .map(|(key, value)| (key.to_owned(), value.to_owned()));
     SandboxPlan {
         pod_uid: pod.uid().unwrap_or_default(),
         hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
@@ -66,7 +60,7 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         limits: resources::pod_limits(spec),
         shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
         tmpfs: memory_volumes.collect(),
-        sysctls: defaults.chain(sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))).collect(),
+        sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
         annotations: Default::default(),
         namespace,
         name,

@@ -82,3 +82,6 @@ pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// For each command of an OCI runtime, which is then killed. Two must fit into [`SHIM_REPLY_TIMEOUT`].
 pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// Time without a new pod after which the spare sandbox is replaced. Most pods have started by then.
+pub(super) const SPARE_DELAY: Duration = Duration::from_millis(25);

@@ -58,6 +58,31 @@ pub struct SandboxPlan {
     pub annotations: BTreeMap<String, String>,
 }
 
+impl SandboxPlan {
+    /// A pod that asks for nothing special.
+    #[must_use]
+    pub fn plain(pod_uid: String) -> Self {
+        Self {
+            pod_uid,
+            namespace: String::new(),
+            name: String::new(),
+            hostname: String::new(),
+            network: NetworkMode::Pod,
+            host_ipc: false,
+            share_pids: false,
+            lease_period: None,
+            user_namespace: false,
+            oci_runtime: None,
+            qos: QosClass::BestEffort,
+            limits: CgroupLimits::default(),
+            shm_size: default_shm_size(),
+            tmpfs: BTreeMap::new(),
+            sysctls: BTreeMap::new(),
+            annotations: BTreeMap::new(),
+        }
+    }
+}
+
 fn default_shm_size() -> u64 {
     super::limits::SHM_SIZE_DEFAULT
 }

@@ -37,9 +37,9 @@ pub(super) enum Call {
     CreateSandbox(Box<CreateSandbox>),
     /// Assigns the addresses, once the agent has moved the veth into the shim's network namespace.
     ConfigureNetwork(Vec<Address>),
-    /// Records the sandbox in the journal. The next agent removes one without this record.
+    /// Gives the sandbox to a pod, and records that in the journal. Until then, the shim exits with its agent.
     CompleteSandbox {
-        plan: Box<SandboxPlan>,
+        request: Box<CreateSandbox>,
         sandbox: Sandbox,
     },
     StartContainer(Box<ContainerPlan>),

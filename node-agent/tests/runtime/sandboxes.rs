@@ -2,7 +2,7 @@
 
 use kontiki_node_agent::runtime::plan::{CgroupLimits, QosClass, SandboxPlan};
 
-use crate::support::{is_unified, on_a_node, sandbox};
+use crate::support::{is_unified, on_a_node, sandbox, wait_until};
 
 #[test]
 fn only_the_volume_paths_of_a_read_only_root_are_writable() {
@@ -36,5 +36,29 @@ fn qos_classes_weigh_what_their_pods_request() {
         node.runtime.resize("a", limits(500), Vec::new()).await.unwrap();
         node.runtime.remove_sandbox("b").await.unwrap();
         assert_weight("burstable", "500", "19");
+    });
+}
+
+#[test]
+fn only_a_plain_pod_takes_the_spare_sandbox() {
+    on_a_node(|mut node| async move {
+        let (runtime, pods) = (node.runtime.clone(), node.config.run_dir.join("pods"));
+        let _keeping =
+            tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move { runtime.keep_spare().await }));
+        wait_until("a spare", || node.runtime.has_spare()).await;
+        let spare = std::fs::read_dir(pods).unwrap().next().unwrap().unwrap().path();
+        node.runtime
+            .create_sandbox(SandboxPlan { host_ipc: true, ..SandboxPlan::plain("special".into()) })
+            .await
+            .unwrap();
+        assert!(spare.exists());
+        let plain = SandboxPlan { hostname: "mine".into(), ..SandboxPlan::plain("plain".into()) };
+        let ip = node.runtime.create_sandbox(plain).await.unwrap().ip.unwrap();
+        assert!(!spare.exists());
+        let script = "hostname; ip -4 address show eth0 | grep -o 'inet [0-9.]*'";
+        node.runtime.start_container("plain", node.shell("plain", script)).await.unwrap();
+        assert_eq!(node.exit().await.0.pod_uid, "plain");
+        assert_eq!(node.log("plain"), format!("mine\ninet {ip}\n"));
+        wait_until("the next spare", || node.runtime.has_spare()).await;
     });
 }

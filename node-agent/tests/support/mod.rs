@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use kontiki_node_agent::runtime::plan::{
-    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, NetworkMode, QosClass, SandboxPlan, Seccomp, UserPlan,
-    default_masked_paths, default_read_only_paths,
+    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, SandboxPlan, Seccomp, UserPlan, default_masked_paths,
+    default_read_only_paths,
 };
 use kontiki_node_agent::runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 use tokio::sync::mpsc;
@@ -100,22 +100,11 @@ fn make_rootfs(root: &Path) {
 
 pub(crate) fn sandbox(pod_uid: &str) -> SandboxPlan {
     SandboxPlan {
-        pod_uid: pod_uid.to_owned(),
         namespace: "default".to_owned(),
         name: pod_uid.to_owned(),
         hostname: format!("{pod_uid}-host"),
-        network: NetworkMode::Pod,
-        host_ipc: false,
-        lease_period: None,
-        oci_runtime: None,
-        qos: QosClass::BestEffort,
-        limits: CgroupLimits::default(),
         shm_size: 1 << 20,
-        tmpfs: Default::default(),
-        share_pids: false,
-        user_namespace: false,
-        sysctls: Default::default(),
-        annotations: Default::default(),
+        ..SandboxPlan::plain(pod_uid.to_owned())
     }
 }
 

@@ -125,6 +125,10 @@ impl Connection {
         result
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        *self.closed.borrow()
+    }
+
     /// Waits until the shim closes its end, i.e. exits or accepts another agent.
     pub(super) async fn closed(&self) {
         // An error means that the reading task has ended, which has the same cause.

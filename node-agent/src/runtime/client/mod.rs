@@ -1,6 +1,7 @@
 //! The agent's side of the runtime: one [`Runtime`] per node, with a connection to each pod's shim.
 
 mod connection;
+mod empty_sandbox;
 mod resize;
 mod sandbox;
 mod session;
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::cgroup::{self, CgroupDriver};
 use super::error::{RuntimeError, Stage, StartError};
@@ -28,6 +29,7 @@ use super::protocol::{Answer, Call, HAS_PROFILES, SHARES_PIDS};
 use crate::io::removal::remove_tree;
 use crate::pod_network::Networks;
 use connection::{CallError, Connection};
+use empty_sandbox::EmptySandbox;
 pub use session::CommandResult;
 pub(super) use session::SessionHandle;
 use spawn::{ShimProcess, ShimProgram};
@@ -94,6 +96,8 @@ struct Inner {
     network: NodeNetwork,
     warnings: Mutex<Vec<String>>,
     pods: Mutex<HashMap<String, Arc<Pod>>>,
+    spare: Mutex<Option<EmptySandbox>>,
+    sandbox_wanted: Notify,
     events: mpsc::Sender<RuntimeEvent>,
     receiver: Mutex<Option<mpsc::Receiver<RuntimeEvent>>>,
 }
@@ -141,6 +145,8 @@ impl Runtime {
                 network,
                 warnings: Mutex::new(warnings),
                 pods: Mutex::default(),
+                spare: Mutex::default(),
+                sandbox_wanted: Notify::new(),
                 events,
                 receiver: Mutex::new(Some(receiver)),
             }),

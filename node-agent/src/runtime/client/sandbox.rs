@@ -1,16 +1,13 @@
 //! Creates, recovers and removes sandboxes on the agent's side.
 
-use std::io;
 use std::net::IpAddr;
-use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
 
 use futures::future::join_all;
 
-use super::connection::{Connection, socket_path};
+use super::connection::Connection;
 use super::spawn::ShimProcess;
 use super::{
     ContainerState, Inner, Pod, RecoveredContainer, RecoveredPod, Runtime, RuntimeEvent, expect_done, remove_directory,
@@ -19,9 +16,9 @@ use crate::limits::HOSTNAME_BYTES_MAX;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, state_dir};
 use crate::runtime::limits::{CGROUP_EMPTY_TIMEOUT, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT};
-use crate::runtime::plan::{NetworkMode, QosClass, Sandbox, SandboxPlan};
-use crate::runtime::protocol::{Address, Answer, Call, CreateSandbox, VERSION};
-use crate::runtime::{Cni, cgroup, lease};
+use crate::runtime::plan::{QosClass, Sandbox, SandboxPlan};
+use crate::runtime::protocol::{Answer, Call, VERSION};
+use crate::runtime::{Cni, cgroup};
 
 impl Runtime {
     /// Starts a shim and creates the pod's linux namespaces, shared mounts and cgroup in it.
@@ -32,20 +29,17 @@ impl Runtime {
         if directory.exists() {
             return Err(RuntimeError::Refused(format!("pod {} already has a sandbox", plan.pod_uid)));
         }
-        let addresses = match plan.network {
-            NetworkMode::Pod if inner.config.cni.is_none() => inner.network.allocate()?,
-            NetworkMode::Pod | NetworkMode::Host => Vec::new(),
+        let empty = match inner.take_spare(&plan) {
+            Some(spare) => spare,
+            None => inner.create_empty(&plan).await?,
         };
-        let (pod_uid, qos) = (plan.pod_uid.clone(), plan.qos);
-        match inner.make_sandbox(plan, &addresses).await {
-            Ok(sandbox) => Ok(sandbox),
+        match inner.complete(&empty, &plan).await {
+            Ok(sandbox) => {
+                inner.supervise(plan, empty.shim_pid, empty.shim_version, empty.connection);
+                Ok(sandbox)
+            }
             Err(error) => {
-                if let Err(error) = inner.clean_up(&pod_uid, Some(qos)).await {
-                    tracing::warn!(%error, pod_uid, "cannot clean up after sandbox creation failed");
-                }
-                if let Some(address) = addresses.first() {
-                    inner.network.release(address.address);
-                }
+                inner.discard(&plan.pod_uid, empty).await;
                 Err(error)
             }
         }
@@ -107,84 +101,6 @@ impl Runtime {
 }
 
 impl Inner {
-    async fn make_sandbox(self: &Arc<Self>, plan: SandboxPlan, addresses: &[Address]) -> Result<Sandbox, RuntimeError> {
-        let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
-        let listener = listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
-        let (inner, log) = (Arc::clone(self), directory.join("shim.log"));
-        blocking(move || inner.program.spawn(&listener, &log))
-            .await
-            .map_err(RuntimeError::io("cannot start a shim"))?;
-        let connection = Connection::open(&directory, self.events.clone())
-            .await
-            .map_err(RuntimeError::io("cannot connect to the shim"))?;
-        let ended = |error: super::connection::CallError| RuntimeError::ShimLost {
-            pod_uid: plan.pod_uid.clone(),
-            reason: format!("{error}; {}", last_log_line(&directory)),
-        };
-        let (shim_pid, version) = match connection.call(Call::Hello { version: VERSION }).await.map_err(ended)? {
-            Answer::Hello { pid, version, .. } => (pid, version),
-            other => return Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
-        };
-        let request = CreateSandbox {
-            plan: plan.clone(),
-            state_dir: directory.clone(),
-            cgroup_parent: self.config.cgroup_parent.clone(),
-            lease: lease::path(&self.config.run_dir),
-        };
-        let result = self.set_up_sandbox(&connection, request, shim_pid, addresses).await;
-        if result.is_ok() {
-            self.supervise(plan, shim_pid, version, connection);
-        } else {
-            let shim = ShimProcess::open(shim_pid);
-            shim.kill();
-            shim.ended_within(SHIM_EXIT_TIMEOUT).await;
-        }
-        result
-    }
-
-    async fn set_up_sandbox(
-        self: &Arc<Self>,
-        connection: &Connection,
-        request: CreateSandbox,
-        shim_pid: u32,
-        addresses: &[Address],
-    ) -> Result<Sandbox, RuntimeError> {
-        let call = async |call| match connection.call(call).await {
-            Ok(Answer::SandboxCreated { warnings }) => Ok(warnings),
-            Ok(Answer::Done) => Ok(Vec::new()),
-            Ok(Answer::Failed(reason)) => Err(RuntimeError::Refused(reason)),
-            other => Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
-        };
-        let plan = Box::new(request.plan.clone());
-        self.warn(call(Call::CreateSandbox(Box::new(request))).await?);
-        let mut ips = Vec::new().into_iter();
-        if plan.network == NetworkMode::Pod {
-            ips = self.connect_network(&plan, shim_pid, addresses.to_vec()).await?.into_iter();
-            call(Call::ConfigureNetwork(addresses.to_vec())).await?;
-        }
-        let (pod_uid, created_at) = (plan.pod_uid.clone(), SystemTime::now());
-        let sandbox = Sandbox { pod_uid, ip: ips.next(), second_ip: ips.next(), shim_pid, created_at };
-        call(Call::CompleteSandbox { plan, sandbox: sandbox.clone() }).await?;
-        Ok(sandbox)
-    }
-
-    async fn connect_network(
-        self: &Arc<Self>,
-        plan: &SandboxPlan,
-        shim_pid: u32,
-        addresses: Vec<Address>,
-    ) -> Result<Vec<IpAddr>, RuntimeError> {
-        if let Some(cni) = &self.config.cni {
-            let ranges = *self.network.ranges.get().ok_or(RuntimeError::NetworkNotReady)?;
-            let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
-            return cni.add(&directory, plan, shim_pid, ranges).await.map_err(RuntimeError::io("CNI"));
-        }
-        let (inner, pod_uid) = (Arc::clone(self), plan.pod_uid.clone());
-        let ips = addresses.iter().map(|pod| pod.address).collect();
-        let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
-        blocking(connect).await.map(|()| ips).map_err(RuntimeError::io("cannot connect the pod to the bridge"))
-    }
-
     /// Registers the pod, and reports the loss of its shim.
     fn supervise(self: &Arc<Self>, plan: SandboxPlan, shim_pid: u32, shim_version: u32, connection: Connection) {
         let shim = ShimProcess::open(shim_pid);
@@ -261,7 +177,11 @@ impl Inner {
     }
 
     /// Removes the cgroups, writable layers and state directory of a dead shim. Returns the pod address to release.
-    async fn clean_up(self: &Arc<Self>, pod_uid: &str, qos: Option<QosClass>) -> Result<Option<IpAddr>, RuntimeError> {
+    pub(super) async fn clean_up(
+        self: &Arc<Self>,
+        pod_uid: &str,
+        qos: Option<QosClass>,
+    ) -> Result<Option<IpAddr>, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, pod_uid);
         let state = ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default();
         let classes = match qos.or(state.sandbox.as_ref().map(|(plan, _)| plan.qos)) {
@@ -319,20 +239,6 @@ fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
     }
 }
 
-/// Binds the socket before the shim starts, so that the agent can connect at once.
-fn listen(directory: &Path) -> io::Result<OwnedFd> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let (_directory, path) = socket_path(directory)?;
-    Ok(std::os::unix::net::UnixListener::bind(path)?.into())
-}
-
-/// The last message of a dead shim, for the error text.
-fn last_log_line(directory: &Path) -> String {
-    let log = std::fs::read_to_string(directory.join("shim.log")).unwrap_or_default();
-    log.lines().last().unwrap_or("its log is empty").to_owned()
-}
-
-async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) -> T {
+pub(super) async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(task).await.expect("invariant: the task does not panic")
 }

@@ -38,7 +38,7 @@ use attach::Attachment;
 use exec::Exec;
 use lease::LeaseWatch;
 use running::{Output, Running};
-use sandbox::ShimSandbox;
+use sandbox::{EmptySandbox, ShimSandbox};
 use session::Session;
 pub use zygote::shim_main;
 
@@ -54,6 +54,7 @@ struct Shim {
     listener: OwnedFd,
     session: Option<Session>,
     driver: Box<dyn CgroupDriver>,
+    empty: Option<EmptySandbox>,
     sandbox: Option<ShimSandbox>,
     /// Of an exclusive pod.
     lease: Option<LeaseWatch>,
@@ -86,6 +87,7 @@ impl Shim {
             listener,
             session: None,
             driver: cgroup::detect()?,
+            empty: None,
             sandbox: None,
             lease: None,
             state: ShimState::default(),
@@ -191,11 +193,10 @@ impl Shim {
                 self.kill_all();
                 return;
             }
-            Call::CreateSandbox(request) => self.create_sandbox(*request),
+            Call::CreateSandbox(request) => self.create_sandbox(&request).unwrap_or_else(Answer::Failed),
             Call::ConfigureNetwork(addresses) => done(super::network::configure_pod(&addresses)),
-            Call::CompleteSandbox { plan, sandbox } => {
-                self.record(Record::Sandbox { plan, sandbox });
-                Answer::Done
+            Call::CompleteSandbox { request, sandbox } => {
+                self.complete_sandbox(*request, sandbox).unwrap_or_else(Answer::Failed)
             }
             Call::StartContainer(plan) => match self.start(*plan) {
                 Ok(started) => Answer::Started(started),
@@ -268,22 +269,6 @@ impl Shim {
             warn(format_args!("cannot write the journal yet: {error}"));
         }
         self.state.apply(record);
-    }
-
-    fn create_sandbox(&mut self, request: super::protocol::CreateSandbox) -> Answer {
-        if self.sandbox.is_some() {
-            return Answer::Failed("this shim already has a sandbox".to_owned());
-        }
-        match ShimSandbox::create(&self.proof, self.driver.as_ref(), &request) {
-            Ok((sandbox, warnings)) => {
-                if let Err(error) = self.watch_lease(&request) {
-                    return Answer::Failed(format!("cannot watch the node's lease: {error}"));
-                }
-                self.sandbox = Some(sandbox);
-                Answer::SandboxCreated { warnings }
-            }
-            Err(error) => Answer::Failed(error),
-        }
     }
 
     fn watch_lease(&mut self, request: &super::protocol::CreateSandbox) -> io::Result<()> {
@@ -458,7 +443,8 @@ impl Shim {
     }
 
     fn close_when_empty(&mut self) -> bool {
-        if self.is_over && self.running.is_empty() {
+        let is_abandoned = self.sandbox.is_none() && self.session.is_none();
+        if is_abandoned || (self.is_over && self.running.is_empty()) {
             return true;
         }
         let Some(number) = self.closing.filter(|_| self.running.is_empty()) else { return false };

@@ -1,0 +1,230 @@
+//! Creates a sandbox in two steps: an empty one has a shim, linux namespaces and a network; a complete one also has the
+//! pod's hostname and cgroup.
+//!
+//! The first step is the slow one, and the same for most pods. So the agent keeps one spare empty sandbox. Nothing has
+//! ever run in it.
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::connection::{Connection, socket_path};
+use super::sandbox::blocking;
+use super::spawn::ShimProcess;
+use super::{Inner, Runtime, remove_directory};
+use crate::runtime::error::RuntimeError;
+use crate::runtime::journal::state_dir;
+use crate::runtime::lease;
+use crate::runtime::limits::{SHIM_EXIT_TIMEOUT, SPARE_DELAY};
+use crate::runtime::plan::{NetworkMode, Sandbox, SandboxPlan};
+use crate::runtime::protocol::{Address, Answer, Call, CreateSandbox, VERSION};
+
+/// The shim exits when this is dropped.
+#[derive(Debug)]
+pub(super) struct EmptySandbox {
+    pub(super) connection: Connection,
+    pub(super) shim_pid: u32,
+    pub(super) shim_version: u32,
+    shim: ShimProcess,
+    /// Of its state directory.
+    name: String,
+    /// From the node's range. Empty with CNI plugins.
+    allocated: Vec<Address>,
+    ips: Vec<IpAddr>,
+}
+
+impl Runtime {
+    /// Keeps a spare sandbox for the next pod. Returns only with CNI plugins, which must know whom they connect.
+    pub async fn keep_spare(&self) {
+        let inner = &self.inner;
+        while inner.config.cni.is_none() {
+            let dead = inner.spare.lock().take_if(|spare| spare.connection.is_closed());
+            if let Some(dead) = dead {
+                inner.discard(&dead.name.clone(), dead).await;
+            }
+            if !self.has_spare() {
+                let plan = SandboxPlan::plain(format!("spare-{:016x}", rand::random::<u64>()));
+                match inner.create_empty(&plan).await {
+                    Ok(spare) => *inner.spare.lock() = Some(spare),
+                    Err(error) => tracing::debug!(%error, "cannot create a spare sandbox"),
+                }
+            }
+            inner.sandbox_wanted.notified().await;
+            // Pods that are starting need the CPU more.
+            while tokio::time::timeout(SPARE_DELAY, inner.sandbox_wanted.notified()).await.is_ok() {}
+        }
+    }
+
+    #[must_use]
+    pub fn has_spare(&self) -> bool {
+        self.inner.spare.lock().is_some()
+    }
+}
+
+impl Inner {
+    pub(super) fn take_spare(&self, plan: &SandboxPlan) -> Option<EmptySandbox> {
+        self.sandbox_wanted.notify_one();
+        let directory = |name: &str| state_dir(&self.config.run_dir, name);
+        self.spare.lock().take_if(|spare| {
+            fits_spare(plan)
+                && !spare.connection.is_closed()
+                && std::fs::rename(directory(&spare.name), directory(&plan.pod_uid)).is_ok()
+        })
+    }
+
+    pub(super) async fn create_empty(self: &Arc<Self>, plan: &SandboxPlan) -> Result<EmptySandbox, RuntimeError> {
+        let started = self.start_shim(&plan.pod_uid).await;
+        if started.is_err() {
+            remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
+        }
+        let mut empty = started?;
+        if let Err(error) = self.isolate(&mut empty, plan).await {
+            self.discard(&plan.pod_uid, empty).await;
+            return Err(error);
+        }
+        Ok(empty)
+    }
+
+    pub(super) async fn complete(&self, empty: &EmptySandbox, plan: &SandboxPlan) -> Result<Sandbox, RuntimeError> {
+        let (pod_uid, mut ips) = (plan.pod_uid.clone(), empty.ips.iter().copied());
+        let sandbox = Sandbox {
+            pod_uid,
+            ip: ips.next(),
+            second_ip: ips.next(),
+            shim_pid: empty.shim_pid,
+            created_at: SystemTime::now(),
+        };
+        self.call(empty, Call::CompleteSandbox { request: self.request(plan), sandbox: sandbox.clone() }).await?;
+        Ok(sandbox)
+    }
+
+    /// `name` is the current one of its state directory.
+    pub(super) async fn discard(self: &Arc<Self>, name: &str, empty: EmptySandbox) {
+        empty.shim.kill();
+        empty.shim.ended_within(SHIM_EXIT_TIMEOUT).await;
+        if let Err(error) = self.clean_up(name, None).await {
+            tracing::warn!(%error, name, "cannot clean up an incomplete sandbox");
+        }
+        if let Some(first) = empty.allocated.first() {
+            self.network.release(first.address);
+        }
+    }
+
+    async fn start_shim(self: &Arc<Self>, name: &str) -> Result<EmptySandbox, RuntimeError> {
+        let directory = state_dir(&self.config.run_dir, name);
+        let listener = listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
+        // First, so that the shim always has a connection by which to notice that the agent is gone.
+        let connection = Connection::open(&directory, self.events.clone())
+            .await
+            .map_err(RuntimeError::io("cannot connect to the shim"))?;
+        let (inner, log) = (Arc::clone(self), directory.join("shim.log"));
+        blocking(move || inner.program.spawn(&listener, &log))
+            .await
+            .map_err(RuntimeError::io("cannot start a shim"))?;
+        match connection.call(Call::Hello { version: VERSION }).await {
+            Ok(Answer::Hello { pid, version, .. }) => Ok(EmptySandbox {
+                connection,
+                shim_pid: pid,
+                shim_version: version,
+                shim: ShimProcess::open(pid),
+                name: name.to_owned(),
+                allocated: Vec::new(),
+                ips: Vec::new(),
+            }),
+            Ok(other) => Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+            Err(error) => Err(RuntimeError::ShimLost {
+                pod_uid: name.to_owned(),
+                reason: format!("{error}; {}", last_log_line(&directory)),
+            }),
+        }
+    }
+
+    async fn isolate(self: &Arc<Self>, empty: &mut EmptySandbox, plan: &SandboxPlan) -> Result<(), RuntimeError> {
+        self.call(empty, Call::CreateSandbox(self.request(plan))).await?;
+        if plan.network == NetworkMode::Host {
+            return Ok(());
+        }
+        if self.config.cni.is_none() {
+            empty.allocated = self.allocate().await?;
+        }
+        empty.ips = self.connect_network(plan, empty.shim_pid, empty.allocated.clone()).await?;
+        self.call(empty, Call::ConfigureNetwork(empty.allocated.clone())).await
+    }
+
+    /// The spare gives up the last address.
+    async fn allocate(self: &Arc<Self>) -> Result<Vec<Address>, RuntimeError> {
+        let allocated = self.network.allocate();
+        let Some(spare) = self.spare.lock().take_if(|_| allocated.is_err()) else { return allocated };
+        self.discard(&spare.name.clone(), spare).await;
+        self.network.allocate()
+    }
+
+    async fn connect_network(
+        self: &Arc<Self>,
+        plan: &SandboxPlan,
+        shim_pid: u32,
+        addresses: Vec<Address>,
+    ) -> Result<Vec<IpAddr>, RuntimeError> {
+        if let Some(cni) = &self.config.cni {
+            let ranges = *self.network.ranges.get().ok_or(RuntimeError::NetworkNotReady)?;
+            let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
+            return cni.add(&directory, plan, shim_pid, ranges).await.map_err(RuntimeError::io("CNI"));
+        }
+        let (inner, pod_uid) = (Arc::clone(self), plan.pod_uid.clone());
+        let ips = addresses.iter().map(|pod| pod.address).collect();
+        let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
+        blocking(connect).await.map(|()| ips).map_err(RuntimeError::io("cannot connect the pod to the bridge"))
+    }
+
+    fn request(&self, plan: &SandboxPlan) -> Box<CreateSandbox> {
+        Box::new(CreateSandbox {
+            plan: plan.clone(),
+            state_dir: state_dir(&self.config.run_dir, &plan.pod_uid),
+            cgroup_parent: self.config.cgroup_parent.clone(),
+            lease: lease::path(&self.config.run_dir),
+        })
+    }
+
+    async fn call(&self, empty: &EmptySandbox, call: Call) -> Result<(), RuntimeError> {
+        match empty.connection.call(call).await {
+            Ok(Answer::SandboxCreated { warnings }) => self.warn(warnings),
+            Ok(Answer::Done) => {}
+            Ok(Answer::Failed(reason)) => return Err(RuntimeError::Refused(reason)),
+            other => return Err(RuntimeError::Refused(format!("unexpected reply from the shim: {other:?}"))),
+        }
+        Ok(())
+    }
+}
+
+/// Whether the plan differs from a plain one only in what the second step applies.
+fn fits_spare(plan: &SandboxPlan) -> bool {
+    let SandboxPlan { pod_uid, namespace, name, hostname, lease_period, oci_runtime, qos, limits, .. } = plan.clone();
+    *plan
+        == SandboxPlan {
+            namespace,
+            name,
+            hostname,
+            lease_period,
+            oci_runtime,
+            qos,
+            limits,
+            ..SandboxPlan::plain(pod_uid)
+        }
+}
+
+/// Binds the socket before the shim starts, so that the agent can connect at once.
+fn listen(directory: &Path) -> io::Result<OwnedFd> {
+    use std::os::unix::fs::DirBuilderExt as _;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let (_directory, path) = socket_path(directory)?;
+    Ok(std::os::unix::net::UnixListener::bind(path)?.into())
+}
+
+/// The last message of a dead shim, for the error text.
+fn last_log_line(directory: &Path) -> String {
+    let log = std::fs::read_to_string(directory.join("shim.log")).unwrap_or_default();
+    log.lines().last().unwrap_or("its log is empty").to_owned()
+}
