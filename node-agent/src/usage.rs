@@ -2,7 +2,8 @@
 //!
 //! The kernel counts CPU time, so current usage is the difference between two samples. [`crate::io::usage`] takes them.
 
-use std::fmt::Write as _;
+pub mod metrics;
+
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
@@ -33,6 +34,8 @@ pub struct Account {
     pub name: String,
     /// A pod's uid, or a container's ID.
     pub id: String,
+    /// Empty for a pod.
+    pub image: String,
     pub started_at: Timestamp,
     pub usage: Usage,
 }
@@ -117,48 +120,6 @@ impl Report {
         }
         stats
     }
-
-    /// `/metrics/resource`, in Prometheus' text format.
-    pub fn prometheus(&self) -> String {
-        let node = |value: &dyn Fn(&Usage) -> f64| vec![(String::new(), value(&self.current.node))];
-        let pods = |value: &dyn Fn(&Account) -> f64| -> Vec<(String, f64)> {
-            let labels = |pod: &PodAccount| format!("{{namespace=\"{}\",pod=\"{}\"}}", pod.namespace, pod.total.name);
-            self.current.pods.iter().map(|pod| (labels(pod), value(&pod.total))).collect()
-        };
-        let containers = |value: &dyn Fn(&Account) -> f64| -> Vec<(String, f64)> {
-            let all = self.current.pods.iter().flat_map(|pod| pod.containers.iter().map(move |each| (pod, each)));
-            let labels = |pod: &PodAccount, container: &Account| {
-                let (name, namespace, pod) = (&container.name, &pod.namespace, &pod.total.name);
-                format!("{{container=\"{name}\",namespace=\"{namespace}\",pod=\"{pod}\"}}")
-            };
-            all.map(|(pod, container)| (labels(pod, container), value(container))).collect()
-        };
-        let cpu = |usage: &Usage| usage.cpu_ns as f64 / 1e9;
-        let memory = |usage: &Usage| usage.working_set_bytes as f64;
-        let started = |account: &Account| account.started_at.as_millisecond() as f64 / 1e3;
-        let (cpu_of, memory_of) = (|account: &Account| cpu(&account.usage), |account: &Account| memory(&account.usage));
-        let families = [
-            ("container_cpu_usage_seconds_total", "CPU time of the container in core-seconds", containers(&cpu_of)),
-            ("container_memory_working_set_bytes", "Working set of the container in bytes", containers(&memory_of)),
-            ("container_start_time_seconds", "Start time of the container in Unix time", containers(&started)),
-            ("node_cpu_usage_seconds_total", "CPU time of the node in core-seconds", node(&cpu)),
-            ("node_memory_working_set_bytes", "Working set of the node in bytes", node(&memory)),
-            ("pod_cpu_usage_seconds_total", "CPU time of the pod in core-seconds", pods(&cpu_of)),
-            ("pod_memory_working_set_bytes", "Working set of the pod in bytes", pods(&memory_of)),
-        ];
-        let at_ms = self.current.at.as_millisecond();
-        let mut text = String::new();
-        for (name, help, series) in families {
-            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-            for (labels, value) in series {
-                let _ = writeln!(text, "{name}{labels} {value} {at_ms}");
-            }
-        }
-        text.push_str("# HELP resource_scrape_error 1 if there was an error while getting container metrics\n");
-        text.push_str("# TYPE resource_scrape_error gauge\nresource_scrape_error 0\n");
-        text
-    }
 }
 
 #[cfg(test)]
@@ -176,6 +137,7 @@ mod tests {
             working_set_bytes: 2 << 20,
             rss_bytes: 1 << 20,
             processes: 3,
+            ..Usage::default()
         }
     }
 
@@ -183,6 +145,7 @@ mod tests {
         let account = |name: &str| Account {
             name: name.into(),
             id: name.into(),
+            image: String::new(),
             started_at: at(pod_started),
             usage: used(cpu_s),
         };
@@ -222,7 +185,7 @@ mod tests {
 
     #[test]
     fn metrics_have_the_kubelets_names_and_labels() {
-        let text = Report { node_name: "n".into(), base: None, current: sample(20, 15, 10) }.prometheus();
+        let text = metrics::resource(&sample(20, 15, 10));
         for line in [
             "container_cpu_usage_seconds_total{container=\"c\",namespace=\"ns\",pod=\"p\"} 10 1000020000",
             "pod_memory_working_set_bytes{namespace=\"ns\",pod=\"p\"} 2097152 1000020000",

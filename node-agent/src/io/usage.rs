@@ -20,6 +20,10 @@ pub trait Accounting: Send + Sync {
     fn pod(&self, uid: &str, container_id: Option<&str>) -> Option<Usage>;
     /// Limit and working set of each cgroup that contains all pods.
     fn memory_limits(&self) -> Vec<(u64, u64)>;
+    /// `/proc/net/dev` of a pod with its own network.
+    fn traffic(&self, _uid: &str) -> Option<String> {
+        None
+    }
 }
 
 impl Accounting for Runtime {
@@ -34,10 +38,14 @@ impl Accounting for Runtime {
     fn memory_limits(&self) -> Vec<(u64, u64)> {
         Self::memory_limits(self)
     }
+
+    fn traffic(&self, uid: &str) -> Option<String> {
+        self.pod_traffic(uid)
+    }
 }
 
 pub struct UsageMonitor {
-    node_name: String,
+    pub node_name: String,
     accounting: Arc<dyn Accounting>,
     pod_table: Arc<PodTable>,
     /// The last two, oldest first. CPU usage is the difference to one of them.
@@ -89,12 +97,22 @@ impl UsageMonitor {
             let started_at = container.state.as_ref()?.running.as_ref()?.started_at.as_ref()?.0;
             let id = container.container_id.as_deref()?.rsplit('/').next()?;
             let usage = self.accounting.pod(&uid, Some(id))?;
-            Some(Account { name: container.name.clone(), id: id.to_owned(), started_at, usage })
+            Some(Account {
+                name: container.name.clone(),
+                id: id.to_owned(),
+                image: container.image.clone(),
+                started_at,
+                usage,
+            })
         });
         let containers = containers.collect();
         let started_at = status.start_time.as_ref()?.0;
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let name = pod.metadata.name.clone().unwrap_or_default();
-        Some(PodAccount { namespace, total: Account { name, id: uid, started_at, usage }, containers })
+        Some(PodAccount {
+            namespace,
+            total: Account { name, id: uid, image: String::new(), started_at, usage },
+            containers,
+        })
     }
 }

@@ -1,14 +1,24 @@
-//! `/metrics/resource` and `/stats/summary`: resource usage of the node and its pods.
+//! `/metrics` and `/stats/summary`: resource usage of the node and its pods.
 
-use axum::extract::State;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
 use super::Served;
+use crate::usage::metrics;
 
-/// For Prometheus and metrics-server.
-pub(super) async fn metrics(State(served): State<Served>) -> Response {
-    let text = served.usage.report().prometheus();
+pub(super) async fn metrics(
+    State(Served { usage, pod_table, .. }): State<Served>,
+    page: Option<Path<String>>,
+) -> Response {
+    let text = match page.as_ref().map(|page| page.as_str()) {
+        None => metrics::agent(&usage.sample(), &usage.node_name),
+        Some("resource") => metrics::resource(&usage.sample()),
+        Some("cadvisor") => metrics::cadvisor(&usage.sample(), |uid| usage.accounting().traffic(uid)),
+        Some("probes") => metrics::probes(&pod_table.probe_counts()),
+        Some(_) => return StatusCode::NOT_FOUND.into_response(),
+    };
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 

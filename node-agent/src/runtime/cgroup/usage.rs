@@ -15,6 +15,9 @@ pub struct Usage {
     /// Memory that does not belong to files.
     pub rss_bytes: u64,
     pub processes: u64,
+    /// Periods in which the CPU limit applied, and those in which it was reached.
+    pub periods: u64,
+    pub throttled_periods: u64,
 }
 
 /// Names of the keys in `memory.stat`, for a cgroup with its descendants.
@@ -27,7 +30,12 @@ impl Usage {
     pub(super) fn new(cpu_ns: u64, memory_bytes: u64, memory_stat: &str, keys: &MemoryKeys) -> Self {
         let stat = |key| keyed_value(memory_stat, key).unwrap_or(0);
         let working_set_bytes = memory_bytes.saturating_sub(stat(keys.inactive_file));
-        Self { cpu_ns, memory_bytes, working_set_bytes, rss_bytes: stat(keys.rss), processes: 0 }
+        Self { cpu_ns, memory_bytes, working_set_bytes, rss_bytes: stat(keys.rss), ..Self::default() }
+    }
+
+    pub(super) fn with_throttling(self, cpu_stat: &str) -> Self {
+        let stat = |key| keyed_value(cpu_stat, key).unwrap_or(0);
+        Self { periods: stat("nr_periods"), throttled_periods: stat("nr_throttled"), ..self }
     }
 
     /// The memory of the whole machine, from `/proc/meminfo`: a root cgroup does not account it on v2.
@@ -55,7 +63,10 @@ mod tests {
     fn old_file_pages_are_not_in_the_working_set() {
         let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
         let usage = Usage::new(5, 100, "anon 40\nfile 60\ninactive_file 30\n", &keys);
-        assert_eq!(usage, Usage { cpu_ns: 5, memory_bytes: 100, working_set_bytes: 70, rss_bytes: 40, processes: 0 });
+        assert_eq!(
+            usage,
+            Usage { cpu_ns: 5, memory_bytes: 100, working_set_bytes: 70, rss_bytes: 40, ..Usage::default() }
+        );
         assert_eq!(Usage::new(0, 10, "inactive_file 30\n", &keys).working_set_bytes, 0);
     }
 
@@ -63,8 +74,13 @@ mod tests {
     fn the_memory_of_the_machine_comes_from_meminfo() {
         let meminfo = "MemTotal: 100 kB\nMemFree: 40 kB\nInactive: 30 kB\nInactive(file): 20 kB\nAnonPages: 10 kB\n";
         let usage = Usage { cpu_ns: 5, ..Usage::default() }.with_memory_of_machine(meminfo);
-        let expected =
-            Usage { cpu_ns: 5, memory_bytes: 60 << 10, working_set_bytes: 40 << 10, rss_bytes: 10 << 10, processes: 0 };
+        let expected = Usage {
+            cpu_ns: 5,
+            memory_bytes: 60 << 10,
+            working_set_bytes: 40 << 10,
+            rss_bytes: 10 << 10,
+            ..Usage::default()
+        };
         assert_eq!(usage, expected);
     }
 }

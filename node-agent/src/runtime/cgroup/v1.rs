@@ -157,7 +157,9 @@ impl CgroupDriver for V1 {
         let stat = memory("memory.stat").and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default();
         let keys = MemoryKeys { inactive_file: "total_inactive_file", rss: "total_rss" };
         let processes = self.control_file("pids", path, "pids.current").and_then(|file| number(&file));
-        Some(Usage { processes: processes.unwrap_or(0), ..Usage::new(cpu_ns, used, &stat, &keys) })
+        let cpu_stat = self.control_file("cpu", path, "cpu.stat").and_then(|file| std::fs::read_to_string(file).ok());
+        let usage = Usage::new(cpu_ns, used, &stat, &keys).with_throttling(&cpu_stat.unwrap_or_default());
+        Some(Usage { processes: processes.unwrap_or(0), ..usage })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

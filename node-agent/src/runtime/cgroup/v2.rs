@@ -149,12 +149,13 @@ impl CgroupDriver for V2 {
 
     fn usage(&self, path: &Path) -> Option<Usage> {
         let directory = self.root.join(path);
-        let cpu_us = keyed_value(&std::fs::read_to_string(directory.join("cpu.stat")).ok()?, "usage_usec")?;
+        let cpu_stat = std::fs::read_to_string(directory.join("cpu.stat")).ok()?;
+        let cpu_us = keyed_value(&cpu_stat, "usage_usec")?;
         let used = number(&directory.join("memory.current")).unwrap_or(0);
         let stat = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
         let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
         let processes = number(&directory.join("pids.current")).unwrap_or(0);
-        Some(Usage { processes, ..Usage::new(cpu_us * 1000, used, &stat, &keys) })
+        Some(Usage { processes, ..Usage::new(cpu_us * 1000, used, &stat, &keys).with_throttling(&cpu_stat) })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

@@ -85,7 +85,7 @@ impl Drop for Zygote {
 /// A shim's process, held by pidfd because its pid may be reused.
 #[derive(Debug)]
 pub(super) struct ShimProcess {
-    pid: u32,
+    pub(super) pid: u32,
     /// `None` if it had already exited.
     pidfd: Option<AsyncFd<OwnedFd>>,
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::{Inner, Runtime};
 use crate::runtime::cgroup::{self, Usage};
+use crate::runtime::plan::NetworkMode;
 
 impl Runtime {
     /// What the whole machine uses.
@@ -19,6 +20,13 @@ impl Runtime {
         let Inner { config, driver, .. } = &*self.inner;
         let bound = |path| Some((driver.memory_limit(path)?, driver.usage(path)?.working_set_bytes));
         config.cgroup_parent.ancestors().filter_map(bound).collect()
+    }
+
+    /// `/proc/net/dev` of a pod with its own network.
+    #[must_use]
+    pub fn pod_traffic(&self, pod_uid: &str) -> Option<String> {
+        let pod = self.inner.pod(pod_uid).ok().filter(|pod| pod.plan.network == NetworkMode::Pod)?;
+        std::fs::read_to_string(format!("/proc/{}/net/dev", pod.shim.pid)).ok()
     }
 
     /// What a pod uses, or one of its containers. `None` if it is not running.
