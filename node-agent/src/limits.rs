@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use kontiki_connections::Timeouts;
+use kontiki_connections::limits::Limits;
+
 /// Longer hostnames are truncated. The kernel's limit is 64 bytes.
 pub const HOSTNAME_BYTES_MAX: usize = 63;
 /// libc's resolver reads no more than these; the rest is omitted from a pod's `resolv.conf`.
@@ -232,3 +235,15 @@ pub const NODE_READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub const IMAGE_VOLUME_PATHS_MAX: usize = 64;
 /// An older token is renewed, however long it is valid.
 pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;
+
+/// Connections to the agent's port from others than API servers and administrators. More replace idle ones, or are closed.
+pub const GUEST_CONNECTIONS: Limits = Limits { open_max: 128, per_source_max: 32, spare: 8, buffered_max: 0 };
+/// Only permitted requests keep such a connection open.
+pub const GUEST_TIMEOUTS: Timeouts =
+    Timeouts { first_request: Duration::from_secs(15), idle: Some(Duration::from_secs(90)), unread: None };
+/// Reviews of tokens and permissions in flight. More wait, so that a flood cannot delay the agent's other requests.
+pub const REVIEWS_AT_ONCE: usize = 2;
+/// For the reviews of one request, with the wait. After it, the answer is 503.
+pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+/// A longer token is refused without a review.
+pub const TOKEN_BYTES_MAX: usize = 16 << 10;

@@ -48,6 +48,7 @@ use crate::image::Images;
 use crate::io::dns::DnsListener;
 use crate::io::files::Files;
 use crate::io::kubelet_api::KubeletApi;
+use crate::io::kubelet_api::access::Reviewer;
 use crate::io::usage::UsageMonitor;
 use crate::io::{api::KubeApi, failover, machine, recorder};
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
@@ -208,8 +209,9 @@ impl Agent {
                 self.static_pods(&pod_table, &shutdown)
             );
         };
+        let serving = server.serve(Reviewer::new(self.client.clone(), &config.node_name));
         tokio::select! {
-            _ = futures::future::join4(work, recording, server.serve(), usage.keep_sampling()) => Ok(()),
+            _ = futures::future::join4(work, recording, serving, usage.keep_sampling()) => Ok(()),
             () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
         }
     }

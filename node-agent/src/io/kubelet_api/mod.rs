@@ -1,8 +1,9 @@
 //! The agent's HTTPS server: what API servers request from a kubelet.
 //!
-//! All paths, even `/healthz`, require a client certificate of an API server or of `system:masters`. Responses match
-//! the kubelet's, including the errors in plain text, which the API server returns to the user.
+//! All paths, even `/healthz`, require [`access`]. Responses match the kubelet's, including the errors in plain text,
+//! which the API server returns to the user.
 
+pub mod access;
 mod containers;
 mod exec;
 mod idle;
@@ -21,10 +22,13 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get};
+use futures::FutureExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use kontiki_connections::Gate;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
@@ -37,7 +41,8 @@ use super::files::Files;
 use super::usage::UsageMonitor;
 use crate::agent::pod_table::PodTable;
 use crate::agent::{AgentError, ClusterAccess};
-use crate::limits::TLS_HANDSHAKE_TIMEOUT;
+use crate::limits::{GUEST_CONNECTIONS, GUEST_TIMEOUTS, TLS_HANDSHAKE_TIMEOUT};
+use access::{Guest, Reviewer};
 use session::Sessions;
 
 pub struct KubeletApi {
@@ -93,14 +98,16 @@ impl KubeletApi {
     }
 
     /// Serves until dropped, with one task per connection.
-    pub async fn serve(mut self) {
+    pub async fn serve(mut self, reviewer: Reviewer) {
+        let (reviewer, gate) = (Arc::new(reviewer), Gate::new(GUEST_CONNECTIONS));
         let mut connections = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
                 accepted = self.listener.accept() => match accepted {
                     Ok((stream, _)) => {
                         self.renew();
-                        connections.spawn(serve_one(stream, self.acceptor.clone(), self.router.clone()));
+                        let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
+                        connections.spawn(serve_one(stream, acceptor, router, reviewer.clone(), gate.clone()));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "the agent's server cannot accept a connection");
@@ -124,28 +131,26 @@ impl KubeletApi {
     }
 }
 
-async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router) {
+async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router, reviewer: Arc<Reviewer>, gate: Arc<Gate>) {
+    let address = stream.peer_addr().ok().map(|peer| peer.ip());
     let Ok(Ok(stream)) = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let is_allowed = certificate.is_some_and(is_allowed);
-    let router =
-        if is_allowed { router } else { Router::new().fallback(|| async { (StatusCode::FORBIDDEN, "Forbidden") }) };
+    let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));
+    // Anyone can connect, but nobody may crowd out the API servers.
+    let (router, must_close) = if user.as_ref().is_some_and(access::is_trusted) {
+        (router, std::future::pending().boxed())
+    } else {
+        let Some(place) = gate.enter(address) else { return };
+        let guest = Guest { user, reviewer, place: place.clone() };
+        (router.layer(from_fn_with_state(Arc::new(guest), access::check)), place.must_close(GUEST_TIMEOUTS).boxed())
+    };
     let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
-    if let Err(error) = serving.await {
-        tracing::debug!(%error, "a connection to the agent's server failed");
+    tokio::select! {
+        ended = serving => if let Err(error) = ended {
+            tracing::debug!(%error, "a connection to the agent's server failed");
+        },
+        () = must_close => {}
     }
-}
-
-/// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second of k3s.
-const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
-
-/// Whether the client is an API server or an administrator.
-fn is_allowed(certificate: &CertificateDer<'_>) -> bool {
-    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
-    let subject = parsed.subject();
-    let is_master = subject.iter_organization().any(|name| name.as_str().is_ok_and(|name| name == "system:masters"));
-    is_master || subject.iter_common_name().any(|name| name.as_str().is_ok_and(|name| API_SERVERS.contains(&name)))
 }
 
 fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
@@ -153,7 +158,10 @@ fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
     for certificate in CertificateDer::pem_slice_iter(&access.client_authority) {
         roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
     }
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).build().map_err(|error| error.to_string())?;
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+        .allow_unauthenticated()
+        .build()
+        .map_err(|error| error.to_string())?;
     let chain = CertificateDer::pem_slice_iter(&access.certificate)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| error.to_string())?;

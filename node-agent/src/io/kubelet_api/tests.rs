@@ -112,7 +112,7 @@ async fn get(
 }
 
 #[tokio::test]
-async fn only_api_servers_and_administrators_have_access() {
+async fn without_a_review_only_api_servers_and_administrators_have_access() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -146,7 +146,8 @@ async fn only_api_servers_and_administrators_have_access() {
     let (listen, access) = (([127, 0, 0, 1], 0).into(), watch::channel(access).1);
     let server = KubeletApi::bind(listen, access, pod_table, files, Arc::new(NoSessions), usage).await.unwrap();
     let port = server.port();
-    let serving = tokio::spawn(server.serve());
+    let down = tower::service_fn(|_| async { Err::<http::Response<kube::client::Body>, _>("no API server") });
+    let serving = tokio::spawn(server.serve(super::Reviewer::new(kube::Client::new(down, "ns"), "n")));
 
     let as_server =
         async |path: &str| get(&authority, dir.path(), "kube-apiserver-kubelet-client", "x", port, path).await;
@@ -175,12 +176,16 @@ async fn only_api_servers_and_administrators_have_access() {
             ("system:serviceaccount:default:robot", "system:serviceaccounts"),
         ] {
             let (status, text) = get(&authority, dir.path(), name, organization, port, path).await;
-            assert_eq!((status, text.as_str()), (403, "Forbidden"), "{name} requests {path}");
+            assert_eq!(
+                (status, text.as_str()),
+                (503, "no API server has reviewed the request"),
+                "{name} requests {path}"
+            );
         }
         anonymous.cluster_url = format!("https://127.0.0.1:{port}").parse().unwrap();
         let request = http::Request::get(path).body(kube::client::Body::empty()).unwrap();
         let answer = kube::Client::try_from(anonymous.clone()).unwrap().send(request).await;
-        assert!(answer.is_err(), "{path} is served without a client certificate");
+        assert_eq!(answer.unwrap().status(), 401, "{path}");
     }
     serving.abort();
 }
