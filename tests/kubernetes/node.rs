@@ -1,6 +1,7 @@
 //! What a node offers besides ordinary pods, and what it keeps when its agent dies.
 
 mod containers;
+mod kubelet;
 mod registry;
 
 use std::path::Path;
@@ -15,11 +16,15 @@ pub(super) const AGENT: &str = "kontiki node-agent --pod-manifest-path /var/lib/
 
 /// A server and an agent on one machine.
 pub(super) fn boot(network: &mut Network, dir: &Path) -> Machine {
+    boot_with(network, dir, "")
+}
+
+fn boot_with(network: &mut Network, dir: &Path, agent_flags: &str) -> Machine {
     let node = Machine::boot(network, dir, "node");
     // As systemd does.
     node.succeed("mount --make-rshared / && mkdir /var/lib/manifests");
     let join = node.create_cluster("--node-grace=600")[1].replace("kontiki node-agent", AGENT);
-    node.spawn_agent(&format!("{join} --image busybox:1={}", busybox_image(dir).display()));
+    node.spawn_agent(&format!("{join} {agent_flags} --image busybox:1={}", busybox_image(dir).display()));
     node.await_node("node");
     node
 }

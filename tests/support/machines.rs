@@ -127,7 +127,8 @@ impl Machine {
 
     /// On a server: waits until a node has joined and takes pods.
     pub fn await_node(&self, node: &str) {
-        let get = format!("get node {node} --ignore-not-found -o jsonpath={{.metadata.name}}{{.spec.taints}}");
+        let taints = r#"{.spec.taints[?(@.effect!="PreferNoSchedule")]}"#;
+        let get = format!("get node {node} --ignore-not-found -o 'jsonpath={{.metadata.name}}{taints}'");
         wait_for(&format!("{node} to have no taints"), TIMEOUT, || (self.kubectl(&get) == node).then_some(()));
     }
 

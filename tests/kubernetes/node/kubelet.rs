@@ -1,0 +1,94 @@
+//! What administrators and monitoring expect of a kubelet: its flags, its admission, its Events and its port.
+
+use serde_json::json;
+
+use super::{await_log, boot_with, pod};
+use crate::support::await_eq;
+use crate::support::machines::{Machine, Network};
+
+#[test]
+fn a_node_is_configured_and_monitored_like_a_kubelet() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let flags = "--node-labels disk=ssd --register-with-taints old:PreferNoSchedule --max-pods 7 \
+        --system-reserved cpu=100m --kube-reserved cpu=23m --allowed-unsafe-sysctls 'net.core.so*'";
+    let node = boot_with(&mut network, dir.path(), flags);
+    let found = node.kubectl(
+        "get node node -o jsonpath={..labels.disk},{..taints[0].key},{..allocatable.pods},{..allocatable.cpu}",
+    );
+    assert!(found.starts_with("ssd,old,7,") && found.ends_with("877m"), "{found}");
+    unsuitable_pods_are_rejected(&node);
+    a_pod_runs_with_warnings(&node);
+    rbac_decides_who_reads_metrics(&node);
+    a_deleted_pod_serves_until_its_probe_fails(&node);
+}
+
+fn unsuitable_pods_are_rejected(node: &Machine) {
+    for (reason, field, value) in [
+        ("NodeAffinity", "nodeSelector", json!({"disk": "tape"})),
+        ("SysctlForbidden", "securityContext", json!({"sysctls": [{"name": "kernel.msgmax", "value": "1"}]})),
+    ] {
+        let name = reason.to_lowercase();
+        let mut pod = pod(&name, "true");
+        pod["spec"]["nodeName"] = "node".into();
+        pod["spec"][field] = value;
+        node.apply(&pod.to_string());
+        await_eq(|| node.kubectl(&format!("get pod {name} -o jsonpath={{.status.reason}}")), reason);
+    }
+}
+
+fn a_pod_runs_with_warnings(node: &Machine) {
+    let script = "cat /proc/sys/net/core/somaxconn; stat -Lc %u,%a /var/run/secrets/*/*/token; \
+        exec nc -ll -p 80 -e sh -c 'read line; printf \"HTTP/1.0 302 Found\\r\\n\\r\\n\"; cat >/dev/null'";
+    let mut web = pod("web", script);
+    web["metadata"]["labels"] = json!({"app": "web"});
+    let spec = &mut web["spec"];
+    spec["nodeSelector"] = json!({"disk": "ssd"});
+    spec["securityContext"] = json!({"runAsUser": 7, "sysctls": [{"name": "net.core.somaxconn", "value": "99"}]});
+    spec["dnsConfig"] = json!({"nameservers": ["192.0.2.7", "192.0.2.8", "192.0.2.9"]});
+    let container = &mut spec["containers"][0];
+    container["startupProbe"] = json!({"httpGet": {"port": 80}, "periodSeconds": 1, "failureThreshold": 60});
+    let is_open = json!({"command": ["test", "!", "-e", "/dev/shm/closed"]});
+    container["readinessProbe"] =
+        json!({"exec": is_open, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1});
+    container["lifecycle"] =
+        json!({"preStop": {"exec": {"command": ["sh", "-c", "sleep 1; touch /dev/shm/stopping"]}}});
+    node.apply(&web.to_string());
+    await_log(node, "web", "99\n7,600\n");
+    let warnings = || node.kubectl("get events | grep -Eo 'DNSConfigForming|ProbeWarning' | sort -u | xargs");
+    await_eq(warnings, "DNSConfigForming ProbeWarning\n");
+}
+
+fn rbac_decides_who_reads_metrics(node: &Machine) {
+    let address = node.kubectl("get node node -o jsonpath={..addresses[0].address}");
+    let get = |token: &str, path: &str| {
+        let server = format!("--kubeconfig /dev/null --insecure-skip-tls-verify --server https://{address}:10250");
+        node.kubectl(&format!("{server} --token {} get --raw '{path}' 2>&1 || true", token.trim()))
+    };
+    let expect = |answer: String, part: &str| assert!(answer.contains(part), "no {part} in {answer}");
+    let token = node.kubectl("create token default");
+    expect(get("forged", "/metrics"), "must be logged in");
+    expect(get(&token, "/metrics"), "user=system:serviceaccount:default:default, verb=get");
+    node.kubectl("create clusterrole scrape --verb get --resource nodes/metrics,nodes/proxy");
+    node.kubectl("create clusterrolebinding scrape --clusterrole scrape --serviceaccount default:default");
+    expect(get(&token, "/metrics"), "kubelet_running_pods 1\n");
+    expect(get(&token, "/metrics/probes"), "probe_type=\"Startup\",result=\"successful\"} 1\n");
+    let containers = get(&token, "/metrics/cadvisor");
+    for name in ["container_memory_rss{container=\"c\"", "container_network_transmit_bytes_total{"] {
+        assert!(containers.lines().any(|line| line.starts_with(name) && !line.ends_with(" 0")), "{containers}");
+    }
+    expect(get(&token, "/containerLogs/default/web/c"), "99\n");
+    expect(get(&token, "/stats/summary"), "subresource=stats");
+    expect(get(&token, "/exec/default/web/c?command=true&output=1"), "verb=create");
+}
+
+fn a_deleted_pod_serves_until_its_probe_fails(node: &Machine) {
+    node.kubectl("expose pod web --port 80");
+    let state = || node.kubectl("get endpointslices -l app=web -o jsonpath={..ready},{..serving}");
+    await_eq(state, "true,true");
+    node.kubectl("delete pod web --grace-period 600 --wait=false");
+    await_eq(|| node.kubectl("exec web -- ls /dev/shm"), "stopping\n");
+    await_eq(state, "false,true");
+    node.kubectl("exec web -- touch /dev/shm/closed");
+    await_eq(state, "false,false");
+}
