@@ -54,7 +54,7 @@ impl Quantity {
         }
         let (format, factor, exponent) = suffix_factor(suffix).ok_or(MalformedQuantity)?;
         let mantissa: i128 = digits.trim_start_matches('0').parse().or_else(|_| zero(&digits))?;
-        let shift = exponent + 9 - i32::try_from(fraction.len()).map_err(|_| MalformedQuantity)?;
+        let shift = exponent.saturating_add(9 - i32::try_from(fraction.len()).map_err(|_| MalformedQuantity)?);
         let exact = mantissa.checked_mul(factor).and_then(|scaled| shift_decimal(scaled, shift));
         let nanos = exact.map_or(NANOS_MAX, |nanos| nanos.min(NANOS_MAX));
         Ok(Self { nanos: if negative { -nanos } else { nanos }, format })
@@ -73,6 +73,12 @@ impl Quantity {
     #[must_use]
     pub fn units(self) -> i64 {
         saturate(div_up(self.nanos, NANO))
+    }
+
+    /// Multiples of `divisor`, rounded up. `None` unless that is positive.
+    #[must_use]
+    pub fn divided(self, divisor: Self) -> Option<i64> {
+        (divisor.nanos > 0).then(|| saturate(div_up(self.nanos, divisor.nanos)))
     }
 
     /// Thousandths, rounded up; for CPU.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_rules::quantity;
+use kontiki_rules::resources::peak;
 
 /// Assumed requests for scoring, so that pods without requests are spread as well.
 const ASSUMED_CPU_MILLI: i64 = 100;
@@ -116,25 +117,8 @@ impl Request {
 
 fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
     let Some(spec) = &pod.spec else { return Resources::default() };
-    let mut total = Quantities::default();
-    for container in &spec.containers {
-        total.add(&request(container));
-    }
-    let mut sidecars = Quantities::default();
-    let mut peak = Quantities::default();
-    for container in spec.init_containers.iter().flatten() {
-        let own = request(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars.add(&own);
-            peak.raise_to(&sidecars);
-        } else {
-            let mut together = own;
-            together.add(&sidecars);
-            peak.raise_to(&together);
-        }
-    }
-    total.add(&sidecars);
-    total.raise_to(&peak);
+    let inits = spec.init_containers.iter().flatten().map(|init| (init.restart_policy.as_deref(), request(init)));
+    let mut total = peak(spec.containers.iter().map(&request), inits, Quantities::add, Quantities::raise_to);
     total.0.extend(Quantities::parse(spec.resources.as_ref().and_then(|own| own.requests.as_ref())).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use kontiki_rules::quantity::Quantity;
+use kontiki_rules::resources;
 use serde_json::Value;
 
 use crate::catalog::json_fields::{entries, items, text};
@@ -69,24 +70,8 @@ fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> 
 }
 
 fn peak(spec: &Value, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
-    let (mut sum, mut sidecars, mut peak) = (Amounts::new(), Amounts::new(), Amounts::new());
-    for container in items(spec, "/containers") {
-        add(&mut sum, &of_container(container));
-    }
-    // Init containers run one after the other, next to the sidecars that were started before.
-    for container in items(spec, "/initContainers") {
-        let mut own = of_container(container);
-        if text(container, "/restartPolicy") == "Always" {
-            add(&mut sum, &own);
-            add(&mut sidecars, &own);
-            own.clone_from(&sidecars);
-        } else {
-            add(&mut own, &sidecars);
-        }
-        raise(&mut peak, &own);
-    }
-    raise(&mut sum, &peak);
-    sum
+    let inits = items(spec, "/initContainers").iter().map(|init| (init["restartPolicy"].as_str(), of_container(init)));
+    resources::peak(items(spec, "/containers").iter().map(&of_container), inits, add, raise)
 }
 
 pub(super) fn add(sum: &mut Amounts, more: &Amounts) {

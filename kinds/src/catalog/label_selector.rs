@@ -1,5 +1,6 @@
 //! LabelSelectors: validation, matching, and selector syntax.
 
+use kontiki_rules::labels::LabelTerm;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
@@ -52,15 +53,8 @@ pub fn matches(selector: &Value, labels: &Value) -> bool {
     let equal = entries(selector, "/matchLabels").all(|(key, value)| labels.get(key) == Some(value));
     equal
         && items(selector, "/matchExpressions").iter().all(|requirement| {
-            let label = labels.get(text(requirement, "/key"));
-            let listed = || label.is_some_and(|label| items(requirement, "/values").contains(label));
-            match text(requirement, "/operator") {
-                "In" => listed(),
-                "NotIn" => !listed(),
-                "Exists" => label.is_some(),
-                "DoesNotExist" => label.is_none(),
-                _ => false,
-            }
+            let (key, values) = (text(requirement, "/key"), checks::strings(requirement, "/values"));
+            LabelTerm::new(key, text(requirement, "/operator"), values).matches(labels[key].as_str())
         })
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::labels::{LabelTerm, LabelTest};
 use kontiki_schema::status::ApiError;
 
 use crate::catalog::label_selector;
@@ -10,23 +11,6 @@ use crate::limits;
 /// Requirements such as `k=v`, `k in (a,b)` and `!k`, which must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LabelSelector(Vec<LabelTerm>);
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct LabelTerm {
-    key: String,
-    test: LabelTest,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LabelTest {
-    Exists,
-    Absent,
-    In(BTreeSet<String>),
-    /// Also matches objects without the label, as in Kubernetes.
-    NotIn(BTreeSet<String>),
-    Greater(i64),
-    Less(i64),
-}
 
 /// Requirements `k=v` and `k!=v` on a kind's selectable fields, which must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,17 +57,7 @@ impl LabelSelector {
 
     /// `value_of` looks up a label.
     pub fn matches<'a>(&self, value_of: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.0.iter().all(|term| {
-            let value = value_of(&term.key);
-            match &term.test {
-                LabelTest::Exists => value.is_some(),
-                LabelTest::Absent => value.is_none(),
-                LabelTest::In(list) => value.is_some_and(|v| list.contains(v)),
-                LabelTest::NotIn(list) => value.is_none_or(|v| !list.contains(v)),
-                LabelTest::Greater(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v > *than),
-                LabelTest::Less(than) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v < *than),
-            }
-        })
+        self.0.iter().all(|term| term.matches(value_of(&term.key)))
     }
 }
 

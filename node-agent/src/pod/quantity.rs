@@ -1,91 +1,20 @@
-//! Parses Kubernetes quantities (`100m`, `64Mi`, `1e3`) into integers.
-//!
-//! As upstream, amounts are rounded up to billionths and capped at 2^63 - 1 units.
+//! Quantities (`100m`, `64Mi`, `1e3`) as the integers that the agent computes with.
 
-const NANO: i128 = 1_000_000_000;
-const NANOS_MAX: i128 = i64::MAX as i128 * NANO;
-/// More digits are rejected: an exact value below 2^63 never needs them.
-const DIGITS_MAX: usize = 38;
-
-/// The value in billionths; `None` if the text is not a quantity.
-fn nanos(text: &str) -> Option<i128> {
-    let (is_negative, unsigned) = match text.as_bytes().first()? {
-        b'-' => (true, &text[1..]),
-        b'+' => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let number_end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
-    let (number, suffix) = unsigned.split_at(number_end);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let digits = format!("{whole}{fraction}");
-    if digits.len() > DIGITS_MAX {
-        return None;
-    }
-    // Fails without digits, and for a second point.
-    let mantissa: i128 = digits.parse().ok()?;
-    let (factor, exponent) = scale(suffix)?;
-    let shift = exponent.checked_add(9)?.checked_sub(i32::try_from(fraction.len()).ok()?)?;
-    let exact = mantissa.checked_mul(factor).and_then(|scaled| shift_decimal(scaled, shift));
-    let nanos = exact.map_or(NANOS_MAX, |nanos| nanos.min(NANOS_MAX));
-    Some(if is_negative { -nanos } else { nanos })
-}
-
-/// Factor and decimal exponent of a suffix.
-fn scale(suffix: &str) -> Option<(i128, i32)> {
-    Some(match suffix {
-        "n" => (1, -9),
-        "u" => (1, -6),
-        "m" => (1, -3),
-        "" => (1, 0),
-        "k" => (1, 3),
-        "M" => (1, 6),
-        "G" => (1, 9),
-        "T" => (1, 12),
-        "P" => (1, 15),
-        "E" => (1, 18),
-        "Ki" => (1 << 10, 0),
-        "Mi" => (1 << 20, 0),
-        "Gi" => (1 << 30, 0),
-        "Ti" => (1 << 40, 0),
-        "Pi" => (1 << 50, 0),
-        "Ei" => (1 << 60, 0),
-        _ => (1, suffix.strip_prefix(['e', 'E'])?.parse().ok()?),
-    })
-}
-
-/// `value * 10^shift`, rounded up; `None` on overflow.
-fn shift_decimal(value: i128, shift: i32) -> Option<i128> {
-    match 10_i128.checked_pow(shift.unsigned_abs()) {
-        _ if value == 0 => Some(0),
-        Some(power) if shift >= 0 => value.checked_mul(power),
-        Some(power) => Some(divide_up(value, power)),
-        None if shift >= 0 => None,
-        None => Some(1),
-    }
-}
-
-fn divide_up(value: i128, by: i128) -> i128 {
-    value.div_euclid(by) + i128::from(value.rem_euclid(by) != 0)
-}
+use kontiki_rules::quantity::Quantity;
 
 /// The quantity in units of `divisor`, rounded up and capped. `None` if either is not a quantity or the divisor is not positive.
 pub fn divided(quantity: &str, divisor: &str) -> Option<i64> {
-    let divisor = nanos(divisor)?;
-    if divisor <= 0 {
-        return None;
-    }
-    let quotient = divide_up(nanos(quantity)?, divisor);
-    Some(i64::try_from(quotient).unwrap_or(if quotient > 0 { i64::MAX } else { i64::MIN }))
+    Quantity::parse(quantity).ok()?.divided(Quantity::parse(divisor).ok()?)
 }
 
 /// Thousandths, rounded up, for CPU.
 pub fn milli(quantity: &str) -> Option<i64> {
-    divided(quantity, "1m")
+    Quantity::parse(quantity).ok().map(Quantity::millis)
 }
 
 /// Whole units, rounded up, for bytes.
 pub fn units(quantity: &str) -> Option<i64> {
-    divided(quantity, "1")
+    Quantity::parse(quantity).ok().map(Quantity::units)
 }
 
 /// A number of bytes with the largest binary suffix that keeps it exact.
@@ -135,7 +64,7 @@ mod tests {
 
     #[test]
     fn large_quantities_are_capped_and_small_ones_rounded_up() {
-        for text in ["8Ei", "9223372036854775808", "1e400", "99999999999999999999E"] {
+        for text in ["8Ei", "9223372036854775808", "1e400", "1e2147483647", "99999999999999999999E"] {
             assert_eq!((units(text), milli(text)), (Some(i64::MAX), Some(i64::MAX)), "{text}");
         }
         for text in ["0.1n", "0.0000000001", "1e-400", "0.1u"] {

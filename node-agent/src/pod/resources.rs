@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kontiki_rules::resources::peak;
 
 use super::quantity;
 use crate::runtime::plan::{CgroupLimits, QosClass};
@@ -62,31 +63,11 @@ fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
 }
 
 pub fn qos_class(spec: &PodSpec) -> QosClass {
-    let amounts = match Amounts::of(spec.resources.as_ref()) {
-        own if own != Amounts::default() => vec![own],
-        _ => all_containers(spec).map(|container| Amounts::of(container.resources.as_ref())).collect(),
+    let demand = |resources: &Option<ResourceRequirements>| {
+        let own = Amounts::of(resources.as_ref());
+        [(own.cpu_request_milli, own.cpu_limit_milli), (own.memory_request_bytes, own.memory_limit_bytes)]
     };
-    let is_guaranteed = |amounts: &Amounts| {
-        amounts.cpu_limit_milli.is_some()
-            && amounts.memory_limit_bytes.is_some()
-            && amounts.cpu_limit_milli == amounts.cpu_request_milli
-            && amounts.memory_limit_bytes == amounts.memory_request_bytes
-    };
-    if amounts.iter().all(|amounts| *amounts == Amounts::default()) {
-        QosClass::BestEffort
-    } else if amounts.iter().all(is_guaranteed) {
-        QosClass::Guaranteed
-    } else {
-        QosClass::Burstable
-    }
-}
-
-pub fn qos_name(class: QosClass) -> &'static str {
-    match class {
-        QosClass::Guaranteed => "Guaranteed",
-        QosClass::Burstable => "Burstable",
-        QosClass::BestEffort => "BestEffort",
-    }
+    QosClass::of(demand(&spec.resources), all_containers(spec).map(|container| demand(&container.resources)))
 }
 
 pub fn container_limits(amounts: &Amounts) -> CgroupLimits {
@@ -129,17 +110,10 @@ pub fn pod_amounts(spec: &PodSpec) -> Amounts {
 
 /// What the containers need at most at the same time.
 fn total(spec: &PodSpec, value: impl Fn(&Container) -> Option<u64>) -> u64 {
-    let mains = spec.containers.iter().filter_map(&value).fold(0, u64::saturating_add);
-    let (mut sidecars, mut largest_init) = (0_u64, 0);
-    for init in spec.init_containers.iter().flatten() {
-        if init.restart_policy.as_deref() == Some("Always") {
-            sidecars = sidecars.saturating_add(value(init).unwrap_or(0));
-            largest_init = largest_init.max(sidecars);
-        } else {
-            largest_init = largest_init.max(sidecars.saturating_add(value(init).unwrap_or(0)));
-        }
-    }
-    mains.saturating_add(sidecars).max(largest_init)
+    let value = |container| value(container).unwrap_or(0);
+    let inits = spec.init_containers.iter().flatten().map(|init| (init.restart_policy.as_deref(), value(init)));
+    let add = |sum: &mut u64, more: &u64| *sum = sum.saturating_add(*more);
+    peak(spec.containers.iter().map(value), inits, add, |most, other| *most = (*most).max(*other))
 }
 
 /// A pod's total for `ephemeral-storage`.

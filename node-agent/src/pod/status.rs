@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
-use super::resources::{qos_class, qos_name};
+use super::resources::qos_class;
 use super::restart::ContainerKind;
 use super::termination::Termination;
 
@@ -63,7 +63,7 @@ pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], 
         pod_ips: Some(machine.ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect())
             .filter(|ips: &Vec<_>| !ips.is_empty()),
         start_time: Some(Time(machine.start_time)),
-        qos_class: Some(qos_name(qos_class(machine.spec())).to_owned()),
+        qos_class: Some(qos_class(machine.spec()).name().to_owned()),
         init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
         container_statuses: Some(statuses(&[ContainerKind::Main])),
         ephemeral_container_statuses: some(statuses(&[ContainerKind::Ephemeral])),

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
 pub use super::capability::CapabilitySet;
@@ -101,15 +102,6 @@ pub enum NetworkMode {
     Pod,
     /// The node's network namespace (`spec.hostNetwork`).
     Host,
-}
-
-/// Determines the pod's place in the cgroup tree.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum QosClass {
-    Guaranteed,
-    Burstable,
-    #[default]
-    BestEffort,
 }
 
 /// `None` is no limit.
