@@ -190,7 +190,7 @@ fn decode_field(
 }
 
 /// Whether Go's JSON encoder omits this value of a non-pointer field.
-fn is_zero(value: &Value) -> bool {
+pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Bool(b) => !b,
         Value::Number(n) => n.as_f64() == Some(0.0),

@@ -176,6 +176,33 @@ impl<'a> TypeRef<'a> {
         }
     }
 
+    /// Removes the fields of a built-in kind that Go leaves out, such as `readOnly: false` and `env: []`. Otherwise an object
+    /// would change whenever a Go client writes it back.
+    pub fn omit_empty(self, value: &mut Value) {
+        let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
+        object.retain(|name, value| {
+            // Zeros in a status are harmless, and our controllers compare them. An empty `managedFields` resets them,
+            // and an autoscaler's empty `policies` are an error where absent ones get a default.
+            let is_exempt = matches!(name.as_str(), "status" | "managedFields" | "policies");
+            let Some(field) = message.field(name).filter(|_| !is_exempt) else { return true };
+            let is_empty = match (value, field.shape) {
+                (Value::Array(items), table::Shape::List) => {
+                    items.iter_mut().for_each(|item| Self::Item(field).omit_empty(item));
+                    items.is_empty()
+                }
+                (Value::Object(members), table::Shape::Map | table::Shape::MapOfLists) => {
+                    members.values_mut().for_each(|member| Self::Item(field).omit_empty(member));
+                    members.is_empty()
+                }
+                (value, _) => {
+                    Self::Field(field).omit_empty(value);
+                    crate::protobuf::is_zero(value)
+                }
+            };
+            !is_empty || field.is_pointer || field.is_required
+        });
+    }
+
     /// What Go writes for a field without a value.
     fn unset(field: &'a Field) -> Value {
         match (field.shape, field.element) {

@@ -186,3 +186,29 @@ fn errors_match_kubernetes() {
         assert!(refused(&["create", "-f", "-"], CONFIG).contains("(AlreadyExists)"));
     });
 }
+
+#[test]
+fn an_object_is_the_same_without_the_empty_values_that_go_clients_omit() {
+    let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
+    let deployment = |empty: &str| {
+        let template =
+            format!("{{metadata: {{labels: {{a: b}}}}, spec: {{containers: [{{{empty} name: c, image: i}}]}}}}");
+        let spec = format!("{{replicas: 0, selector: {{matchLabels: {{a: b}}}}, template: {template}}}");
+        format!("apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: d}}\nspec: {spec}")
+    };
+    let shown = "-o=jsonpath={..generation},{.spec.replicas},{..resourceVersion}";
+    let apply = || {
+        cluster.ok(
+            &kubectl,
+            &["apply", "--server-side", "-f-", shown],
+            &deployment("tty: false, env: [], workingDir: '',"),
+        )
+    };
+    let first = apply();
+    // The times of managers have whole seconds.
+    let start = std::time::Instant::now();
+    cluster.wait("the next second", || start.elapsed().as_secs() > 0);
+    assert_eq!(apply(), first);
+    let replaced = cluster.ok(&kubectl, &["replace", "-f-", shown], &deployment(""));
+    assert!(replaced.starts_with("1,0,"), "{replaced}");
+}

@@ -23,11 +23,12 @@ use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::table::Table;
 
-/// Removes `null` members at any depth, because Go clients send them for absent fields. Those of custom resources may have
+/// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
 pub fn drop_absent(kind: &Kind, object: &mut Value) {
     if kind.strategy.custom().is_none() {
         drop_nulls(object);
+        kind.type_ref().omit_empty(object);
     }
 }
 
@@ -134,6 +135,12 @@ pub fn same(a: &Value, b: &Value) -> bool {
     let stripped = |object: &Value| {
         let mut object = object.clone();
         set_meta(&mut object, "resourceVersion", None);
+        // Applying a value that is then omitted or defaulted renews only the manager's time, which also orders the entries.
+        if let Some(Value::Array(entries)) = object.pointer_mut("/metadata/managedFields") {
+            entries.iter_mut().filter_map(Value::as_object_mut).for_each(|entry| drop(entry.remove("time")));
+            entries
+                .sort_by_cached_key(|entry| ["manager", "operation", "subresource"].map(|key| entry[key].to_string()));
+        }
         object
     };
     stripped(a) == stripped(b)

@@ -108,7 +108,7 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
     let mut errors = metadata::validate(kind, &new);
     errors.extend(added_finalizers(&new, old));
     if target != Target::Exact {
-        errors.extend(kind.strategy.validate_change(&new, old, target));
+        errors.extend(validate_change(kind, &new, old, target));
     }
     reject_invalid(kind, &new, &errors)?;
     if !matches!(target, Target::Status | Target::Approval)
@@ -124,6 +124,16 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
         return Ok(Update::Remove(new));
     }
     Ok(if same(&new, old) { Update::Unchanged } else { Update::Write(new) })
+}
+
+/// The stored object may have empty values, from admission or an older version. Omitting them is no change.
+fn validate_change(kind: &Kind, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
+    if kind.strategy.validate_change(new, old, target).is_empty() {
+        return Vec::new();
+    }
+    let mut both = [new.clone(), old.clone()];
+    both.iter_mut().for_each(|object| kind.type_ref().omit_empty(object));
+    kind.strategy.validate_change(&both[0], &both[1], target)
 }
 
 fn check_resource_version(kind: &Kind, old: &Value, new: &Value, target: Target) -> Result<(), ApiError> {
