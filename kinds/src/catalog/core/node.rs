@@ -36,7 +36,10 @@ pub struct Node;
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
         match (is_set(object, "/spec/podCIDR"), items(object, "/spec/podCIDRs").first().cloned()) {
-            (true, None) => object["spec"]["podCIDRs"] = json!([object["spec"]["podCIDR"]]),
+            // Clients that do not know the list only set the first block.
+            (true, first) if first.as_ref() != Some(&object["spec"]["podCIDR"]) => {
+                object["spec"]["podCIDRs"] = json!([object["spec"]["podCIDR"]])
+            }
             (false, Some(first)) => object["spec"]["podCIDR"] = first,
             _ => {}
         }
@@ -168,11 +171,7 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
 }
 
 fn pod_blocks(spec: &Value, errors: &mut Vec<FieldError>) {
-    let (first, mut blocks) = (text(spec, "/podCIDR"), checks::strings(spec, "/podCIDRs"));
-    // Clients that do not know the list only set the first block.
-    if !first.is_empty() && blocks.first() != Some(&first) {
-        blocks = vec![first];
-    }
+    let blocks = checks::strings(spec, "/podCIDRs");
     for (index, block) in blocks.iter().enumerate().filter(|(_, block)| !is_cidr(block)) {
         errors.push(FieldError::invalid(format!("spec.podCIDRs[{index}]"), &json!(block), CIDR_RULE));
     }

@@ -40,6 +40,12 @@ impl Strategy for Pod {
         }
         if let Some(status) = json_fields::object_mut(object, "status") {
             json_fields::set_default_zero(status, "phase", "Pending");
+            // Validation takes `podIP` where the two disagree.
+            if ["/podIP", "/podIPs"].iter().all(|field| json_fields::is_set(status, field))
+                && status["podIP"] != status["podIPs"][0]["ip"]
+            {
+                status["podIPs"] = json!([{"ip": status["podIP"]}]);
+            }
         }
     }
 

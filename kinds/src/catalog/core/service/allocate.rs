@@ -10,7 +10,7 @@ use kontiki_rules::network::Network;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-use super::{needs_cluster_ip, needs_node_port};
+use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer, is_set, items, text};
 use crate::catalog::{Context, Ranges, checks};
 
@@ -203,7 +203,7 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
         }
     }
     let (new_needs, old_needs) = (needs_node_port(new), needs_node_port(old));
-    if old_needs && !new_needs && new.get("externalTrafficPolicy") == old.get("externalTrafficPolicy") {
+    if is_external(old) && !is_external(new) && new.get("externalTrafficPolicy") == old.get("externalTrafficPolicy") {
         json_fields::remove(new, "externalTrafficPolicy");
     }
     let (is_balanced, was_balanced) = (text(new, "/type") == "LoadBalancer", text(old, "/type") == "LoadBalancer");

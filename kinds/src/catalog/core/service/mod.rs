@@ -50,7 +50,7 @@ impl Strategy for Service {
             let is_ipv6 = ["/clusterIP", "/clusterIPs/0"].iter().any(|address| text(spec, address).contains(':'));
             json_fields::set_default(spec, "ipFamilies", json!([if is_ipv6 { "IPv6" } else { "IPv4" }]));
         }
-        if needs_node_port(spec) {
+        if is_external(spec) {
             json_fields::set_default_zero(spec, "externalTrafficPolicy", "Cluster");
         }
         if text(spec, "/type") == "LoadBalancer" {
@@ -151,6 +151,11 @@ pub(super) fn needs_cluster_ip(spec: &Value) -> bool {
 /// Whether Services of this type have node ports.
 pub(super) fn needs_node_port(spec: &Value) -> bool {
     matches!(text(spec, "/type"), "NodePort" | "LoadBalancer")
+}
+
+/// Whether the Service takes traffic from outside the cluster.
+fn is_external(spec: &Value) -> bool {
+    needs_node_port(spec) || (spec["type"] == "ClusterIP" && is_set(spec, "/externalIPs"))
 }
 
 fn external_addresses(service: &Value) -> String {

@@ -7,7 +7,7 @@ use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use super::{needs_cluster_ip, needs_node_port};
+use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
 use crate::catalog::json_fields::{integer, is_set, items, text};
@@ -45,7 +45,7 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
             errors.push(FieldError::invalid(format!("spec.externalIPs[{index}]"), address, IP_RULE));
         }
     }
-    for (field, allowed) in [("externalTrafficPolicy", needs_node_port(spec)), ("internalTrafficPolicy", true)] {
+    for (field, allowed) in [("externalTrafficPolicy", is_external(spec)), ("internalTrafficPolicy", true)] {
         let value = &spec[field];
         if allowed {
             checks::optional_one_of(spec, field, &["Cluster", "Local"], "spec", &mut errors);
