@@ -105,7 +105,8 @@ impl HttpServer {
         let stream: Box<dyn Stream> = match &destination.place {
             Place::Url { host, port } => {
                 let connecting = tokio::net::TcpStream::connect((host.as_str(), *port));
-                Box::new(connecting.await.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?)
+                let connected = connecting.await.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+                Box::new(connected.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?)
             }
             Place::Service { namespace, name, port } => {
                 let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };

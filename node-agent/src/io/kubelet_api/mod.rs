@@ -132,6 +132,7 @@ impl KubeletApi {
 }
 
 async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router, reviewer: Arc<Reviewer>, gate: Arc<Gate>) {
+    let _ = stream.set_nodelay(true);
     let address = stream.peer_addr().ok().map(|peer| peer.ip());
     let Ok(Ok(stream)) = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
     let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));

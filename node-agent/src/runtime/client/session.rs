@@ -150,7 +150,7 @@ impl Runtime {
                 Err(error) => Err(error),
             };
             match connected {
-                Ok(stream) => return Ok(stream),
+                Ok(stream) => return stream.set_nodelay(true).map(|()| stream),
                 Err(error) => failures.push(error),
             }
         }
