@@ -134,7 +134,7 @@ impl Runtime {
         let mut warnings = driver.warnings();
         warnings.extend(cgroup::favour_dynamic_modification());
         let program = ShimProgram::prepare(config.shim_command.as_deref())
-            .map_err(RuntimeError::io("cannot copy the shim program"))?;
+            .map_err(RuntimeError::io("cannot open the shim program"))?;
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
         let network = NodeNetwork::new(&config.bridge, config.cni.is_some());
         Ok(Self {

@@ -5,7 +5,7 @@
 //! The copy is executed once, as the zygote that forks the shims.
 
 use std::fs::File;
-use std::io::{self, IoSlice, Read as _};
+use std::io::{self, IoSlice, Read as _, Seek as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
@@ -24,9 +24,10 @@ use tokio::io::unix::AsyncFd;
 /// The shim's executable and arguments.
 #[derive(Debug)]
 pub(super) struct ShimProgram {
-    copy: OwnedFd,
+    /// Open, so that it stays the same if the file is replaced.
+    file: File,
     arguments: Vec<String>,
-    /// Started with the first pod, and again if it has died.
+    /// Started with the first sandbox, and again if it has died.
     zygote: Mutex<Option<Zygote>>,
 }
 
@@ -37,14 +38,14 @@ struct Zygote {
 }
 
 impl ShimProgram {
-    /// Copies the configured program, or the running one. Blocking.
+    /// Opens the configured program, or the running one. Blocking.
     pub(super) fn prepare(command: Option<&[String]>) -> io::Result<Self> {
         let (program, arguments) = match command {
             Some([program, arguments @ ..]) => (program.as_str(), arguments.to_vec()),
             Some([]) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "the shim command is empty")),
             None => ("/proc/self/exe", vec!["shim".to_owned()]),
         };
-        Ok(Self { copy: sealed_copy(program)?, arguments, zygote: Mutex::default() })
+        Ok(Self { file: File::open(program)?, arguments, zygote: Mutex::default() })
     }
 
     /// Starts a shim that accepts agents on `listener`. Blocking.
@@ -60,7 +61,8 @@ impl ShimProgram {
 
     fn start_zygote(&self) -> io::Result<Zygote> {
         let (socket, other_end) = UnixStream::pair()?;
-        let mut command = Command::new(format!("/proc/self/fd/{}", self.copy.as_raw_fd()));
+        let copy = sealed_copy(&self.file)?;
+        let mut command = Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()));
         command.arg0("kontiki").args(&self.arguments).env_clear();
         Ok(Zygote { process: command.stdin(OwnedFd::from(other_end)).stdout(Stdio::null()).spawn()?, socket })
     }
@@ -119,7 +121,7 @@ impl ShimProcess {
     }
 }
 
-fn sealed_copy(program: &str) -> io::Result<OwnedFd> {
+fn sealed_copy(mut program: &File) -> io::Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     // Required where `vm.memfd_noexec` is set, unknown before Linux 6.3.
     let copy = match rustix::fs::memfd_create(c"kontiki-shim", flags | MemfdFlags::EXEC) {
@@ -127,8 +129,8 @@ fn sealed_copy(program: &str) -> io::Result<OwnedFd> {
         result => result?,
     };
     let mut file = File::from(copy);
-    let program = File::open(program)?;
-    io::copy(&mut (&program).take(loaded_size(&program).unwrap_or(u64::MAX)), &mut file)?;
+    program.rewind()?;
+    io::copy(&mut program.take(loaded_size(program).unwrap_or(u64::MAX)), &mut file)?;
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     rustix::fs::fcntl_add_seals(&file, seals)?;
     // `execve` fails with ETXTBSY while the file is open for writing.
