@@ -3,9 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
 /// The oldest and the newest of those on PATH, of the one that xtask has built, and of `kubectl.1.NN` beside them; all with `KONTIKI_EVERY_KUBECTL`.
 pub fn kubectls() -> Vec<PathBuf> {
+    static FOUND: LazyLock<Vec<PathBuf>> = LazyLock::new(find);
+    FOUND.clone()
+}
+
+fn find() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap();
     let mut by_version = BTreeMap::new();
     let built = std::env::var_os("KONTIKI_CLIENTS").map(PathBuf::from);

@@ -70,6 +70,19 @@ pub fn cargo(subcommand: &str) -> Command {
     command
 }
 
+/// The same command in the workspace, with only the CPU time that no other process wants.
+pub fn in_background(command: &Command) -> Command {
+    let mut idle = Command::new("chrt");
+    idle.args(["--idle", "0"]).arg(command.get_program()).args(command.get_args()).current_dir(workspace());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => idle.env(name, value),
+            None => idle.env_remove(name),
+        };
+    }
+    idle
+}
+
 /// The root of the repository. Clones may share a target directory, so this can differ from where xtask was compiled.
 pub fn workspace() -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());

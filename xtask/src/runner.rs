@@ -35,7 +35,14 @@ struct Job<'a> {
 /// Builds all tests, and runs those whose title is wanted: `PROGRAM module::test`.
 pub fn run(is_wanted: impl Fn(&str) -> bool, variables: &Variables) -> Result<(), Failure> {
     step("building the tests");
-    let mut programs = programs::build()?;
+    run_built(programs::build()?, is_wanted, variables)
+}
+
+pub fn run_built(
+    mut programs: Vec<Program>,
+    is_wanted: impl Fn(&str) -> bool,
+    variables: &Variables,
+) -> Result<(), Failure> {
     // The many short jobs fill the gaps at the end.
     programs.sort_by_key(|program| program.name == END_TO_END);
     let (mut together, mut alone) = (Vec::new(), Vec::new());
@@ -85,6 +92,8 @@ impl Job<'_> {
         let mut command = isolated(&self.program.path);
         command.arg("--exact").args(&self.tests).current_dir(&folder).stdin(Stdio::null());
         command.env("CARGO_MANIFEST_DIR", &folder).env("PATH", path_with_tools()).envs(variables.iter().cloned());
+        // kubectl and Helm run thousands of times, and are done before their garbage matters.
+        command.env("GOGC", "800");
         // If a test hangs, this shows which.
         eprintln!("    start          {title}");
         let start = Instant::now();
