@@ -20,6 +20,7 @@ use kontiki_store::config::notice::Notice;
 use kontiki_store::config::values::Values;
 use kontiki_store::config::{self, StoreConfig, StoreSettings};
 use kontiki_store::edge::{self, EdgeConfig};
+use kontiki_store::limits::EMBEDDED_CACHE_BYTES;
 use kontiki_store::member::Member;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -218,7 +219,7 @@ async fn start_store(
         .name("store".into())
         .spawn(move || {
             let run = async {
-                match store::Running::start(&settings).await {
+                match store::Running::start(&settings, EMBEDDED_CACHE_BYTES).await {
                     Ok(running) => {
                         // Cannot fail: the receiver waits below.
                         let _ = started.send(Ok(running.member.clone()));

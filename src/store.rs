@@ -19,6 +19,7 @@ use kontiki_store::config::notice::{Level, Notice};
 use kontiki_store::config::values::Values;
 use kontiki_store::config::{self, ConfigError, StoreSettings, command_line, help};
 use kontiki_store::edge::ETCD_VERSION;
+use kontiki_store::limits::CACHE_BYTES;
 
 pub use flags::Flags;
 pub use running::Running;
@@ -83,7 +84,7 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
 fn run(settings: &StoreSettings) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let running = Running::start(settings).await?;
+        let running = Running::start(settings, CACHE_BYTES).await?;
         running.until(shutdown).await;
         Ok(())
     })

@@ -28,8 +28,9 @@ pub struct Running {
 }
 
 impl Running {
-    pub async fn start(settings: &StoreSettings) -> Result<Self> {
-        let config = StoreConfig::new(settings)?;
+    pub async fn start(settings: &StoreSettings, cache_bytes: usize) -> Result<Self> {
+        let mut config = StoreConfig::new(settings)?;
+        config.member.tuning.cache_bytes = cache_bytes;
         let initialised = data_dir::prepare(&settings.data_dir, settings.wal_dir.as_deref())?;
         let fields = serde_json::Value::Object(dump::fields(settings, &config.member, initialised));
         tracing::info!(json = fields.to_string(), "starting an etcd server");

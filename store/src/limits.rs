@@ -269,3 +269,8 @@ pub const FETCH_IDLE: Duration = Duration::from_secs(120);
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(1);
 /// Longest wait of a defragmentation for the running compaction.
 pub const DEFRAGMENT_WAIT: Duration = Duration::from_secs(30);
+
+/// Recent values in memory, and as much again of recent events. Older ones are read from disk.
+pub const CACHE_BYTES: usize = 16 << 20;
+/// The same beside a control plane, whose watch cache has the objects already.
+pub const EMBEDDED_CACHE_BYTES: usize = 4 << 20;

@@ -101,7 +101,7 @@ impl Default for Timing {
     }
 }
 
-/// Settings of the log and of elections.
+/// Settings of the log, of elections and of caches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tuning {
     /// The log's directory, if it is outside the data directory.
@@ -112,6 +112,8 @@ pub struct Tuning {
     pub flush_entries: u64,
     /// Entries kept in the log after a flush.
     pub keep_entries: u64,
+    /// For recent values, and again for recent events. Older ones are read from disk.
+    pub cache_bytes: usize,
 }
 
 impl Default for Tuning {
@@ -121,6 +123,7 @@ impl Default for Tuning {
             pre_vote: true,
             flush_entries: limits::FLUSH_ENTRIES,
             keep_entries: limits::LOG_KEEP_ENTRIES,
+            cache_bytes: limits::CACHE_BYTES,
         }
     }
 }

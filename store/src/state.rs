@@ -87,8 +87,8 @@ impl Default for StateOptions {
         Self {
             block_cache_bytes: 8 << 20,
             write_buffer_bytes: 8 << 20,
-            value_cache_bytes: 16 << 20,
-            watch_ring_bytes: 16 << 20,
+            value_cache_bytes: limits::CACHE_BYTES,
+            watch_ring_bytes: limits::CACHE_BYTES,
             watch_replay_keys: limits::WATCH_REPLAY_KEYS,
             background_compaction: true,
             compaction_pace: CompactionPace::default(),

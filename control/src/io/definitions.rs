@@ -155,7 +155,7 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
     };
     edit(api, name, begin).await?;
     for object in objects {
-        let namespace = kind.namespaced.then_some(object.namespace.as_str());
+        let namespace = kind.namespaced.then_some(&*object.namespace);
         let key = ObjectKey { kind: &kind, namespace, name: &object.name };
         match api.delete(key, &DeleteOptions::default(), &system()).await {
             Err(error) if error.code != 404 => return Err(error),

@@ -123,6 +123,8 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
     let state_options = StateOptions {
         metrics: metrics.state.clone(),
         compaction_pace: config.maintenance.compaction_pace,
+        value_cache_bytes: config.tuning.cache_bytes,
+        watch_ring_bytes: config.tuning.cache_bytes,
         ..StateOptions::default()
     };
     let wal_metrics = metrics.wal.clone();

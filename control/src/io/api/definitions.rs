@@ -60,7 +60,7 @@ impl Api {
                 has_changed |= registry.insert(&entry.name, entry.revision, &entry.json);
             }
         }
-        let names: BTreeSet<&str> = definitions.iter().map(|entry| entry.name.as_str()).collect();
+        let names: BTreeSet<&str> = definitions.iter().map(|entry| &*entry.name).collect();
         has_changed |= registry.retain(|name| names.contains(name));
         self.serve(&registry, has_changed);
     }

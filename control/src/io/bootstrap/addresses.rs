@@ -65,7 +65,7 @@ async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError
     cache.wait_ready().await?;
     let is_ours = |namespace: &str, label: Option<&str>| namespace == "default" && label == Some(US);
     let slices = cache.all().into_iter().filter(|slice| is_ours(&slice.namespace, slice.label(MANAGED_BY)));
-    for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != slice.name)) {
+    for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name)) {
         let key = ObjectKey { kind, namespace: Some("default"), name: &slice.name };
         match api.delete(key, &DeleteOptions::default(), &WriteOptions::of(system())).await {
             // Another server was faster.

@@ -105,7 +105,7 @@ impl HttpServer {
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self.inner.api.list(kind, namespace, &list_options).await?;
         for entry in &list.items {
-            let namespace = kind.namespaced.then_some(entry.namespace.as_str());
+            let namespace = kind.namespaced.then_some(&*entry.namespace);
             let key = ObjectKey { kind, namespace, name: &entry.name };
             match self.inner.api.delete(key, &options, &write).await {
                 Err(error) if error.code != 404 => return Err(error),

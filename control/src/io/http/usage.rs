@@ -33,7 +33,7 @@ impl HttpServer {
         let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
         let wanted = cache.snapshot(&filter, "", 0).items.into_iter();
         let wanted: Vec<Value> =
-            wanted.filter(|entry| name.is_none_or(|name| entry.name == name)).map(|entry| entry.object()).collect();
+            wanted.filter(|entry| name.is_none_or(|name| &*entry.name == name)).map(|entry| entry.object()).collect();
         let found = self.measure(kind, &wanted).await;
         let Some(name) = name else {
             let items = found.iter().map(|object| Arc::new(Entry::new(kind, object, 0))).collect();

@@ -12,11 +12,11 @@ use crate::io::etcd::Stored;
 /// An encoded object, and the values that selectors match.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub namespace: String,
-    pub name: String,
+    pub namespace: Box<str>,
+    pub name: Box<str>,
     pub revision: i64,
-    labels: Vec<(String, String)>,
-    fields: Vec<(Cow<'static, str>, String)>,
+    labels: Box<[(String, String)]>,
+    fields: Box<[(Cow<'static, str>, String)]>,
     /// The full object, including `resourceVersion`.
     pub json: Bytes,
 }
@@ -39,11 +39,11 @@ impl Entry {
     pub fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
         let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
         Self {
-            namespace: meta(object, "namespace").to_owned(),
-            name: meta(object, "name").to_owned(),
+            namespace: meta(object, "namespace").into(),
+            name: meta(object, "name").into(),
             revision,
             labels: labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect(),
-            fields: kind.strategy.selectable_fields(object),
+            fields: kind.strategy.selectable_fields(object).into(),
             // A copy, because the buffer is up to twice as large as its content.
             json: Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize")),
         }

@@ -70,7 +70,7 @@ impl WatchCache {
                 let key = String::from_utf8_lossy(&stored.key).into_owned();
                 start = format!("{key}\0");
                 if let Some(entry) = entry {
-                    items.insert(key[prefix.len()..].to_owned(), Arc::new(entry));
+                    items.insert(key[prefix.len()..].into(), Arc::new(entry));
                 }
             }
             if page.remaining == 0 {

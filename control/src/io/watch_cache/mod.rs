@@ -63,7 +63,7 @@ impl std::fmt::Debug for WatchCache {
 #[derive(Default)]
 struct State {
     /// By key relative to the resource's prefix: `namespace/name` or `name`.
-    items: BTreeMap<String, Arc<Entry>>,
+    items: BTreeMap<Box<str>, Arc<Entry>>,
     history: VecDeque<Arc<Change>>,
     history_bytes: usize,
     /// Position of `history[0]` in the sequence of all changes.
@@ -99,7 +99,7 @@ impl Filter<'_> {
 
     #[must_use]
     pub fn accepts(&self, entry: &Entry) -> bool {
-        self.namespace.is_none_or(|n| n == entry.namespace)
+        self.namespace.is_none_or(|n| n == &*entry.namespace)
             && (self.labels.is_empty() || self.labels.matches(|key| entry.label(key)))
             && (self.fields.is_empty() || self.fields.matches(|field| entry.field(field)))
     }
@@ -214,7 +214,7 @@ impl WatchCache {
         if let Some(name) = filter.fields.pinned("metadata.name")
             && (filter.namespace.is_some() || !self.kind.namespaced)
         {
-            let found = state.items.get(&format!("{scope}{name}")).filter(|e| filter.accepts(e)).cloned();
+            let found = state.items.get(format!("{scope}{name}").as_str()).filter(|e| filter.accepts(e)).cloned();
             return Snapshot { revision, items: found.into_iter().collect(), truncated: None };
         }
         let mut items = Vec::new();
@@ -229,10 +229,10 @@ impl WatchCache {
             }
             if limit > 0 && items.len() == limit {
                 let rest = 1 + range.count();
-                return Snapshot { revision, items, truncated: last.map(|key: &String| (key.clone(), rest)) };
+                return Snapshot { revision, items, truncated: last.map(|key: &str| (key.to_owned(), rest)) };
             }
             items.push(entry.clone());
-            last = Some(key);
+            last = Some(&**key);
         }
         Snapshot { revision, items, truncated: None }
     }
@@ -254,8 +254,8 @@ impl WatchCache {
         for (key, mut change) in changes {
             // Prefer the shared cached entry to the store's separate copy.
             let before = match &change.current {
-                Some(entry) => state.items.insert(key, entry.clone()),
-                None => state.items.remove(&key),
+                Some(entry) => state.items.insert(key.into(), entry.clone()),
+                None => state.items.remove(key.as_str()),
             };
             if before.is_some() {
                 change.previous = before;
@@ -281,7 +281,7 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(&self, items: BTreeMap<String, Arc<Entry>>, revision: i64) {
+    fn replace(&self, items: BTreeMap<Box<str>, Arc<Entry>>, revision: i64) {
         let mut state = self.state.write();
         state.items = items;
         state.first_position += state.history.len() as u64;
