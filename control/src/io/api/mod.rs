@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -269,6 +270,22 @@ impl Api {
         Ok(self.read(key).await?.0)
     }
 
+    /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
+    pub async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
+        let (kind, stored) = (key.kind, self.stored(key).await?);
+        let cache = self
+            .inner
+            .caches
+            .read()
+            .get(&(kind.storage_prefix.clone(), kind.api_version()))
+            .map(|open| open.cache.clone());
+        let entry = cache.filter(|cache| is_same(cache.kind(), kind)).and_then(|cache| cache.get(&key.cache_key()));
+        match entry.filter(|entry| entry.revision == stored.mod_revision) {
+            Some(entry) => Ok(entry.json.clone()),
+            None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?).expect("JSON values serialize").into()),
+        }
+    }
+
     /// Reads an object and its revision from the store.
     async fn read(&self, key: ObjectKey<'_>) -> Result<(Value, i64), ApiError> {
         let (object, stored) = self.read_stored(key).await?;
@@ -277,11 +294,17 @@ impl Api {
 
     /// Reads an object as it is served and as it is stored.
     async fn read_stored(&self, key: ObjectKey<'_>) -> Result<(Value, Stored), ApiError> {
-        let (stored, _) = self.inner.storage.get(key.storage_key()).await?;
-        let stored = stored.ok_or_else(|| key.not_found())?;
-        let object = self.inner.converter.decode(key.kind, &stored).await?;
-        let object = object.ok_or_else(|| ApiError::internal(format!("{} is not JSON", key.storage_key())))?;
-        Ok((object, stored))
+        let stored = self.stored(key).await?;
+        Ok((self.decode(key, &stored).await?, stored))
+    }
+
+    async fn stored(&self, key: ObjectKey<'_>) -> Result<Stored, ApiError> {
+        self.inner.storage.get(key.storage_key()).await?.0.ok_or_else(|| key.not_found())
+    }
+
+    async fn decode(&self, key: ObjectKey<'_>, stored: &Stored) -> Result<Value, ApiError> {
+        let object = self.inner.converter.decode(key.kind, stored).await?;
+        object.ok_or_else(|| ApiError::internal(format!("{} is not JSON", key.storage_key())))
     }
 
     /// Checks that a new object's namespace is active, and returns the precondition that it stays so.

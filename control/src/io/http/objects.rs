@@ -121,6 +121,9 @@ impl HttpServer {
             "get" => {
                 let format = response_format(&call)?;
                 let cached = call.query.param("resourceVersion") == Some("0");
+                if !cached && matches!(format, negotiate::Format::Json) {
+                    return Ok(respond::bytes(StatusCode::OK, respond::JSON, self.inner.api.get_encoded(key).await?));
+                }
                 let object = self.inner.api.get(key, cached).await?;
                 Ok(respond::object(StatusCode::OK, key.kind, &object, format))
             }

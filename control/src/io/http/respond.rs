@@ -15,7 +15,7 @@ use crate::io::api::List;
 use crate::io::clock;
 use crate::limits;
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// A response with a raw body.
 #[must_use]

@@ -144,11 +144,11 @@ impl HttpServer {
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut request = body::plain(&call.headers, &body::read(body).await?)?;
         self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
-        let account = self.inner.api.get(key, false).await?;
         let namespace = key.namespace.unwrap_or_default();
-        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
         let reference = &request["spec"]["boundObjectRef"];
-        let bound = self.bound_object(namespace, reference).await?;
+        let (account, bound) = tokio::join!(self.inner.api.get(key, false), self.bound_object(namespace, reference));
+        let (account, bound) = (account?, bound?);
+        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
         let audiences = bound.as_ref().map(|pod| self.driver_audiences(pod)).unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
