@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kontiki_api::mvccpb;
@@ -20,10 +21,20 @@ enum Next {
     Relist,
 }
 
+/// Ends the cache's watchers on drop.
+struct EndGuard<'a>(&'a WatchCache);
+
+impl Drop for EndGuard<'_> {
+    fn drop(&mut self) {
+        self.0.has_ended.store(true, Ordering::SeqCst);
+        self.0.reached.send_modify(|_| {});
+    }
+}
+
 impl WatchCache {
     /// Runs until `shutdown`.
     pub async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
-        let _ended = self.ended.clone().drop_guard();
+        let _ended = EndGuard(&self);
         let mut pause = Duration::from_millis(5);
         let mut next = Next::Relist;
         while !shutdown.is_cancelled() {

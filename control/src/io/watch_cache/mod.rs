@@ -12,11 +12,11 @@ mod watcher;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
 
 pub use entry::{Entry, complete, encode, parse};
 pub use watcher::{WatchEvent, Watcher};
@@ -50,8 +50,8 @@ pub struct WatchCache {
     obstacle: watch::Sender<Option<StoreFailure>>,
     /// Notified when a reader waits for a revision: the feed then requests a progress notification.
     progress_wanted: Notify,
-    /// Cancelled when the feed stops for good.
-    ended: CancellationToken,
+    /// Set when the feed stops for good. Watchers are then woken through `reached`.
+    has_ended: AtomicBool,
 }
 
 impl std::fmt::Debug for WatchCache {
@@ -118,7 +118,7 @@ impl WatchCache {
             reached,
             obstacle,
             progress_wanted: Notify::new(),
-            ended: CancellationToken::new(),
+            has_ended: AtomicBool::new(false),
         }
     }
 

@@ -1,6 +1,7 @@
 //! A watcher: a cursor into a cache's history.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
@@ -94,10 +95,10 @@ impl Watcher {
             if !events.is_empty() {
                 return Ok(events);
             }
-            tokio::select! {
-                _ = self.reached.changed() => {}
-                () = self.cache.ended.cancelled() => return Err(ApiError::unavailable("the watch cache has stopped", 1)),
+            if self.cache.has_ended.load(Ordering::SeqCst) {
+                return Err(ApiError::unavailable("the watch cache has stopped", 1));
             }
+            self.reached.changed().await.expect("the cache has the sender");
         }
     }
 
