@@ -4,7 +4,7 @@
 //! file system a container can write to is mounted `nodev`. `mknod` itself is allowed, as in runc, because package
 //! installers use it.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -58,7 +58,8 @@ impl DeviceRules {
             Self::Controller(root) => {
                 let directory = root.join(path);
                 std::fs::write(directory.join("devices.deny"), "a")?;
-                rules().try_for_each(|rule| std::fs::write(directory.join("devices.allow"), rule))
+                let mut allow = std::fs::File::create(directory.join("devices.allow"))?;
+                rules().try_for_each(|rule| allow.write_all(rule.as_bytes()))
             }
             Self::Program { unified, program } => {
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
