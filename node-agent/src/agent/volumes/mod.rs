@@ -1,0 +1,124 @@
+//! Prepares a pod's volumes, and refreshes them while it runs.
+
+mod image;
+mod persistent;
+mod projected;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
+
+use super::api_backoff::retry;
+use super::blocking;
+use super::context::Context;
+use crate::io::files::Files;
+use crate::io::volumes;
+use crate::pod::volume::{self, Place};
+pub use persistent::has_local;
+use persistent::linked;
+
+/// The directory of links to persistent and CSI volumes.
+const CLAIMS: &str = "kontiki~claim";
+/// The directory of files that list the layers of image volumes.
+const IMAGES: &str = "kontiki~image";
+
+/// Issued tokens with their renewal time, by volume and path.
+pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
+
+/// Prepares all volumes of the pod. The error is the message of the `FailedMount` Event.
+pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) -> Result<(), String> {
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        let message = |error: String| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
+        prepare_volume(&context, &pod, volume, &tokens).await.map_err(message)?;
+    }
+    Ok(())
+}
+
+/// Updates the volumes whose API objects have changed.
+pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) {
+    let republished = context.csi.republished(&pod);
+    let is_republished = |volume: &Volume| {
+        let place = place(&context.files, &pod, &volume.name);
+        matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
+    };
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    for volume in volumes.filter(|volume| volume::is_refreshed(volume) || is_republished(volume)) {
+        if let Err(error) = prepare_volume(&context, &pod, volume, &tokens).await {
+            tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
+        }
+    }
+}
+
+/// Waits until the drivers have unmounted the pod's CSI volumes.
+pub async fn unmount(context: &Context, uid: &str) {
+    retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
+}
+
+/// Locates a volume of the pod on the node.
+pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == name)?;
+    if let Some(source) = &volume.empty_dir {
+        return Some(match source.medium.as_deref() {
+            Some("Memory") => Place::Memory(name.to_owned()),
+            _ => Place::Path(files.volume_dir(uid, "kubernetes.io~empty-dir", name)),
+        });
+    }
+    if let Some(source) = &volume.host_path {
+        return Some(Place::Path(source.path.clone().into()));
+    }
+    if let Some(is_read_only) = linked(pod, volume) {
+        let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
+        return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
+    }
+    if volume.image.is_some() {
+        let layers = std::fs::read(files.volume_dir(uid, IMAGES, name)).ok()?;
+        return serde_json::from_slice(&layers).ok().map(Place::Image);
+    }
+    let is_secret = volume.secret.is_some() || volume.projected.is_some();
+    if is_secret {
+        return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
+    }
+    let plugin = if volume.config_map.is_some() { "kubernetes.io~configmap" } else { "kubernetes.io~downward-api" };
+    volume::is_refreshed(volume).then(|| Place::ReadOnly(files.volume_dir(uid, plugin, name)))
+}
+
+async fn prepare_volume(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    volume: &Volume,
+    tokens: &Tokens,
+) -> Result<(), String> {
+    // Boxed, so that the common volumes do not pay for these large futures.
+    if let Some(is_read_only) = linked(pod, volume) {
+        return Box::pin(persistent::prepare(context, pod, volume, is_read_only)).await;
+    }
+    if let Some(source) = &volume.image {
+        return Box::pin(image::prepare(context, pod, &volume.name, source)).await;
+    }
+    let group = fs_group(pod);
+    let place = place(&context.files, pod, &volume.name)
+        .ok_or_else(|| volume::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+    let (Place::Path(path) | Place::ReadOnly(path)) = place else { return Ok(()) };
+    if volume.empty_dir.is_some() {
+        return blocking(move || volumes::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))).await;
+    }
+    if let Some(source) = &volume.host_path {
+        let type_ = source.type_.clone().unwrap_or_default();
+        return blocking(move || volumes::prepare_host_path(&path, &type_).map_err(|error| error.to_string())).await;
+    }
+    projected::prepare(context, pod, volume, path, tokens).await
+}
+
+fn fs_group(pod: &Pod) -> Option<u32> {
+    let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
+    group.and_then(|group| u32::try_from(group).ok())
+}
+
+fn with_path(path: &Path, error: &std::io::Error) -> String {
+    format!("{}: {error}", path.display())
+}
