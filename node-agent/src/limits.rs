@@ -247,3 +247,5 @@ pub const REVIEWS_AT_ONCE: usize = 2;
 pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer token is refused without a review.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// Volumes of one pod that are prepared side by side. More wait their turn.
+pub const VOLUMES_AT_ONCE: usize = 8;

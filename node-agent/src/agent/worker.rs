@@ -23,7 +23,7 @@ use super::image_pull::{ensure_image, image_ref};
 use super::probes::Probes;
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
-use super::volumes::{self, Tokens};
+use super::volumes;
 use super::{blocking, sandbox};
 use crate::eviction::Eviction;
 use crate::image::Image;
@@ -77,7 +77,7 @@ pub struct Worker {
     images: HashMap<usize, Image>,
     status_sync: StatusSync,
     published_status: watch::Sender<PodStatus>,
-    tokens: Tokens,
+    volume_states: volumes::States,
     refresh_at: Timestamp,
     /// Volumes are not removed meanwhile, or the refresh would bring them back.
     is_refreshing: bool,
@@ -96,7 +96,7 @@ impl Worker {
             status_sync: StatusSync::for_new_pod(now),
             in_flight: FuturesUnordered::new(),
             images: HashMap::new(),
-            tokens: Tokens::default(),
+            volume_states: volumes::states(&machine.pod),
             refresh_at: after(now, SignedDuration::from_secs(VOLUME_REFRESH_S)),
             is_refreshing: false,
             deferred: Vec::new(),
@@ -297,9 +297,9 @@ impl Worker {
         let work: BoxFuture<'static, Done> = match step {
             Step::RecordEvent(_) => return,
             Step::PrepareVolumes => {
-                let tokens = self.tokens.clone();
+                let states = self.volume_states.clone();
                 input(async move {
-                    match volumes::prepare(context, pod, tokens).await {
+                    match volumes::prepare(context, pod, states).await {
                         Ok(()) => Input::VolumesReady,
                         Err(message) => Input::VolumesFailed { message },
                     }
@@ -425,7 +425,7 @@ impl Worker {
         }
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
         self.is_refreshing = true;
-        let refreshing = volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.tokens.clone());
+        let refreshing = volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.volume_states.clone());
         self.in_flight.push(Box::pin(async move {
             refreshing.await;
             Done::Refreshed

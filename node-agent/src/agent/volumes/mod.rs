@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use super::blocking;
 use super::context::Context;
 use crate::io::files::Files;
 use crate::io::volumes;
+use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::volume::{self, Place};
 pub use persistent::has_local;
 use persistent::linked;
@@ -26,28 +28,62 @@ const CLAIMS: &str = "kontiki~claim";
 /// The directory of files that list the layers of image volumes.
 const IMAGES: &str = "kontiki~image";
 
-/// Issued tokens with their renewal time, by volume and path.
-pub type Tokens = Arc<Mutex<BTreeMap<(String, String), (String, Timestamp)>>>;
+/// The states of a pod's volumes, in the order of its spec, which never changes.
+pub type States = Arc<[Mutex<State>]>;
 
-/// Prepares all volumes of the pod. The error is the message of the `FailedMount` Event.
-pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) -> Result<(), String> {
-    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
-        let message = |error: String| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
-        prepare_volume(&context, &pod, volume, &tokens).await.map_err(message)?;
+#[derive(Debug, Default)]
+pub struct State {
+    is_ready: bool,
+    /// Issued tokens with their renewal time, by path.
+    tokens: BTreeMap<String, (String, Timestamp)>,
+}
+
+pub fn states(pod: &Pod) -> States {
+    volumes_of(pod).iter().map(|_| Mutex::default()).collect()
+}
+
+/// Prepares the volumes that are not ready yet, several at a time. The error is the message of the `FailedMount` Event.
+pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, states: States) -> Result<(), String> {
+    for (volumes, states) in volumes_of(&pod).chunks(VOLUMES_AT_ONCE).zip(states.chunks(VOLUMES_AT_ONCE)) {
+        let each = volumes.iter().zip(states).map(|(volume, state)| make_ready(&context, &pod, volume, state));
+        let failures = Vec::from_iter(join_all(each).await.into_iter().filter_map(Result::err));
+        if !failures.is_empty() {
+            return Err(failures.join("; "));
+        }
     }
     Ok(())
 }
 
+async fn make_ready(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    volume: &Volume,
+    state: &Mutex<State>,
+) -> Result<(), String> {
+    // Tokens and objects age while the pod waits for another volume.
+    if state.lock().is_ready && !volume::is_refreshed(volume) {
+        return Ok(());
+    }
+    let message = |error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
+    prepare_volume(context, pod, volume, state).await.map_err(message)?;
+    state.lock().is_ready = true;
+    Ok(())
+}
+
+fn volumes_of(pod: &Pod) -> &[Volume] {
+    pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
+}
+
 /// Updates the volumes whose API objects have changed.
-pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, tokens: Tokens) {
+pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
     let republished = context.csi.republished(&pod);
     let is_republished = |volume: &Volume| {
         let place = place(&context.files, &pod, &volume.name);
         matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
     };
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    for volume in volumes.filter(|volume| volume::is_refreshed(volume) || is_republished(volume)) {
-        if let Err(error) = prepare_volume(&context, &pod, volume, &tokens).await {
+    let volumes = volumes_of(&pod).iter().zip(&*states);
+    for (volume, state) in volumes.filter(|(volume, _)| volume::is_refreshed(volume) || is_republished(volume)) {
+        if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
             tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
         }
     }
@@ -91,7 +127,7 @@ async fn prepare_volume(
     context: &Arc<Context>,
     pod: &Arc<Pod>,
     volume: &Volume,
-    tokens: &Tokens,
+    state: &Mutex<State>,
 ) -> Result<(), String> {
     // Boxed, so that the common volumes do not pay for these large futures.
     if let Some(is_read_only) = linked(pod, volume) {
@@ -111,7 +147,7 @@ async fn prepare_volume(
         let type_ = source.type_.clone().unwrap_or_default();
         return blocking(move || volumes::prepare_host_path(&path, &type_).map_err(|error| error.to_string())).await;
     }
-    projected::prepare(context, pod, volume, path, tokens).await
+    projected::prepare(context, pod, volume, path, state).await
 }
 
 fn fs_group(pod: &Pod) -> Option<u32> {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 
-use super::{Tokens, fs_group, with_path};
+use super::{State, fs_group, with_path};
 use crate::agent::blocking;
 use crate::agent::context::Context;
 use crate::io::volumes;
@@ -19,12 +20,12 @@ pub(super) async fn prepare(
     pod: &Pod,
     volume: &Volume,
     path: PathBuf,
-    tokens: &Tokens,
+    state: &Mutex<State>,
 ) -> Result<(), String> {
     let group = fs_group(pod);
     let references = volume::references(volume);
     let (objects, tokens) =
-        tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, tokens))?;
+        tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, state))?;
     let facts = context.facts(&[]);
     let inputs = volume::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
     let contents = volume::contents(volume, &inputs).map_err(|error| error.to_string())?;
@@ -40,14 +41,14 @@ async fn current_tokens(
     context: &Arc<Context>,
     pod: &Pod,
     volume: &Volume,
-    issued: &Tokens,
+    state: &Mutex<State>,
 ) -> Result<BTreeMap<String, String>, String> {
     let mut out = BTreeMap::new();
     let projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
     for source in projections.filter_map(|source| source.service_account_token.as_ref()) {
         let now = Timestamp::now();
-        let key = (volume.name.clone(), source.path.clone());
-        let current = issued.lock().get(&key).filter(|(_, due)| *due > now).map(|(token, _)| token.clone());
+        let current =
+            state.lock().tokens.get(&source.path).filter(|(_, due)| *due > now).map(|(token, _)| token.clone());
         let token = match current {
             Some(token) => token,
             None => {
@@ -58,7 +59,7 @@ async fn current_tokens(
                 let life_s = expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
                 let due =
                     crate::pod::backoff::after(now, SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)));
-                issued.lock().insert(key, (token.clone(), due));
+                state.lock().tokens.insert(source.path.clone(), (token.clone(), due));
                 token
             }
         };
