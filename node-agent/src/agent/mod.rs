@@ -151,7 +151,7 @@ impl Agent {
     async fn serve(self, restored: HashMap<String, Restored>, shutdown: CancellationToken) -> Result<(), AgentError> {
         let config = &self.config;
         let events = self.runtime.events();
-        let allocatable = node::allocatable(config);
+        let (recorder, recording) = recorder::recorder(self.client.clone(), config.node_name.clone());
         let pod_table = Arc::new(PodTable::default());
         let files = config.files();
         let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
@@ -165,12 +165,11 @@ impl Agent {
             self.client.clone(),
             config.clone(),
             self.images.clone(),
-            allocatable,
+            recorder.clone(),
             server.port(),
             network.subscribe(),
             pressures_now,
         ));
-        let (recorder, recording) = recorder::recorder(self.client.clone(), config.node_name.clone());
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
         let evictor = Evictor {
             config: config.clone(),

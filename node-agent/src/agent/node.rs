@@ -32,8 +32,10 @@ use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
+use crate::io::recorder::Recorder;
 use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
 use crate::pod::admission::{forbidden_sysctl, other_node};
+use crate::pod::machine::Note;
 use crate::pod::resources::Allocatable;
 use crate::pod_network::routes::Mode;
 use crate::pod_network::{LINK, WIREGUARD_KEY};
@@ -72,6 +74,7 @@ pub struct NodeReporter {
     client: Client,
     config: Arc<AgentConfig>,
     images: Arc<dyn Images>,
+    recorder: Recorder,
     allocatable: Allocatable,
     /// Port of the kubelet's API.
     port: u16,
@@ -87,15 +90,17 @@ impl NodeReporter {
         client: Client,
         config: Arc<AgentConfig>,
         images: Arc<dyn Images>,
-        allocatable: Allocatable,
+        recorder: Recorder,
         port: u16,
         network: watch::Receiver<Outcome>,
         pressures: watch::Receiver<Vec<Pressure>>,
     ) -> Self {
+        let allocatable = allocatable(&config);
         Self {
             client,
             config,
             images,
+            recorder,
             allocatable,
             port,
             network,
@@ -173,7 +178,10 @@ impl NodeReporter {
         let name = &self.config.node_name;
         let existing = nodes.get(name).await?;
         let status = self.status(existing.status.as_ref(), Timestamp::now()).await;
-        nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status}))).await
+        let reported =
+            nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status}))).await?;
+        changes(&existing, &reported).for_each(|note| self.recorder.record_node(name, note));
+        Ok(reported)
     }
 
     /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
@@ -182,8 +190,8 @@ impl NodeReporter {
         let mut network = self.network.clone();
         let mut pressures = self.pressures.clone();
         let nodes = Api::<Node>::all(self.client.clone());
-        let changes = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
-        let mut taken_for_dead = pin!(changes.filter(|node| {
+        let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
+        let mut taken_for_dead = pin!(updates.filter(|node| {
             if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
                 self.seen.lock().metadata =
                     ObjectMeta { name: name.clone(), labels: labels.clone(), ..ObjectMeta::default() };
@@ -255,6 +263,20 @@ impl NodeReporter {
             ..NodeStatus::default()
         }
     }
+}
+
+/// The Events that a new status causes.
+fn changes(old: &Node, new: &Node) -> impl Iterator<Item = Note> {
+    let name = new.metadata.name.as_deref().unwrap_or_default();
+    let note = |is_warning, reason, message| Note { is_warning, reason, message, field_path: None };
+    let boot =
+        |node: &Node| Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone()).filter(|id| !id.is_empty());
+    let rebooted = boot(old).zip(boot(new)).filter(|(old, new)| old != new);
+    let rebooted =
+        rebooted.map(|(_, id)| note(true, "Rebooted", format!("Node {name} has been rebooted, boot id: {id}")));
+    let ready = (is_ready(new) && !is_ready(old))
+        .then(|| note(false, "NodeReady", format!("Node {name} status is now: NodeReady")));
+    rebooted.into_iter().chain(ready)
 }
 
 fn is_ready(node: &Node) -> bool {

@@ -21,6 +21,7 @@ fn a_node_is_configured_and_monitored_like_a_kubelet() {
     a_pod_runs_with_warnings(&node);
     rbac_decides_who_reads_metrics(&node);
     a_deleted_pod_serves_until_its_probe_fails(&node);
+    a_reboot_is_reported(&node);
 }
 
 fn unsuitable_pods_are_rejected(node: &Machine) {
@@ -91,4 +92,11 @@ fn a_deleted_pod_serves_until_its_probe_fails(node: &Machine) {
     await_eq(state, "false,true");
     node.kubectl("exec web -- touch /dev/shm/closed");
     await_eq(state, "false,false");
+}
+
+fn a_reboot_is_reported(node: &Machine) {
+    let before =
+        json!({"status": {"nodeInfo": {"bootID": "old"}, "conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    node.kubectl(&format!("patch node node --subresource status --patch '{before}'"));
+    await_eq(|| node.kubectl("get events | grep -Eo 'NodeReady|Rebooted' | sort -u | xargs"), "NodeReady Rebooted\n");
 }
