@@ -24,7 +24,7 @@ use super::worker::{Message, Worker};
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
 use crate::pod::admission::{Grant, Usage, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
-use crate::pod::machine::{Machine, Restored, containers_of};
+use crate::pod::machine::{Input, Machine, Restored, containers_of};
 use crate::runtime::RuntimeEvent;
 
 struct Handle {
@@ -138,12 +138,9 @@ impl Pods {
         let rejected = if is_new { self.reject(&uid, &pod, usage).await } else { None };
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
         let is_resized = allocation != Allocation::of(&pod);
-        self.spawn(&uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None });
+        self.spawn(&uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
         if is_resized {
             self.update(&uid, pod).await;
-        }
-        if let Some((reason, message)) = rejected {
-            self.send(&uid, Message::Rejected { reason, message }).await;
         }
         let (own, others) = std::mem::take(&mut self.buffered).into_iter().partition(|event| uid_of(event) == uid);
         self.buffered = others;
@@ -195,7 +192,7 @@ impl Pods {
         }
     }
 
-    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant) {
+    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant, rejected: Option<(&'static str, String)>) {
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
         let names = |spec| containers_of(spec).map(|(_, container)| &container.name);
@@ -211,6 +208,9 @@ impl Pods {
         }
         let mut machine = Machine::new(pod, now);
         machine.restore(&restored, now);
+        if let Some((reason, message)) = rejected {
+            machine.handle(Input::Rejected { reason, message }, now);
+        }
         let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
         let worker = Worker::new(self.context.clone(), machine, messages, now);
         let name = uid.to_owned();

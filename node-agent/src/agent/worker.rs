@@ -45,10 +45,6 @@ pub enum Message {
     Gone,
     /// Why a resize has to wait; `None` if it no longer does.
     ResizeDeferred(Option<String>),
-    Rejected {
-        reason: &'static str,
-        message: String,
-    },
     Exited {
         container: ContainerKey,
         exit: Exit,
@@ -169,7 +165,6 @@ impl Worker {
             }
             Message::Gone => self.handle(Input::Gone, now),
             Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
-            Message::Rejected { reason, message } => self.handle(Input::Rejected { reason, message }, now),
             Message::Evicted { eviction, stopped } => {
                 self.handle(Input::Evicted(eviction), now);
                 self.evicted = Some(stopped);
