@@ -11,7 +11,11 @@ use super::files::{Files, write_text};
 const PINS: &str = "kontiki~pinned-image";
 
 pub fn pin(files: &Files, pod_uid: &str, image_id: &str) -> io::Result<()> {
-    write_text(&files.volume_dir(pod_uid, PINS, image_id), "")
+    match write_text(&files.volume_dir(pod_uid, PINS, image_id), "") {
+        // Another container or volume of the pod was faster.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
 }
 
 /// The ids of the pinned images.
