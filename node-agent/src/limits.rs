@@ -238,6 +238,9 @@ pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;
 
 /// Connections to the agent's port from others than API servers and administrators. More replace idle ones, or are closed.
 pub const GUEST_CONNECTIONS: Limits = Limits { open_max: 128, per_source_max: 32, spare: 8, buffered_max: 0 };
+/// Requests in flight on such a connection, and its buffer for them. Beyond these, the client waits or is refused.
+pub const GUEST_STREAMS_MAX: u32 = 8;
+pub const GUEST_BUFFER_BYTES: u32 = 64 << 10;
 /// Only permitted requests keep such a connection open.
 pub const GUEST_TIMEOUTS: Timeouts =
     Timeouts { first_request: Duration::from_secs(15), idle: Some(Duration::from_secs(90)), unread: None };

@@ -41,7 +41,7 @@ use super::files::Files;
 use super::usage::UsageMonitor;
 use crate::agent::pod_table::PodTable;
 use crate::agent::{AgentError, ClusterAccess};
-use crate::limits::{GUEST_CONNECTIONS, GUEST_TIMEOUTS, TLS_HANDSHAKE_TIMEOUT};
+use crate::limits::{GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, TLS_HANDSHAKE_TIMEOUT};
 use access::{Guest, Reviewer};
 use session::Sessions;
 
@@ -136,15 +136,17 @@ async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router, rev
     let address = stream.peer_addr().ok().map(|peer| peer.ip());
     let Ok(Ok(stream)) = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
     let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));
+    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     // Anyone can connect, but nobody may crowd out the API servers.
     let (router, must_close) = if user.as_ref().is_some_and(access::is_trusted) {
         (router, std::future::pending().boxed())
     } else {
         let Some(place) = gate.enter(address) else { return };
+        server.http1().max_buf_size(GUEST_BUFFER_BYTES as usize);
+        server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(GUEST_BUFFER_BYTES);
         let guest = Guest { user, reviewer, place: place.clone() };
         (router.layer(from_fn_with_state(Arc::new(guest), access::check)), place.must_close(GUEST_TIMEOUTS).boxed())
     };
-    let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
     tokio::select! {
         ended = serving => if let Err(error) = ended {
