@@ -14,6 +14,10 @@ pub const CEL_CALL_COST_MAX: u64 = 1_000_000;
 pub const CEL_COST_MAX: u64 = 10_000_000;
 /// Nesting depth of an expression, including chains of operators other than `&&` and `||`. Deeper ones do not compile.
 pub const CEL_DEPTH_MAX: usize = 100;
+/// Estimated cost of a rule for all values that it may apply to, as in Kubernetes. With more, the definition is refused.
+pub const CEL_ESTIMATED_RULE_COST_MAX: u64 = 10_000_000;
+/// The same for all rules of a schema.
+pub const CEL_ESTIMATED_SCHEMA_COST_MAX: u64 = 100_000_000;
 /// Larger expressions do not compile.
 pub const CEL_EXPRESSION_SIZE_MAX: usize = 100_000;
 /// Longer results of a `messageExpression` are ignored, as in Kubernetes.

@@ -279,6 +279,193 @@ definitions:
 - {name: immutable, change: {spec: {scope: Cluster, names: {kind: Other, plural: others}}}, old: {status: {conditions: [{type: Established, status: "True"}]}}}
 - {name: lost stored version, change: {status: {storedVersions: [v0, v1]}}, old: {}}
 
+- name: a rule on an unbounded list
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: array, items: {type: string}, x-kubernetes-validations: [{rule: "self.all(x, x.contains('a'))"}]}}}}}]}}
+- name: the same rule with limits
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: array, maxItems: 25, items: {type: string, maxLength: 10}, x-kubernetes-validations: [{rule: "self.all(x, x.contains('a'))"}]}}}}}]}}
+- name: a rule on the items of an unbounded list
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: array, items: {type: string, maxLength: 30, x-kubernetes-validations: [{rule: "self.contains('a')"}]}}}}}}]}}
+- name: a rule on the values of nested maps
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: object, maxProperties: 1000, additionalProperties: {type: array, maxItems: 1000, items: {type: string, maxLength: 100, x-kubernetes-validations: [{rule: "self.contains('a')"}]}}}}}}}]}}
+- name: an expensive message
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: integer, x-kubernetes-validations: [{rule: "self > 0", messageExpression: "'not ' + string(self)"}]}}}}}]}}
+- name: many rules that are affordable one by one
+  change: {spec: {versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, properties: {a: {type: array, maxItems: 1000, items: {type: string, maxLength: 24000, x-kubernetes-validations: [{rule: "self.contains('a')"}, {rule: "self.contains('b') && self.size() > 0"}, {rule: "self.contains('c') && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('d') && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('e') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('f') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('g') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('h') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('i') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('j') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}, {rule: "self.contains('k') && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0 && self.size() > 0"}]}}}}}}]}}
+costs:
+- schema:
+    type: object
+    properties:
+      "n": {type: integer}
+      flag: {type: boolean}
+      s: {type: string, maxLength: 63}
+      x-y: {type: string, maxLength: 20}
+      big: {type: string}
+      choice: {type: string, enum: [a, a rather long choice of words]}
+      data: {type: string, format: byte, maxLength: 100}
+      at: {type: string, format: date-time}
+      wait: {type: string, format: duration}
+      port: {x-kubernetes-int-or-string: true, maxLength: 15}
+      o: {type: object, properties: {s: {type: string}}}
+      words: {type: array, maxItems: 10, items: {type: string, maxLength: 30}}
+      numbers: {type: array, items: {type: integer}}
+      items: {type: array, items: {type: object, required: [name, "on", mode], properties: {name: {type: string, maxLength: 8}, "on": {type: boolean}, mode: {type: string, default: a}}}}
+      labels: {type: object, maxProperties: 7, additionalProperties: {type: string, maxLength: 50}}
+      free: {type: object, additionalProperties: {type: string, format: date}}
+      pod: {type: object, x-kubernetes-embedded-resource: true, properties: {metadata: {type: object, properties: {name: {type: string, maxLength: 40}}}}}
+  rules:
+  - "self.n > 1"
+  - "self.n == 1"
+  - "self.n + 1 == self.n"
+  - "self.flag"
+  - "!self.flag && self.flag || self.n < 2"
+  - "has(self.s)"
+  - "has(self.o.s)"
+  - "self == oldSelf"
+  - "self.s == 'abc'"
+  - "self.s == self.big"
+  - "self.s < self.big"
+  - "self.big == oldSelf.big"
+  - "self.choice == self.big"
+  - "self.x__dash__y == self.big"
+  - "self.s + self.s == self.big"
+  - "size(self.s) > 0"
+  - "self.big.startsWith(self.s)"
+  - "self.s.endsWith('abc')"
+  - "self.s.contains(self.s)"
+  - "self.s.matches('^[a-z]+$')"
+  - "matches(self.big, self.s)"
+  - "self.s.find('a+') == self.big"
+  - "self.s.findAll('a', 2).all(x, x == 'a')"
+  - "self.s.lowerAscii() == self.big"
+  - "self.s.trim().substring(1) == self.big"
+  - "self.s.charAt(1) == self.big"
+  - "self.s.indexOf('a') > 0"
+  - "self.s.replace('ab', 'c') == self.big"
+  - "self.s.replace('ab', 'cde') == self.big"
+  - "self.s.replace('', 'cde') == self.big"
+  - "self.s.replace(self.s, 'c') == self.big"
+  - "self.s.split('/').all(x, x == self.big)"
+  - "self.s.split('/', 2).exists(x, true)"
+  - "self.s.split('/', -1).exists(x, true)"
+  - "self.s.split('/')[0] == self.big"
+  - "'%s of %d'.format([self.s, self.n]) == self.s"
+  - "strings.quote(self.s) == self.big"
+  - "string(self.n) == self.big"
+  - "string(self.s) == self.big"
+  - "string(self.data) == self.big"
+  - "bytes(self.s) == self.data"
+  - "int(self.s) > 0"
+  - "dyn(self.s) == self.big"
+  - "self.port == 80"
+  - "self.port == self.big"
+  - "self.port < self.port"
+  - "self.port + self.port == self.big"
+  - "type(self.port) == string ? self.port.matches('a') : self.port > 0"
+  - "string(self.port) == self.big"
+  - "self.at < self.at + duration('1h')"
+  - "self.at == oldSelf.at"
+  - "self.wait == duration(self.s)"
+  - "self.at.getFullYear() > 0"
+  - "(self.flag ? self.s : 'abc') == self.big"
+  - "(self.flag ? ['a'] : ['bb', 'c'])[0] == self.big"
+  - "self.s in self.words"
+  - "self.s in self.labels"
+  - "self.s in ['a', 'b']"
+  - "1 in self.numbers"
+  - "self.words[0] == self.big"
+  - "self.labels['a'] == self.big"
+  - "self.labels.a == self.big"
+  - "self.words.all(x, x == self.big)"
+  - "self.words.exists(x, x.contains('a'))"
+  - "self.words.exists_one(x, x == 'a')"
+  - "self.words.all(x, self.words.exists_one(y, x == y))"
+  - "self.numbers.all(x, x > 0)"
+  - "self.items.all(x, x.name == self.s)"
+  - "self.labels.all(k, k.matches('a') && self.labels[k].matches('a'))"
+  - "self.free.all(k, true)"
+  - "self.words.all(i, x, i == 0 || x == self.big)"
+  - "self.labels.exists(k, v, k == v)"
+  - "self.labels.existsOne(k, v, v == self.big)"
+  - "self.words.filter(x, x != 'a').size() > 0"
+  - "self.words.filter(x, true).all(x, x == self.big)"
+  - "self.words.filter(x, true)[0] == self.big"
+  - "self.words.map(x, x + x)[0] == self.big"
+  - "self.words.map(x, x != 'a', x).size() > 0"
+  - "self.items.filter(x, true).all(x, x.name == self.big)"
+  - "self.items.map(x, x.name).all(x, x in self.words)"
+  - "self.words.transformList(i, x, x)[0] == self.big"
+  - "self.labels.transformMap(k, v, v).size() > 0"
+  - "self.labels.transformMap(k, v, k != 'a', v).size() > 0"
+  - "self.labels.transformMapEntry(k, v, {v: k}).size() > 0"
+  - "['a', 'bb'].all(x, x == self.big)"
+  - "{'a': 'bbbbbbbbbbbb'}['a'] == self.big"
+  - "(self.words + ['a']).all(x, true)"
+  - "self.words == oldSelf.words"
+  - "self.words.isSorted()"
+  - "self.numbers.sum() > 0"
+  - "self.words.max() == self.s"
+  - "self.words.indexOf('a') > 0"
+  - "self.words.includes('a')"
+  - "self.s.includes('a')"
+  - "['a'].isSorted()"
+  - "self.words.join() == self.big"
+  - "self.words.join(', ') == self.big"
+  - "self.words.map(x, x).join() == self.s"
+  - "sets.contains(self.words, ['a'])"
+  - "sets.equivalent(self.words, self.words)"
+  - "sets.intersects(self.words, self.words)"
+  - "self.words.sort() == self.words"
+  - "self.words.distinct().all(x, true)"
+  - "self.words.reverse() == self.words"
+  - "self.words.slice(1, 3).all(x, true)"
+  - "self.words.slice(self.n, self.n).size() > 0"
+  - "lists.range(5).all(x, true)"
+  - "lists.range(self.n).size() > 0"
+  - "[self.words].flatten().size() > 0"
+  - "[[self.words]].flatten(2).size() > 0"
+  - "self.words.sortBy(x, x.size()).all(x, true)"
+  - "self.words.sortBy(x, x).size() > 0"
+  - "self.?s.orValue('a') == self.big"
+  - "self.?o.s.hasValue()"
+  - "self.?n == optional.of(1)"
+  - "self.labels[?'a'].orValue('') == self.s"
+  - "self.?s.optMap(x, x.size()).orValue(0) > 0"
+  - "self.?words.optFlatMap(x, x[?0]).hasValue()"
+  - "self.words.first().hasValue()"
+  - "isURL(self.s)"
+  - "url(self.s).getHost() == self.s"
+  - "url(self.s) == url(self.big)"
+  - "isIP(self.s)"
+  - "ip(self.s).family() == 4"
+  - "ip(self.s) == ip(self.s)"
+  - "ip.isCanonical(self.s)"
+  - "cidr(self.s).ip().isLoopback()"
+  - "cidr(self.s).containsIP(self.s)"
+  - "cidr(self.s).containsIP(ip(self.s))"
+  - "cidr(self.s).containsCIDR(self.s)"
+  - "cidr(self.s).containsCIDR(cidr(self.s))"
+  - "quantity(self.s).isLessThan(quantity('1'))"
+  - "quantity(self.s) == quantity('1')"
+  - "quantity(self.s) != quantity('1')"
+  - "isSemver(self.s, true)"
+  - "semver(self.s) == semver('1.0.0')"
+  - "format.dns1123Label().validate(self.s).hasValue()"
+  - "format.uri() == format.uri()"
+  - "self.pod.metadata.name == self.big"
+  - "self.pod.metadata.generateName == self.big"
+  - "self.pod.kind == self.big"
+- schema: {type: string, maxLength: 100}
+  rules:
+  - "self.split('.').all(x, x.matches('^[a-z]+$'))"
+  - "self.split('.')[0] == oldSelf"
+  - "['a'].exists(x, self == x)"
+  - "type(self) == string"
+- schema: {type: array, maxItems: 16, items: {type: object, properties: {name: {type: string, maxLength: 253}, port: {type: integer}}}}
+  rules:
+  - "self.all(a, self.exists_one(b, a.name == b.name && a.port == b.port))"
+  - "self.filter(a, has(a.name)).all(a, a.name == 'abc')"
+  - "self.filter(a, a.port > 0).size() <= 1"
+  - "self[0].name.matches('a')"
 expressions:
 - "1 + 1"
 - "7 / 2"
@@ -524,3 +711,8 @@ expressions:
 - "[].sum()"
 - "'a'.includes('a')"
 - "[1, 2].includes(2)"
+- "[1, 2].first().value()"
+- "[1, 2].last().value()"
+- "[].first().hasValue()"
+- "[optional.of(1), optional.none()].unwrapOpt()"
+- "optional.unwrap([optional.none(), optional.of('a')])"

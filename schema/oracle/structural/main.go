@@ -41,7 +41,14 @@ type cases struct {
 	Schemas     map[string]v1.JSONSchemaProps
 	Objects     []object
 	Definitions []definition
+	Costs       []cost
 	Expressions []string
+}
+
+// The cost of each rule is estimated for a value of the schema.
+type cost struct {
+	Schema v1.JSONSchemaProps
+	Rules  []string
 }
 
 // An object is decoded and validated, and also as an update of Old if that is given.
@@ -81,6 +88,9 @@ func main() {
 	}
 	for _, d := range c.Definitions {
 		answers["definitions"] = append(answers["definitions"], answerDefinition(d))
+	}
+	for _, k := range c.Costs {
+		answers["costs"] = append(answers["costs"], answerCosts(k)...)
 	}
 	for _, e := range c.Expressions {
 		answers["expressions"] = append(answers["expressions"], answerExpression(e))
@@ -251,6 +261,25 @@ func answerDefinition(d definition) answer {
 	old.ResourceVersion = "1"
 	internal.ResourceVersion = "1"
 	return answer{Name: d.Name, Errors: texts(definitions.ValidateCustomResourceDefinitionUpdate(context.Background(), internal, old))}
+}
+
+func answerCosts(k cost) []answer {
+	for _, rule := range k.Rules {
+		k.Schema.XValidations = append(k.Schema.XValidations, v1.ValidationRule{Rule: rule})
+	}
+	s := prepare(k.Schema).structural
+	env := environment.MustBaseEnvSet(environment.DefaultCompatibilityVersion())
+	declared := structuralmodel.SchemaDeclType(s, s.XEmbeddedResource)
+	results, err := cel.Compile(s, declared, celconfig.PerCallLimit, env, cel.StoredExpressionsEnvLoader())
+	check(err)
+	var answers []answer
+	for i, result := range results {
+		if result.Error != nil {
+			panic(result.Error)
+		}
+		answers = append(answers, answer{Name: k.Rules[i], Value: result.MaxCost})
+	}
+	return answers
 }
 
 func answerExpression(e string) answer {

@@ -1,5 +1,7 @@
 //! Infers the type of an expression, and reports unknown names, unknown fields and calls that cannot succeed.
 
+use std::collections::HashMap;
+
 use super::issues::Issue;
 use super::syntax::{Expr, Literal, Macro, Node};
 use super::types::{Object, Overload, Type, overloads};
@@ -14,6 +16,8 @@ pub(super) struct Check<'s> {
     /// Inside the arguments of `format`, whose lists may have items of different types.
     pub(super) is_in_format: bool,
     pub(super) issues: Vec<Issue>,
+    /// The type of each node so far, by its position.
+    pub(super) types: HashMap<usize, Type<'s>>,
 }
 
 impl<'s> Check<'s> {
@@ -30,6 +34,12 @@ impl<'s> Check<'s> {
     }
 
     pub(super) fn node(&mut self, node: &Node) -> Type<'s> {
+        let type_ = self.infer(node);
+        self.types.insert(node.at, type_.clone());
+        type_
+    }
+
+    fn infer(&mut self, node: &Node) -> Type<'s> {
         match &node.expr {
             Expr::Literal(literal) => literal_type(literal),
             Expr::Name(name) => self.name(node.at, name),

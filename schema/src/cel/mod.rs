@@ -16,6 +16,8 @@ mod types;
 mod check;
 mod issues;
 
+mod cost;
+
 mod containers;
 mod value;
 
@@ -25,8 +27,11 @@ mod eval;
 
 mod functions;
 
+use std::collections::HashMap;
+
 pub use budget::{Budget, Error};
 pub use containers::{Key, List, Map};
+pub use cost::occurrences_max;
 pub use functions::{Access, Decision, Question, is_semver};
 pub use issues::CompileError;
 pub use types::{Object, Type};
@@ -47,6 +52,15 @@ pub struct Program {
 pub struct Compiled<'s> {
     pub program: Program,
     pub result: Type<'s>,
+    types: HashMap<usize, Type<'s>>,
+}
+
+impl<'s> Compiled<'s> {
+    /// The worst-case cost of a validation rule whose `self` and `oldSelf` have the schema of `subject`.
+    #[must_use]
+    pub fn estimated_cost(&self, subject: Object<'s>) -> u64 {
+        cost::estimate(&self.program.root, &self.types, subject)
+    }
 }
 
 /// Where expressions run.
@@ -63,11 +77,12 @@ impl Program {
     pub fn compile<'s>(text: &str, variables: &[(&str, Type<'s>)], place: Place) -> Result<Compiled<'s>, CompileError> {
         let root = parse::parse(text).map_err(|issue| CompileError::new(text, vec![issue]))?;
         let variables = variables.iter().map(|(name, type_)| ((*name).to_owned(), type_.clone())).collect();
+        let is_mutation = place == Place::Mutation;
         let mut check =
-            Check { variables, is_mutation: place == Place::Mutation, is_in_format: false, issues: Vec::new() };
+            Check { variables, is_mutation, is_in_format: false, issues: Vec::new(), types: HashMap::new() };
         let result = check.node(&root);
         match check.issues.is_empty() {
-            true => Ok(Compiled { program: Self { root }, result }),
+            true => Ok(Compiled { program: Self { root }, result, types: check.types }),
             false => Err(CompileError::new(text, check.issues)),
         }
     }

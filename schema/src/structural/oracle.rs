@@ -20,6 +20,7 @@ struct Answer {
     object: Value,
     #[serde(default)]
     errors: Vec<String>,
+    value: Value,
 }
 
 fn cases() -> Value {
@@ -79,6 +80,25 @@ fn objects_are_treated_as_in_kubernetes() {
         let old = case.get("old");
         let errors = validate_object(&object, &schema, &Rules::compile(&schema), old);
         differences.compare(name, "errors", &sorted(&errors), &answer.errors);
+    }
+    differences.finish();
+}
+
+#[test]
+fn rules_cost_what_kubernetes_estimates() {
+    let cases = cases();
+    let mut differences = Differences::default();
+    let mut answers = answers("costs").into_iter();
+    for case in cases["costs"].as_array().unwrap() {
+        let schema = Schema::parse(&case["schema"]).unwrap();
+        for text in case["rules"].as_array().unwrap() {
+            let answer = answers.next().unwrap();
+            assert_eq!(*text, *answer.name);
+            let rule = schema::Rule { rule: answer.name.clone(), ..schema::Rule::default() };
+            let compiled = rules::CompiledRule::new(&rule, &schema, schema.is_embedded_resource);
+            differences.compare(&answer.name, "errors", &compiled.error().0, &None);
+            differences.compare(&answer.name, "cost", &Some(compiled.cost), &answer.value.as_u64());
+        }
     }
     differences.finish();
 }

@@ -7,7 +7,7 @@ use super::field_path;
 use super::map_list::{MapList, is_unchanged};
 use super::path::Path;
 use super::schema::{Rule, Schema, Type as SchemaType};
-use crate::cel::{Budget, Error, Place, Program, Type, Value, can_be};
+use crate::cel::{Budget, Error, Object, Place, Program, Type, Value, can_be};
 use crate::limits;
 use crate::status::FieldError;
 
@@ -31,6 +31,9 @@ pub(super) struct CompiledRule {
     program: Result<Program, String>,
     message: Option<Result<Program, String>>,
     pub(super) reads_old_self: bool,
+    /// Of one evaluation, at worst. What does not compile costs nothing.
+    pub(super) cost: u64,
+    pub(super) message_cost: u64,
     /// Where failures are reported, below the value.
     field_path: Option<String>,
 }
@@ -100,7 +103,10 @@ impl CompiledRule {
         let compile = |text: &str, expected: Type<'_>, what: &str| {
             let compiled = Program::compile(text, &variables, Place::Validation).map_err(|error| error.to_string())?;
             let is_expected = !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
-            is_expected.then_some(compiled.program).ok_or_else(|| format!("{what} must evaluate to a {expected}"))
+            let cost = compiled.estimated_cost(Object { schema, is_resource });
+            is_expected
+                .then_some((compiled.program, cost))
+                .ok_or_else(|| format!("{what} must evaluate to a {expected}"))
         };
         let program = compile(&rule.rule, Type::Bool, "cel expression").map_err(|why| match why.starts_with("ERROR") {
             true => format!("compilation failed: {why}"),
@@ -114,10 +120,12 @@ impl CompiledRule {
         let field_path =
             (!rule.field_path.is_empty()).then(|| field_path::resolve(&rule.field_path, schema, true).ok());
         Self {
-            reads_old_self: program.as_ref().is_ok_and(|program| program.reads("oldSelf")),
+            reads_old_self: program.as_ref().is_ok_and(|(program, _)| program.reads("oldSelf")),
+            cost: program.as_ref().map_or(0, |(_, cost)| *cost),
+            message_cost: if let (Ok(_), Some(Ok((_, cost)))) = (&program, &message) { *cost } else { 0 },
             rule: rule.clone(),
-            program,
-            message,
+            program: program.map(|(program, _)| program),
+            message: message.map(|message| message.map(|(program, _)| program)),
             field_path: field_path.flatten().map(|(path, _)| path),
         }
     }

@@ -1,6 +1,7 @@
 //! Functions of lists, maps and sets.
 
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 use super::super::budget::{Budget, Error};
 use super::super::containers::List;
@@ -85,6 +86,15 @@ fn of_list<'v>(function: &str, list: &List<'v>, args: &[Value<'v>], budget: &mut
             Ok(depth) => flatten(items, depth.min(limits::CEL_DEPTH_MAX), budget),
             Err(_) => Err(Error::failed("level must be non-negative")),
         },
+        ("first", []) => Ok(Value::Optional(items.into_iter().next().map(Rc::new))),
+        ("last", []) => Ok(Value::Optional(items.pop().map(Rc::new))),
+        ("unwrapOpt" | "optional.unwrap", []) => {
+            let unwrap = |item| match item {
+                Value::Optional(value) => value.map(|value| Ok(Rc::unwrap_or_clone(value))),
+                _ => Some(Err(no_overload())),
+            };
+            items.into_iter().filter_map(unwrap).collect()
+        }
         ("reverse", []) => Ok(items.into_iter().rev().collect()),
         ("slice", [Value::Int(from), Value::Int(to)]) => {
             let length = items.len() as i64;

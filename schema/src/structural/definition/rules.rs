@@ -1,38 +1,104 @@
-//! Whether the rules of a schema compile.
+//! Whether the rules of a schema compile, and are cheap enough.
+
+use std::cmp::Reverse;
 
 use serde_json::{Value, json};
 
 use super::errors;
+use crate::cel::occurrences_max;
+use crate::limits::{CEL_ESTIMATED_RULE_COST_MAX, CEL_ESTIMATED_SCHEMA_COST_MAX};
 use crate::status::FieldError;
 use crate::structural::path::Path;
 use crate::structural::rules::CompiledRule;
-use crate::structural::schema::{ListType, Rule, Schema};
+use crate::structural::schema::{Additional, ListType, Rule, Schema, Type};
 
-/// `uncorrelated` is the list around the node whose items have no previous values.
-pub(super) fn check(
-    schema: &Schema,
+/// How many expressions are blamed when a schema is too expensive.
+const BLAMED_MAX: usize = 4;
+
+pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+    let mut walk = Walk { errors, costs: Vec::new() };
+    walk.node(schema, path, Place { is_resource: true, uncorrelated: None, occurrences: Some(1) });
+    let mut costs = walk.costs;
+    let total = costs.iter().fold(0_u64, |total, (_, cost)| total.saturating_add(*cost));
+    let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
+    let Some(why) = over_budget(what, total, CEL_ESTIMATED_SCHEMA_COST_MAX) else { return };
+    costs.retain(|(_, cost)| *cost >= CEL_ESTIMATED_SCHEMA_COST_MAX / 100);
+    costs.sort_by_key(|(_, cost)| Reverse(*cost));
+    let blame = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
+    errors.extend(costs.into_iter().take(BLAMED_MAX).map(|(field, _)| FieldError::forbidden(field, blame)));
+    errors.push(FieldError::forbidden(path, &why));
+}
+
+#[derive(Clone, Copy)]
+struct Place<'p> {
     is_resource: bool,
-    path: &Path<'_>,
-    uncorrelated: Option<&Path<'_>>,
-    errors: &mut Vec<FieldError>,
-) {
-    let rules = path.field("x-kubernetes-validations");
-    for (at, rule) in schema.rules.iter().enumerate() {
-        let compiled = CompiledRule::new(rule, schema, is_resource);
-        check_rule(rule, &compiled, &rules.index(at), uncorrelated, errors);
+    /// The list around the node whose items have no previous values.
+    uncorrelated: Option<&'p Path<'p>>,
+    /// How many values of one object the node describes, if the lists and maps around it have limits.
+    occurrences: Option<u64>,
+}
+
+struct Walk<'e> {
+    errors: &'e mut Vec<FieldError>,
+    /// Of each expression, with its field.
+    costs: Vec<(String, u64)>,
+}
+
+impl Walk<'_> {
+    fn node<'p>(&mut self, schema: &Schema, path: &'p Path<'p>, place: Place<'p>) {
+        let rules = path.field("x-kubernetes-validations");
+        for (at, rule) in schema.rules.iter().enumerate() {
+            let (compiled, path) = (CompiledRule::new(rule, schema, place.is_resource), rules.index(at));
+            let occurrences = place.occurrences.unwrap_or_else(|| occurrences_max(schema));
+            self.charge(&path, "rule", compiled.cost.saturating_mul(occurrences));
+            self.charge(&path, "messageExpression", compiled.message_cost);
+            check_rule(rule, &compiled, &path, place.uncorrelated, self.errors);
+        }
+        let occurrences = place.occurrences.zip(elements_max(schema)).map(|(outer, inner)| outer.saturating_mul(inner));
+        let inside = |part: &Schema| Place { is_resource: part.is_embedded_resource, occurrences, ..place };
+        if let Some(item) = schema.item() {
+            let uncorrelated = place.uncorrelated.or((schema.list_type() != Some(ListType::Map)).then_some(path));
+            self.node(item, &path.field("items"), Place { uncorrelated, ..inside(item) });
+        }
+        if let Some(value) = schema.additional_schema() {
+            self.node(value, &path.field("additionalProperties"), inside(value));
+        }
+        let properties = path.field("properties");
+        for (name, property) in schema.properties() {
+            self.node(property, &properties.key(name), inside(property));
+        }
     }
-    if let Some(item) = schema.item() {
-        let uncorrelated = uncorrelated.or((schema.list_type() != Some(ListType::Map)).then_some(path));
-        check(item, item.is_embedded_resource, &path.field("items"), uncorrelated, errors);
+
+    fn charge(&mut self, rule: &Path<'_>, name: &str, cost: u64) {
+        let field = rule.field(name).to_string();
+        if let Some(why) = over_budget(&format!("estimated {name} cost"), cost, CEL_ESTIMATED_RULE_COST_MAX) {
+            self.errors.push(FieldError::forbidden(&field, &why));
+        }
+        self.costs.push((field, cost));
     }
-    if let Some(value) = schema.additional_schema() {
-        let path = path.field("additionalProperties");
-        check(value, value.is_embedded_resource, &path, uncorrelated, errors);
-    }
-    let properties = path.field("properties");
-    for (name, property) in schema.properties() {
-        check(property, property.is_embedded_resource, &properties.key(name), uncorrelated, errors);
-    }
+}
+
+/// The limit of a list or map, if it has one. An object has each property once.
+fn elements_max(schema: &Schema) -> Option<u64> {
+    let limit = match (schema.type_, &schema.additional) {
+        (Type::Array, _) => schema.limits.as_ref()?.max_items?,
+        (_, Additional::Unspecified) => 1,
+        _ => schema.limits.as_ref()?.max_properties?,
+    };
+    Some(limit.try_into().unwrap_or(0))
+}
+
+fn over_budget(what: &str, cost: u64, budget: u64) -> Option<String> {
+    let factor = match cost as f64 / budget as f64 {
+        _ if cost <= budget => return None,
+        factor if factor > 100.0 => "more than 100".to_owned(),
+        factor if factor < 1.5 => format!("{factor:.6}"),
+        factor => format!("{factor:.1}"),
+    };
+    Some(format!(
+        "{what} exceeds budget by factor of {factor}x (try simplifying the rule, or adding maxItems, maxProperties, and \
+         maxLength where arrays, maps, and strings are declared)"
+    ))
 }
 
 fn check_rule(

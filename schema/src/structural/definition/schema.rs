@@ -33,7 +33,7 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
     check_node(props, &path, Place { is_root: true, ..Place::default() }, errors);
     if errors.len() == before {
         match &parsed {
-            Ok(schema) => rules::check(schema, true, &path, None, errors),
+            Ok(schema) => rules::check(schema, &path, errors),
             Err(why) => errors.push(errors::invalid(&path, &"".into(), why)),
         }
     }
