@@ -234,23 +234,6 @@ impl Machine {
             let attempt = record.attempt.unwrap_or(0);
             self.on_exited(container, termination::unknown(attempt, container_id, Some(started_at), now));
         }
-        // Init containers run again, because they may have configured the namespaces that were lost.
-        let continues = self.ending.is_none()
-            && self.containers.iter().any(|record| {
-                record.kind == ContainerKind::Main && record.ended().is_none_or(|ended| self.restarts(record, ended))
-            });
-        if continues {
-            self.note(
-                None,
-                false,
-                "SandboxChanged",
-                "Pod sandbox changed, it will be killed and re-created.".to_owned(),
-            );
-            for record in
-                self.containers.iter_mut().filter(|record| record.kind == ContainerKind::Init && record.has_succeeded())
-            {
-                record.wait("PodInitializing", None);
-            }
-        }
+        self.initialize_again();
     }
 }

@@ -1,4 +1,4 @@
-//! Why containers start again: their policy, a rule that restarts the whole pod, or a changed spec.
+//! Why containers start again: their policy, a rule that restarts the whole pod, a new sandbox, or a changed spec.
 
 use super::{Activity, ContainerRecord, Machine, containers_of};
 use crate::limits::GRACE_DEFAULT_S;
@@ -37,6 +37,30 @@ impl Machine {
                 record.restart_grace_s = Some(0);
             }
         }
+    }
+
+    /// Runs the init containers again in a new sandbox, because they may have configured the one that was lost.
+    pub(super) fn initialize_again(&mut self) {
+        let has_work = self.containers.iter().any(|record| {
+            record.kind == ContainerKind::Main && record.ended().is_none_or(|ended| self.restarts(record, ended))
+        });
+        if self.ending.is_some() || self.finished.is_some() || self.has_failed_init() || !has_work {
+            return;
+        }
+        self.note(None, false, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.".to_owned());
+        for record in &mut self.containers {
+            if record.kind == ContainerKind::Init && record.has_succeeded() {
+                record.wait("PodInitializing", None);
+            }
+        }
+    }
+
+    /// Whether an init container has failed for good.
+    pub(super) fn has_failed_init(&self) -> bool {
+        self.containers.iter().any(|record| {
+            let ended = record.terminated().filter(|_| record.kind == ContainerKind::Init);
+            ended.is_some_and(|ended| ended.exit_code != 0 && !self.restarts(record, ended))
+        })
     }
 
     /// Replaces containers whose image has changed in the spec. A new image resets the back-off.

@@ -69,6 +69,10 @@ impl Machine {
         if restored.is_sandbox_lost {
             self.sandbox = Sandbox::Lost;
         }
+        // After a reboot, only the status and the logs show that there was a sandbox.
+        if restored.sandbox_ips.is_none() && self.containers.iter().any(|record| record.attempt.is_some()) {
+            self.initialize_again();
+        }
     }
 
     fn restore_status(&mut self, now: Timestamp) {

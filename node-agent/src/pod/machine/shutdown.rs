@@ -62,10 +62,7 @@ impl Machine {
             return;
         }
         let is_ending = self.ending.is_some();
-        let is_failed_init = self.containers.iter().any(|record| {
-            let ended = record.terminated().filter(|_| record.kind == ContainerKind::Init);
-            ended.is_some_and(|ended| ended.exit_code != 0 && !self.restarts(record, ended))
-        });
+        let is_failed_init = self.has_failed_init();
         let mut mains = self.containers.iter().filter(|record| record.kind == ContainerKind::Main);
         let is_done = is_ending
             || mains.clone().all(|record| record.terminated().is_some_and(|ended| !self.restarts(record, ended)));

@@ -1,5 +1,6 @@
 //! Replays pod lifecycles. The expected texts are timelines of the machine's steps.
 
+mod restored;
 mod updates;
 
 use std::sync::Arc;

@@ -122,7 +122,7 @@ fn a_container_restarts_for_a_resize_if_its_policy_says_so() {
 
 impl Replay {
     /// The starts and stops since the last call.
-    fn starts_and_stops(&mut self) -> String {
+    pub(super) fn starts_and_stops(&mut self) -> String {
         let script = std::mem::take(&mut self.script);
         Vec::from_iter(script.lines().filter(|line| line.contains(": Start {") || line.contains(": Stop {"))).join("; ")
     }

@@ -1,0 +1,62 @@
+//! What a restarted agent makes of the status in the API and the containers on the node.
+
+use super::*;
+
+impl Replay {
+    /// Continues with an agent that has only the reported status and what it finds on the node.
+    pub(super) fn restarted(&self, second: i64, found: &Restored) -> Self {
+        let mut reported = (*self.machine.pod).clone();
+        reported.status = Some(status::of(&self.machine, None, &[], at(second)));
+        let mut machine = Machine::new(Arc::new(reported), at(second));
+        machine.restore(found, at(second));
+        let mut replay = Self { machine, script: String::new(), starts: self.starts };
+        replay.run(second);
+        replay
+    }
+}
+
+/// A sandbox in which these containers run for the first time, by name and id.
+pub(super) fn running(containers: &[(&str, &str)]) -> Restored {
+    let container = |(name, id): &(&str, &str)| RestoredContainer {
+        name: (*name).to_owned(),
+        attempt: 0,
+        container_id: (*id).to_owned(),
+        started_at: Some(at(1)),
+        state: RestoredState::Running,
+    };
+    let containers = containers.iter().map(container).collect();
+    Restored { sandbox_ips: Some(vec!["10.1.0.2".into()]), containers, ..Restored::default() }
+}
+
+/// The init container has succeeded and the main container runs.
+fn initialized(policy: &str) -> Replay {
+    let spec = json!({"restartPolicy": policy, "initContainers": [{"name": "i"}], "containers": [{"name": "c"}]});
+    let mut replay = Replay::new(pod(spec));
+    replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 0).image(2, 1).started(3, 1, 0);
+    replay
+}
+
+#[test]
+fn init_containers_run_again_after_a_reboot() {
+    for is_sandbox_lost in [false, true] {
+        let mut replay = initialized("Always").restarted(100, &Restored { is_sandbox_lost, ..Restored::default() });
+        replay.prepared(100).image(100, 1).started(101, 0, 1).exited(102, 0, 1, 0);
+        assert_eq!(
+            replay.starts_and_stops(),
+            "100: Start { container: 0, attempt: 1 }; 102: Start { container: 1, attempt: 1 }"
+        );
+    }
+}
+
+#[test]
+fn init_containers_do_not_run_again_in_the_same_sandbox_or_a_finished_pod() {
+    let mut stopped = initialized("Always");
+    stopped.see(4, evicted(Cause::Pressure)).exited(5, 1, 0, 143);
+    for replay in [
+        initialized("Always").restarted(100, &running(&[("c", "id2")])),
+        initialized("Never").restarted(100, &Restored::default()),
+        stopped.restarted(100, &Restored::default()),
+    ] {
+        assert!(replay.machine.containers[0].has_succeeded(), "{}", replay.status(100));
+    }
+}
