@@ -365,7 +365,10 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
         let time = |at| Timestamp::try_from(at).ok();
         let (state, started_at) = match container.state {
             ContainerState::Running(started) => (RestoredState::Running, time(started.started_at)),
-            ContainerState::Exited(exit) => (RestoredState::Exited, time(exit.started_at)),
+            ContainerState::Exited(exit) => {
+                let finished_at = time(exit.finished_at);
+                (RestoredState::Exited { exit_code: exit.code, is_oom: exit.oom, finished_at }, time(exit.started_at))
+            }
             ContainerState::Unknown => (RestoredState::Unknown, None),
         };
         RestoredContainer {

@@ -38,8 +38,12 @@ pub struct RestoredContainer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestoredState {
     Running,
-    /// An `Exited` input will follow.
-    Exited,
+    /// An `Exited` input will follow, unless the sandbox is lost.
+    Exited {
+        exit_code: i32,
+        is_oom: bool,
+        finished_at: Option<Timestamp>,
+    },
     Unknown,
 }
 
@@ -58,7 +62,7 @@ impl Machine {
             }
         }
         for container in &restored.containers {
-            self.restore_container(container, now);
+            self.restore_container(container, restored.is_sandbox_lost, now);
         }
         for record in &mut self.containers {
             if let RunState::Running { container_id, .. } = &record.run {
@@ -113,7 +117,7 @@ impl Machine {
         }
     }
 
-    fn restore_container(&mut self, found: &RestoredContainer, now: Timestamp) {
+    fn restore_container(&mut self, found: &RestoredContainer, is_sandbox_lost: bool, now: Timestamp) {
         let Some(container) = self.find(&found.name) else { return };
         let spec = self.container_spec(container);
         let (has_startup, has_readiness) = (spec.startup_probe.is_some(), spec.readiness_probe.is_some());
@@ -127,7 +131,19 @@ impl Machine {
         record.last = record.terminated().cloned().or(record.last.take());
         let started_at = found.started_at.unwrap_or(now);
         match found.state {
-            RestoredState::Running | RestoredState::Exited => {
+            RestoredState::Exited { exit_code, is_oom, finished_at } if is_sandbox_lost => {
+                record.run = RunState::Terminated(Termination {
+                    attempt: found.attempt,
+                    container_id: found.container_id.clone(),
+                    exit_code,
+                    reason: termination::reason(exit_code, is_oom),
+                    message: None,
+                    started_at: found.started_at,
+                    finished_at: finished_at.unwrap_or(now),
+                });
+                (record.is_ready, record.is_started) = (false, false);
+            }
+            RestoredState::Running | RestoredState::Exited { .. } => {
                 record.run = RunState::Running { container_id: found.container_id.clone(), started_at };
                 record.is_started = !has_startup || record.is_started;
                 record.is_ready = record.is_started && (!has_readiness || record.is_ready);
@@ -139,6 +155,7 @@ impl Machine {
                     found.started_at,
                     now,
                 ));
+                (record.is_ready, record.is_started) = (false, false);
             }
         }
     }

@@ -60,3 +60,14 @@ fn init_containers_do_not_run_again_in_the_same_sandbox_or_a_finished_pod() {
         assert!(replay.machine.containers[0].has_succeeded(), "{}", replay.status(100));
     }
 }
+
+#[test]
+fn the_exits_that_a_dead_shim_has_recorded_count() {
+    let mut found = Restored { sandbox_ips: None, is_sandbox_lost: true, ..running(&[("c", "id2")]) };
+    found.containers[0].state = RestoredState::Exited { exit_code: 0, is_oom: false, finished_at: Some(at(50)) };
+    let status = initialized("Never").restarted(100, &found).status(100);
+    assert!(status.starts_with("Succeeded"), "{status}");
+    found.containers[0].state = RestoredState::Unknown;
+    let status = initialized("Never").restarted(100, &found).status(100);
+    assert!(status.starts_with("Failed") && status.ends_with("ready=false\n"), "{status}");
+}
