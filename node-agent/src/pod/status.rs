@@ -92,7 +92,8 @@ pub fn phase(machine: &Machine) -> Phase {
     if let Some(finished) = &machine.finished {
         return finished.phase;
     }
-    let is_pod_initialized = machine.containers.iter().all(is_initialized);
+    let mut init = machine.containers.iter().filter(|record| record.kind == ContainerKind::Init);
+    let is_pod_initialized = init.all(ContainerRecord::has_succeeded);
     let was_ever_started =
         |record: &ContainerRecord| record.is_up() || record.terminated().is_some() || record.last.is_some();
     let mut mains = machine.containers.iter().filter(|record| record.kind == ContainerKind::Main);
@@ -104,7 +105,7 @@ fn is_initialized(record: &ContainerRecord) -> bool {
     match record.kind {
         ContainerKind::Main | ContainerKind::Ephemeral => true,
         ContainerKind::Init => record.has_succeeded(),
-        ContainerKind::Sidecar => record.was_started(),
+        ContainerKind::Sidecar => record.was_started,
     }
 }
 
@@ -196,7 +197,10 @@ fn own_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     let list = |names: &[&str]| format!("[{}]", names.join(" "));
     let is_sandbox_up = matches!(machine.sandbox, Sandbox::Ready);
     let mut uninitialized = names(&|record| !is_initialized(record));
-    if phase == Phase::Succeeded {
+    // A pod stays initialized while its init containers run again.
+    let has_begun =
+        machine.containers.iter().any(|record| record.kind == ContainerKind::Main && record.attempt.is_some());
+    if has_begun || phase == Phase::Succeeded {
         uninitialized.clear();
     }
     let unready =

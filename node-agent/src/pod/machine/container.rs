@@ -55,8 +55,9 @@ pub struct ContainerRecord {
     /// What the spec named when the image was looked up.
     pub requested_image: Option<String>,
     pub user: Option<ContainerUser>,
-    /// The whole pod has restarted since the previous instance.
-    pub is_starting_over: bool,
+    /// Some instance was started since the pod last began with its init containers. Later containers wait only for
+    /// the first start of a sidecar.
+    pub was_started: bool,
     /// Whether the image for the next start is available.
     pub is_image_ready: bool,
     pub image_failure: Option<ImageFailure>,
@@ -96,7 +97,7 @@ impl ContainerRecord {
             image: None,
             requested_image: None,
             user: None,
-            is_starting_over: false,
+            was_started: false,
             is_image_ready: false,
             image_failure: None,
             image_backoff: Backoff::default(),
@@ -118,11 +119,6 @@ impl ContainerRecord {
     /// Runs, and has finished its `postStart` hook.
     pub fn is_up(&self) -> bool {
         self.is_running() && self.post_start == PostStart::Ended
-    }
-
-    /// Later containers wait only for the first start of a sidecar.
-    pub fn was_started(&self) -> bool {
-        self.is_started || (!self.is_starting_over && (self.last.is_some() || self.terminated().is_some()))
     }
 
     /// A process exists or is being started.

@@ -135,6 +135,7 @@ impl Machine {
         let (has_startup, has_readiness) = (probes.startup_probe.is_some(), probes.readiness_probe.is_some());
         let record = &mut self.containers[container];
         record.is_started = !has_startup;
+        record.was_started |= record.is_started;
         record.is_ready = !has_startup && !has_readiness && record.kind != ContainerKind::Ephemeral;
     }
 
@@ -196,7 +197,7 @@ impl Machine {
         }
         record.last = record.terminated().cloned().or(record.last.take());
         record.attempt = Some(record.attempt.unwrap_or(0).max(termination.attempt));
-        (record.run, record.is_starting_over) = (RunState::Terminated(termination), false);
+        record.run = RunState::Terminated(termination);
         (record.is_ready, record.is_started, record.is_image_ready) = (false, false, false);
         (record.issued_grace_s, record.restart_grace_s) = (None, None);
     }
@@ -208,7 +209,7 @@ impl Machine {
             return;
         }
         match verdict {
-            Verdict::Started => (record.is_started, record.is_ready) = (true, !has_readiness),
+            Verdict::Started => (record.is_started, record.was_started, record.is_ready) = (true, true, !has_readiness),
             Verdict::Ready => record.is_ready = record.is_started,
             Verdict::NotReady => record.is_ready = false,
             Verdict::Failed { probe, grace_s } => {

@@ -32,7 +32,7 @@ impl Machine {
         for record in self.containers.iter_mut().filter(|record| is_lasting(record)) {
             if have_stopped {
                 record.wait("ContainerCreating", None);
-                record.is_starting_over = true;
+                record.was_started = false;
             } else if record.is_running() {
                 record.restart_grace_s = Some(0);
             }
@@ -49,6 +49,7 @@ impl Machine {
         }
         self.note(None, false, "SandboxChanged", "Pod sandbox changed, it will be killed and re-created.".to_owned());
         for record in &mut self.containers {
+            record.was_started = false;
             if record.kind == ContainerKind::Init && record.has_succeeded() {
                 record.wait("PodInitializing", None);
             }

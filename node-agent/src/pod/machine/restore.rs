@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::{Finished, Machine, Phase, RunState, Sandbox};
 use crate::eviction::EVICTED;
 use crate::pod::machine::ImageRef;
+use crate::pod::restart::ContainerKind;
 use crate::pod::status::all_containers;
 use crate::pod::termination::{self, Termination};
 
@@ -70,6 +71,7 @@ impl Machine {
             }
         }
         self.terminate_unknown(restored, now);
+        self.restore_progress();
         if restored.is_sandbox_lost {
             self.sandbox = Sandbox::Lost;
         }
@@ -106,8 +108,8 @@ impl Machine {
                 let started_at = running.started_at.as_ref().map_or(now, |time| time.0);
                 record.run = RunState::Running { container_id: bare_id(reported), started_at };
             }
-            let was_started = reported.container_id.is_some() || record.last.is_some();
-            record.attempt = was_started.then_some(restart_count);
+            let has_run = reported.container_id.is_some() || record.last.is_some();
+            record.attempt = has_run.then_some(restart_count);
             record.image = Some(ImageRef { name: reported.image.clone(), id: reported.image_id.clone() })
                 .filter(|image| !image.id.is_empty());
             record.user.clone_from(&reported.user);
@@ -157,6 +159,15 @@ impl Machine {
                 ));
                 (record.is_ready, record.is_started) = (false, false);
             }
+        }
+    }
+
+    /// The status does not say whether a sidecar was started before its latest crash, but a later container shows it.
+    fn restore_progress(&mut self) {
+        let mut is_passed = false;
+        for record in self.containers.iter_mut().rev().filter(|record| record.kind != ContainerKind::Ephemeral) {
+            record.was_started = record.is_started || is_passed;
+            is_passed |= record.is_running() || (record.kind == ContainerKind::Init && record.has_succeeded());
         }
     }
 

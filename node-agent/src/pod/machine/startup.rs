@@ -62,7 +62,7 @@ impl Machine {
                 }
                 ContainerKind::Sidecar => {
                     due.push(container);
-                    if !record.was_started() {
+                    if !record.was_started {
                         return due;
                     }
                 }

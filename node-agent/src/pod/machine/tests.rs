@@ -1,6 +1,7 @@
 //! Replays pod lifecycles. The expected texts are timelines of the machine's steps.
 
 mod restored;
+mod sidecars;
 mod updates;
 
 use std::sync::Arc;
