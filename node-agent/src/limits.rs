@@ -64,8 +64,8 @@ pub const LOG_CHUNKS_IN_FLIGHT: usize = 8;
 pub const PROJECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How often volumes from ConfigMaps, Secrets and tokens are refreshed.
 pub const VOLUME_REFRESH_S: i64 = 60;
-/// Minimum grace period for the stop signal after a `preStop` hook has used up the rest.
-pub const GRACE_AFTER_HOOK: Duration = Duration::from_secs(2);
+/// Minimum grace period for the stop signal after a `preStop` hook or other containers have used up the rest.
+pub const GRACE_AFTER_WAIT_S: i64 = 2;
 /// How often a probe that cannot run is attempted before it counts as failed.
 pub const PROBE_ATTEMPTS: u32 = 3;
 /// Redirects that an HTTP probe follows before it fails.

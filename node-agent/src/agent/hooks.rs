@@ -3,14 +3,13 @@
 //! Events do not contain a hook's output, as with the kubelet: it may contain secrets.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use kube::ResourceExt as _;
 
 use super::context::Context;
 use crate::io::http_probe;
-use crate::limits::GRACE_AFTER_HOOK;
 use crate::pod::machine::{Machine, Note};
 
 pub struct Hooks {
@@ -43,11 +42,10 @@ impl Hooks {
         result.is_ok()
     }
 
-    /// Runs the `preStop` hook within the grace period and returns what remains of it.
-    pub async fn pre_stop(self, grace: Duration) -> Duration {
+    /// Runs the `preStop` hook within the grace period.
+    pub async fn pre_stop(self, grace: Duration) {
         let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-        let Some(hook) = hook.filter(|_| !grace.is_zero()) else { return grace };
-        let started = Instant::now();
+        let Some(hook) = hook else { return };
         if let Ok(Err(error)) = tokio::time::timeout(grace, self.run(hook)).await {
             tracing::warn!(pod = self.pod.name_any(), container = self.container.name, error, "preStop hook failed");
             let note = Note {
@@ -58,7 +56,6 @@ impl Hooks {
             };
             self.context.api.record(&self.pod, note);
         }
-        grace.saturating_sub(started.elapsed()).max(GRACE_AFTER_HOOK.min(grace))
     }
 
     async fn run(&self, hook: &LifecycleHandler) -> Result<(), String> {

@@ -313,6 +313,7 @@ impl Worker {
                 let hooks = Hooks::new(context, &self.machine, container);
                 input(async move { Input::PostStartEnded { container, attempt, is_success: hooks.post_start().await } })
             }
+            Step::PreStop { container, attempt, grace_s } => self.pre_stop(container, attempt, grace_s),
             Step::Stop { container, grace_s } => self.stop(uid, container, grace_s),
             Step::RemoveSandbox => input(async move {
                 sandbox::remove(&context, &uid).await;
@@ -391,14 +392,19 @@ impl Worker {
         })
     }
 
+    fn pre_stop(&self, container: usize, attempt: u32, grace_s: i64) -> BoxFuture<'static, Done> {
+        let hooks = Hooks::new(self.context.clone(), &self.machine, container);
+        input(async move {
+            hooks.pre_stop(seconds(grace_s)).await;
+            Input::PreStopEnded { container, attempt }
+        })
+    }
+
     fn stop(&self, uid: String, container: usize, grace_s: i64) -> BoxFuture<'static, Done> {
         let context = self.context.clone();
         let name = self.machine.containers[container].name.clone();
-        let grace = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        let hooks = Hooks::new(context.clone(), &self.machine, container);
         Box::pin(async move {
-            let left = hooks.pre_stop(grace).await;
-            if let Err(error) = context.containers.stop(&uid, &name, left).await {
+            if let Err(error) = context.containers.stop(&uid, &name, seconds(grace_s)).await {
                 tracing::warn!(pod = uid, container = name, %error, "cannot stop the container");
             }
             Done::Nothing
@@ -443,6 +449,10 @@ async fn remove_exited(context: &Context, key: &ContainerKey) -> Result<(), Runt
     let message = context.files.termination_log(&key.pod_uid, &key.name, &key.id);
     let _ = blocking(move || std::fs::remove_file(message).map_err(|error| error.to_string())).await;
     context.containers.remove_container(key).await
+}
+
+fn seconds(count: i64) -> Duration {
+    Duration::from_secs(u64::try_from(count).unwrap_or(0))
 }
 
 fn input(work: impl Future<Output = Input> + Send + 'static) -> BoxFuture<'static, Done> {

@@ -40,6 +40,16 @@ pub enum PostStart {
     Running,
 }
 
+/// How far the running instance has been stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stopping {
+    /// The end of the grace period. It can only move closer.
+    pub deadline: Timestamp,
+    pub is_hook_running: bool,
+    /// The deadline for which the latest `Stop` step was issued.
+    pub issued: Option<Timestamp>,
+}
+
 #[derive(Debug, Clone)]
 pub struct ContainerRecord {
     pub kind: ContainerKind,
@@ -67,8 +77,7 @@ pub struct ContainerRecord {
     pub is_ready: bool,
     /// The `postStart` hook and the startup probe have succeeded, or there are none.
     pub is_started: bool,
-    /// Grace period of the latest `Stop` step. Only a shorter one is issued again.
-    pub issued_grace_s: Option<i64>,
+    pub stopping: Option<Stopping>,
     /// Set if a probe or a resize requires a restart: the grace period for it.
     pub restart_grace_s: Option<i64>,
     /// The container starts again with a changed spec, whatever its exit code and the pod's restart policy.
@@ -105,7 +114,7 @@ impl ContainerRecord {
             start_retry: Retry::default(),
             is_ready: false,
             is_started: false,
-            issued_grace_s: None,
+            stopping: None,
             restart_grace_s: None,
             restarts_for_update: false,
             resources: None,

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 
 use super::container::ImageFailure;
+use super::stop::seconds_until;
 use super::{
     Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState, Sandbox, StartFailure,
     Verdict, Volumes, ephemeral_of,
@@ -66,6 +67,7 @@ impl Machine {
             Input::PostStartEnded { container, attempt, is_success } => {
                 self.on_post_start_ended(container, attempt, is_success)
             }
+            Input::PreStopEnded { container, attempt } => self.on_pre_stop_ended(container, attempt),
             Input::Exited { container, termination } => self.on_exited(container, termination),
             Input::Probed { container, attempt, verdict } => self.on_probed(container, attempt, verdict),
             Input::VolumesRemoved => self.volumes = Volumes::Removed,
@@ -75,7 +77,7 @@ impl Machine {
     }
 
     pub(super) fn update_pod(&mut self, pod: Arc<Pod>, now: Timestamp) {
-        self.pod = pod;
+        let before = std::mem::replace(&mut self.pod, pod);
         let ephemeral = ephemeral_of(self.spec());
         // One that has disappeared may still be running.
         self.ephemeral.retain(|old| ephemeral.iter().all(|new| new.name != old.name));
@@ -87,11 +89,14 @@ impl Machine {
         }
         let meta = &self.pod.metadata;
         let Some(deadline) = &meta.deletion_timestamp else { return };
+        let is_deleted = self.ending == Some(Ending::Deleted);
+        if is_deleted && before.metadata.deletion_grace_period_seconds == meta.deletion_grace_period_seconds {
+            return;
+        }
         let grace_s = meta.deletion_grace_period_seconds.unwrap_or(GRACE_DEFAULT_S);
         // An agent that was down has missed part of the grace period, but must not extend it.
-        let left_s = deadline.0.duration_since(now).as_secs();
-        let grace_s = if grace_s == 0 { 0 } else { left_s.clamp(1, grace_s.max(1)) };
-        self.stop_grace_s = if self.ending == Some(Ending::Deleted) { self.stop_grace_s.min(grace_s) } else { grace_s };
+        let grace_s = seconds_until(deadline.0, now).max(1).min(grace_s);
+        self.stop_grace_s = if is_deleted { self.stop_grace_s.min(grace_s) } else { grace_s };
         if self.ending != Some(Ending::Gone) {
             self.ending = Some(Ending::Deleted);
         }
@@ -123,7 +128,7 @@ impl Machine {
         record.attempt = Some(attempt);
         record.post_start = if has_hook { PostStart::Due } else { PostStart::Ended };
         (record.is_started, record.is_ready) = (false, false);
-        (record.issued_grace_s, record.restart_grace_s) = (None, None);
+        (record.stopping, record.restart_grace_s) = (None, None);
         if !has_hook {
             self.on_up(container);
         }
@@ -199,7 +204,7 @@ impl Machine {
         record.attempt = Some(record.attempt.unwrap_or(0).max(termination.attempt));
         record.run = RunState::Terminated(termination);
         (record.is_ready, record.is_started, record.is_image_ready) = (false, false, false);
-        (record.issued_grace_s, record.restart_grace_s) = (None, None);
+        (record.stopping, record.restart_grace_s) = (None, None);
     }
 
     fn on_probed(&mut self, container: usize, attempt: u32, verdict: Verdict) {

@@ -11,6 +11,7 @@ mod restart;
 mod restore;
 mod shutdown;
 mod startup;
+mod stop;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +27,7 @@ use super::termination::Termination;
 use crate::eviction::Eviction;
 use crate::limits::GRACE_DEFAULT_S;
 
-pub use container::{Activity, ContainerRecord, ImageRef, PostStart, RunState};
+pub use container::{Activity, ContainerRecord, ImageRef, PostStart, RunState, Stopping};
 pub use resize::Resizing;
 pub use restore::{Restored, RestoredContainer, RestoredState};
 
@@ -87,6 +88,10 @@ pub enum Input {
         container: usize,
         attempt: u32,
         is_success: bool,
+    },
+    PreStopEnded {
+        container: usize,
+        attempt: u32,
     },
     Exited {
         container: usize,
@@ -149,6 +154,12 @@ pub enum Step {
     PostStart {
         container: usize,
         attempt: u32,
+    },
+    /// Run the container's `preStop` hook, at most for the grace period → `PreStopEnded`
+    PreStop {
+        container: usize,
+        attempt: u32,
+        grace_s: i64,
     },
     /// Send the stop signal, and SIGKILL after the grace period → `Exited`
     Stop {

@@ -109,32 +109,4 @@ impl Machine {
             next.steps.push(Step::Delete);
         }
     }
-
-    /// Stops sidecars last and in reverse order, because later containers may need them. All share one grace period.
-    fn stop_containers(&mut self, now: Timestamp, next: &mut Next) {
-        let stop_by =
-            after(now, SignedDuration::from_secs(self.stop_grace_s)).min(self.stop_by.unwrap_or(Timestamp::MAX));
-        self.stop_by = Some(stop_by);
-        let grace_s = stop_by.duration_since(now).as_secs().max(1).min(self.stop_grace_s);
-        let last_active = self.containers.iter().rposition(super::ContainerRecord::is_active);
-        let is_main_active =
-            self.containers.iter().any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
-        for container in (0..self.containers.len()).rev() {
-            let may_serve = self.may_serve();
-            let record = &mut self.containers[container];
-            let is_turn = record.kind != ContainerKind::Sidecar || (!is_main_active && last_active == Some(container));
-            let is_shorter = record.issued_grace_s.is_none_or(|issued_s| self.stop_grace_s < issued_s);
-            if !record.is_running() || !is_turn || !is_shorter {
-                continue;
-            }
-            let is_first = record.issued_grace_s.is_none();
-            record.issued_grace_s = Some(self.stop_grace_s);
-            record.is_ready &= may_serve;
-            let name = record.name.clone();
-            if is_first && self.ending != Some(Ending::Gone) {
-                self.note(Some(container), false, "Killing", format!("Stopping container {name}"));
-            }
-            next.steps.push(Step::Stop { container, grace_s });
-        }
-    }
 }

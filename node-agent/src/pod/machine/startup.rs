@@ -45,7 +45,7 @@ impl Machine {
             self.due().into_iter().for_each(|container| self.advance(container, now, next));
         }
         self.run_hooks(next);
-        self.stop_for_restart(next);
+        self.stop_for_restart(now, next);
     }
 
     /// The containers that should be running now.
@@ -180,14 +180,5 @@ impl Machine {
         record.wait("ImagePullBackOff", Some(message));
         self.note(Some(container), false, "BackOff", format!("Back-off pulling image \"{image}\""));
         self.note(Some(container), true, "Failed", "Error: ImagePullBackOff".to_owned());
-    }
-
-    fn stop_for_restart(&mut self, next: &mut Next) {
-        for (container, record) in self.containers.iter_mut().enumerate() {
-            if let (true, None, Some(grace_s)) = (record.is_running(), record.issued_grace_s, record.restart_grace_s) {
-                record.issued_grace_s = Some(grace_s);
-                next.steps.push(Step::Stop { container, grace_s });
-            }
-        }
     }
 }

@@ -50,3 +50,55 @@ fn containers_wait_for_their_sidecar_again_in_a_new_sandbox() {
         "5: Start { container: 0, attempt: 1 }; 7: Start { container: 1, attempt: 1 }"
     );
 }
+
+/// A sidecar and a main container run, and both have a `preStop` hook.
+fn with_hooks() -> Replay {
+    let hook = json!({"preStop": {"sleep": {"seconds": 1}}});
+    let sidecar = json!({"name": "s", "restartPolicy": "Always", "lifecycle": hook});
+    let spec = json!({"initContainers": [sidecar], "containers": [{"name": "c", "lifecycle": hook}]});
+    let mut replay = Replay::new(pod(spec));
+    replay.prepared(0).image(0, 1).started(0, 0, 0).started(0, 1, 0).script.clear();
+    replay
+}
+
+fn hook_ended(container: usize) -> Input {
+    Input::PreStopEnded { container, attempt: 0 }
+}
+
+#[test]
+fn all_pre_stop_hooks_run_at_once_and_only_once() {
+    let mut replay = with_hooks();
+    let unchanged = replay.deleted_by_user(10, 30).machine.pod.clone();
+    replay.see(11, Input::Pod(unchanged.clone())).see(12, hook_ended(0)).see(13, hook_ended(1));
+    replay.see(14, Input::Pod(unchanged)).deleted_by_user(15, 10).exited(16, 1, 0, 0);
+    replay.script(expect![[r#"
+        10: "Killing: Stopping container c"
+        10: "Killing: Stopping container s"
+        10: PreStop { container: 1, attempt: 0, grace_s: 30 }
+        10: PreStop { container: 0, attempt: 0, grace_s: 30 }
+        10: … until 40
+        11: … until 40
+        12: … until 40
+        13: Stop { container: 1, grace_s: 27 }
+        13: … until 40
+        14: … until 40
+        15: Stop { container: 1, grace_s: 10 }
+        15: … until 25
+        16: Stop { container: 0, grace_s: 9 }
+    "#]]);
+}
+
+#[test]
+fn nothing_waits_for_a_hook_or_its_turn_beyond_the_grace_period() {
+    let stops = with_hooks().deleted_by_user(10, 30).deleted_by_user(11, 5).run(15).run(16).starts_and_stops();
+    assert_eq!(stops, "16: Stop { container: 1, grace_s: 2 }; 16: Stop { container: 0, grace_s: 2 }");
+}
+
+#[test]
+fn a_deletion_does_not_repeat_the_hook_of_a_restart() {
+    let mut replay = with_hooks();
+    let verdict = Verdict::Failed { probe: "liveness", grace_s: None };
+    replay.see(5, Input::Probed { container: 1, attempt: 0, verdict }).deleted_by_user(6, 30).see(7, hook_ended(1));
+    assert_eq!(replay.script.matches("PreStop { container: 1").count(), 1, "{}", replay.script);
+    assert_eq!(replay.starts_and_stops(), "7: Stop { container: 1, grace_s: 28 }");
+}
