@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe};
+use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,8 +17,8 @@ use super::context::Context;
 use crate::io::{grpc_probe, http_probe};
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
 use crate::pod::environment::{Budget, TooLarge, expand};
-use crate::pod::machine::{Machine, Note, Verdict};
-use crate::pod::probe::{Counter, ProbeSeries};
+use crate::pod::machine::{Machine, Note, RunState, Verdict};
+use crate::pod::probe::{Counter, ProbeSeries, initial_delay};
 
 /// Container, attempt and verdict.
 type Update = (usize, u32, Verdict);
@@ -50,6 +51,8 @@ impl Probes {
             if !has_probes || self.tasks.contains_key(&(*container, *attempt)) {
                 continue;
             }
+            let record = &machine.containers[*container];
+            let RunState::Running { started_at, .. } = record.run else { continue };
             let task = ProbeTask {
                 context: context.clone(),
                 pod: machine.pod.clone(),
@@ -57,6 +60,8 @@ impl Probes {
                 ip: machine.ips.first().cloned().unwrap_or_default(),
                 field_path: machine.field_path(*container),
                 key: (*container, *attempt),
+                started_at,
+                is_started: record.is_started,
                 sender: self.sender.clone(),
                 ending: self.ending.clone(),
             };
@@ -77,6 +82,9 @@ struct ProbeTask {
     ip: String,
     field_path: String,
     key: (usize, u32),
+    started_at: Timestamp,
+    /// The startup probe has succeeded under a previous agent, or there is none.
+    is_started: bool,
     sender: mpsc::Sender<Update>,
     ending: CancellationToken,
 }
@@ -109,6 +117,7 @@ impl Kind {
 impl ProbeTask {
     async fn run(self) {
         if let Some(probe) = &self.container.startup_probe
+            && !self.is_started
             && self.ending.run_until_cancelled(self.repeat(Kind::Startup, probe)).await != Some(true)
         {
             return;
@@ -132,7 +141,7 @@ impl ProbeTask {
         let seconds = |value: Option<i32>, default: i32| {
             Duration::from_secs(u64::try_from(value.unwrap_or(default).max(0)).unwrap_or(0))
         };
-        tokio::time::sleep(seconds(probe.initial_delay_seconds, 0)).await;
+        tokio::time::sleep(initial_delay(probe, self.started_at, Timestamp::now())).await;
         let mut counter = Counter::new(probe);
         let mut ticks = tokio::time::interval(seconds(probe.period_seconds, 10).max(Duration::from_secs(1)));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

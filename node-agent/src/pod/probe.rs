@@ -1,6 +1,15 @@
-//! Applies success and failure thresholds to probe results.
+//! When probes begin, and how success and failure thresholds apply to their results.
+
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Probe;
+use k8s_openapi::jiff::Timestamp;
+
+/// What is left of `initialDelaySeconds`, which counts from the container's start.
+pub fn initial_delay(probe: &Probe, started_at: Timestamp, now: Timestamp) -> Duration {
+    let delay = Duration::from_secs(u64::try_from(probe.initial_delay_seconds.unwrap_or(0)).unwrap_or(0));
+    delay.saturating_sub(Duration::try_from(now.duration_since(started_at)).unwrap_or_default())
+}
 
 /// What the results of a pod's probes are counted by, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -42,6 +51,14 @@ impl Counter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_initial_delay_counts_from_the_containers_start() {
+        let probe = Probe { initial_delay_seconds: Some(60), ..Probe::default() };
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let left_s = [90, 100, 145, 500].map(|now| initial_delay(&probe, at(100), at(now)).as_secs());
+        assert_eq!(left_s, [60, 60, 15, 0]);
+    }
 
     #[test]
     fn thresholds_apply_to_consecutive_results() {

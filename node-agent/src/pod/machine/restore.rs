@@ -146,9 +146,12 @@ impl Machine {
                 (record.is_ready, record.is_started) = (false, false);
             }
             RestoredState::Running | RestoredState::Exited { .. } => {
+                // Probe results in the status may be those of an earlier instance.
+                let is_same = matches!(&record.run, RunState::Running { container_id, .. } if *container_id == found.container_id);
                 record.run = RunState::Running { container_id: found.container_id.clone(), started_at };
-                record.is_started = !has_startup || record.is_started;
-                record.is_ready = record.is_started && (!has_readiness || record.is_ready);
+                record.is_started = !has_startup || (is_same && record.is_started);
+                let is_ready = !has_readiness || (is_same && record.is_ready);
+                record.is_ready = record.is_started && is_ready && record.kind != ContainerKind::Ephemeral;
             }
             RestoredState::Unknown => {
                 record.run = RunState::Terminated(termination::unknown(

@@ -71,3 +71,17 @@ fn the_exits_that_a_dead_shim_has_recorded_count() {
     let status = initialized("Never").restarted(100, &found).status(100);
     assert!(status.starts_with("Failed") && status.ends_with("ready=false\n"), "{status}");
 }
+
+#[test]
+fn probe_results_are_kept_only_for_the_same_instance() {
+    let mut replay = Replay::new(pod(json!({"containers": [{"name": "c", "startupProbe": {}, "readinessProbe": {}}]})));
+    replay.prepared(0).started(1, 0, 0);
+    for verdict in [Verdict::Started, Verdict::Ready] {
+        replay.see(2, Input::Probed { container: 0, attempt: 0, verdict });
+    }
+    for (id, is_kept) in [("id1", true), ("unreported", false)] {
+        let restarted = replay.restarted(100, &running(&[("c", id)]));
+        let record = &restarted.machine.containers[0];
+        assert_eq!((record.is_started, record.is_ready), (is_kept, is_kept), "{id}");
+    }
+}
