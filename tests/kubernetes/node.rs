@@ -125,7 +125,9 @@ fn pods_stop_before_the_machine(node: &Machine, dir: &Path) {
     let mut tidy = pod("tidy", "trap 'exit 7' TERM; echo ready; sleep 1000 & wait");
     tidy["spec"]["terminationGracePeriodSeconds"] = 30.into();
     node.apply(&tidy.to_string());
+    node.succeed(&format!("echo '{}' > /var/lib/manifests/a.yaml", pod("static", "echo up; sleep 1000")));
     await_log(node, "tidy", "ready\n");
+    await_log(node, "static-node", "up\n");
     // The machine has no systemd.
     node.succeed(&format!(
         "cd {}/node/bin && printf '#!/bin/sh\\necho stopping' > systemctl && chmod +x systemctl",
@@ -134,6 +136,9 @@ fn pods_stop_before_the_machine(node: &Machine, dir: &Path) {
     node.stop("agent");
     assert_eq!(node.kubectl("get pod tidy -o jsonpath={.status.reason},{..exitCode}"), "Terminated,7");
     assert!(node.kubectl("describe node").contains("node is shutting down"));
+    node.spawn_agent(AGENT);
+    await_eq(|| node.kubectl("get pod static-node --ignore-not-found -o jsonpath={.status.phase}"), "Running");
+    assert_eq!(node.kubectl("get pod tidy -o jsonpath={.status.reason}"), "Terminated");
 }
 
 /// Ten pods and kills, or `KONTIKI_TRIALS`.

@@ -198,7 +198,7 @@ impl Worker {
                 attempt: key.attempt,
                 container_id: key.id,
                 exit_code: code,
-                reason: termination::reason(code, exit.oom),
+                reason: termination::reason(code, exit.oom).to_owned(),
                 message: message.await.unwrap_or_default(),
                 started_at: time(exit.started_at),
                 finished_at: time(exit.finished_at).unwrap_or_else(Timestamp::now),

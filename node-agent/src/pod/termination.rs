@@ -11,7 +11,7 @@ pub struct Termination {
     /// Empty if no instance was created.
     pub container_id: String,
     pub exit_code: i32,
-    pub reason: &'static str,
+    pub reason: String,
     pub message: Option<String>,
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
@@ -41,7 +41,7 @@ pub fn unknown(attempt: u32, container_id: String, started_at: Option<Timestamp>
         attempt,
         container_id,
         exit_code: EXIT_CODE_UNKNOWN,
-        reason: STATUS_UNKNOWN,
+        reason: STATUS_UNKNOWN.to_owned(),
         message: Some("The container could not be located when the pod was terminated".to_owned()),
         started_at,
         finished_at: now,

@@ -27,7 +27,8 @@ impl Machine {
             Input::Resized { error } => self.on_resized(error, now),
             Input::Rejected { reason, message } => {
                 self.note(None, true, reason, message.clone());
-                self.finished = Some(Finished { phase: Phase::Failed, reason: Some(reason), message: Some(message) });
+                self.finished =
+                    Some(Finished { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message) });
             }
             Input::Evicted(eviction) => self.on_evicted(eviction),
             Input::VolumesReady => {
@@ -178,7 +179,7 @@ impl Machine {
                     attempt,
                     container_id,
                     exit_code: termination::EXIT_CODE_START_ERROR,
-                    reason: termination::START_ERROR,
+                    reason: termination::START_ERROR.to_owned(),
                     message: Some(message),
                     started_at: None,
                     finished_at: now,

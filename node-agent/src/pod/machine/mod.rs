@@ -243,7 +243,7 @@ pub enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finished {
     pub phase: Phase,
-    pub reason: Option<&'static str>,
+    pub reason: Option<String>,
     pub message: Option<String>,
 }
 

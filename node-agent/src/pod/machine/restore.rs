@@ -8,7 +8,6 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use super::{Finished, Machine, Phase, RunState, Sandbox};
-use crate::eviction::EVICTED;
 use crate::pod::machine::ImageRef;
 use crate::pod::restart::ContainerKind;
 use crate::pod::status::all_containers;
@@ -89,11 +88,7 @@ impl Machine {
             Some("Failed") => Some(Phase::Failed),
             _ => None,
         }
-        .map(|phase| Finished {
-            phase,
-            reason: status.reason.as_deref().and_then(known_reason),
-            message: status.message.clone(),
-        });
+        .map(|phase| Finished { phase, reason: status.reason.clone(), message: status.message.clone() });
         self.ips = status.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
         for reported in all_containers(status) {
             let Some(container) = self.find(&reported.name) else { continue };
@@ -138,7 +133,7 @@ impl Machine {
                     attempt: found.attempt,
                     container_id: found.container_id.clone(),
                     exit_code,
-                    reason: termination::reason(exit_code, is_oom),
+                    reason: termination::reason(exit_code, is_oom).to_owned(),
                     message: None,
                     started_at: found.started_at,
                     finished_at: finished_at.unwrap_or(now),
@@ -197,7 +192,7 @@ fn termination(reported: &ContainerStateTerminated, attempt: u32, now: Timestamp
         attempt,
         container_id: reported.container_id.as_deref().map(strip_scheme).unwrap_or_default().to_owned(),
         exit_code: reported.exit_code,
-        reason: reported.reason.as_deref().and_then(known_reason).unwrap_or(termination::ERROR),
+        reason: reported.reason.clone().unwrap_or_else(|| termination::ERROR.to_owned()),
         message: reported.message.clone(),
         started_at: reported.started_at.as_ref().map(|time| time.0),
         finished_at: reported.finished_at.as_ref().map_or(now, |time| time.0),
@@ -210,25 +205,4 @@ fn bare_id(status: &ContainerStatus) -> String {
 
 fn strip_scheme(id: &str) -> &str {
     id.split_once("://").map_or(id, |(_, id)| id)
-}
-
-/// Converts a reason from the API back to this agent's constant.
-fn known_reason(reason: &str) -> Option<&'static str> {
-    let known = [
-        termination::COMPLETED,
-        termination::ERROR,
-        termination::OOM_KILLED,
-        termination::START_ERROR,
-        termination::STATUS_UNKNOWN,
-        termination::DEADLINE_EXCEEDED,
-        EVICTED,
-        "OutOfcpu",
-        "OutOfmemory",
-        "OutOfpods",
-        "NodeAffinity",
-        "NodePorts",
-        "PodOSNotSupported",
-        "UnexpectedAdmissionError",
-    ];
-    known.into_iter().find(|known| *known == reason)
 }

@@ -31,7 +31,7 @@ impl Machine {
         self.ending = Some(Ending::Deadline);
         self.stop_grace_s = self.spec().termination_grace_period_seconds.unwrap_or(self.stop_grace_s);
         self.finished =
-            Some(Finished { phase: Phase::Failed, reason: Some(DEADLINE_EXCEEDED), message: Some(message) });
+            Some(Finished { phase: Phase::Failed, reason: Some(DEADLINE_EXCEEDED.to_owned()), message: Some(message) });
     }
 
     /// Stops the pod, almost at once if the node needs what it uses.
@@ -53,7 +53,8 @@ impl Machine {
         self.note(None, true, reason, message.clone());
         self.ending = Some(Ending::Evicted);
         self.disruption = (cause != Cause::Limit).then(|| message.clone());
-        self.finished = Some(Finished { phase: Phase::Failed, reason: Some(reason), message: Some(message) });
+        self.finished =
+            Some(Finished { phase: Phase::Failed, reason: Some(reason.to_owned()), message: Some(message) });
     }
 
     /// Sets the terminal phase, once no container is left to run.

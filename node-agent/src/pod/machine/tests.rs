@@ -98,7 +98,7 @@ impl Replay {
             RunState::Running { container_id, .. } => container_id.clone(),
             other => panic!("{other:?} cannot exit"),
         };
-        let reason = termination::reason(exit_code, false);
+        let reason = termination::reason(exit_code, false).to_owned();
         let termination = Termination {
             attempt,
             container_id,
