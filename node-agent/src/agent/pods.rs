@@ -32,6 +32,8 @@ struct Handle {
     grant: Grant,
     /// The pod is gone from the API, so the scheduler considers its host ports free.
     is_deleted: bool,
+    /// The pod holds nothing, even before the API says that it has failed.
+    is_rejected: bool,
 }
 
 pub struct Pods {
@@ -152,7 +154,8 @@ impl Pods {
     /// Reason and message, if the node cannot run this new pod.
     async fn reject(&self, uid: &str, pod: &Pod, usage: Usage) -> Option<(&'static str, String)> {
         let refusal = self.node.refusal(pod).await;
-        let is_live = |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted);
+        let is_live =
+            |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted && !handle.is_rejected);
         let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
         let conflict = port_conflict(pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
         let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
@@ -160,7 +163,7 @@ impl Pods {
     }
 
     fn used_by_others(&self, uid: &str) -> Usage {
-        let others = self.workers.iter().filter(|(other, _)| *other != uid);
+        let others = self.workers.iter().filter(|(other, handle)| *other != uid && !handle.is_rejected);
         others.fold(Usage::default(), |sum, (_, handle)| sum.plus(handle.grant.usage))
     }
 
@@ -168,7 +171,7 @@ impl Pods {
     async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
         let used = self.used_by_others(uid);
         let Some(handle) = self.workers.get_mut(uid) else { return };
-        if is_terminal(&pod) {
+        if handle.is_rejected || is_terminal(&pod) {
             handle.grant.usage = Usage::default();
             handle.grant.deferred = None;
             return self.send(uid, Message::Pod(pod)).await;
@@ -208,6 +211,7 @@ impl Pods {
         }
         let mut machine = Machine::new(pod, now);
         machine.restore(&restored, now);
+        let is_rejected = rejected.is_some();
         if let Some((reason, message)) = rejected {
             machine.handle(Input::Rejected { reason, message }, now);
         }
@@ -218,7 +222,7 @@ impl Pods {
             worker.run().await;
             name
         });
-        self.workers.insert(uid.to_owned(), Handle { inbox, grant, is_deleted: false });
+        self.workers.insert(uid.to_owned(), Handle { inbox, grant, is_deleted: false, is_rejected });
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
