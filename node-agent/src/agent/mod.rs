@@ -13,6 +13,7 @@ pub mod flags;
 mod hooks;
 mod image_pull;
 mod ingress;
+mod label_check;
 mod lease;
 mod node;
 mod pod_network;

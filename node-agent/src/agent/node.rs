@@ -110,17 +110,21 @@ impl NodeReporter {
         }
     }
 
-    /// Reason and message, if the node's settings, labels or shortages rule out a new pod.
-    pub async fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
+    /// Reason and message, if the node's settings or shortages rule out a new pod.
+    pub fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
         let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-        if let Some(refused) = forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage) {
-            return Some(refused);
-        }
-        other_node(pod, &self.seen.lock())?;
-        // The scheduler may have seen a new label first. If in doubt, trust it.
+        forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
+    }
+
+    /// Whether the pod selects the Node as it was last seen.
+    pub fn is_selected_by(&self, pod: &Pod) -> bool {
+        other_node(pod, &self.seen.lock()).is_none()
+    }
+
+    /// The current Node, if the API responds in time.
+    pub async fn read(self: Arc<Self>) -> Option<Node> {
         let nodes = Api::<Node>::all(self.client.clone());
-        let current = tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await;
-        other_node(pod, &current.ok()?.ok()?)
+        tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
@@ -18,11 +18,12 @@ use tokio::task::JoinSet;
 use super::api_backoff::ApiBackoff;
 use super::context::Context;
 use super::eviction::Order;
+use super::label_check::LabelCheck;
 use super::node::NodeReporter;
 use super::pod_rules::OwnPod;
 use super::worker::{Message, Worker};
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
-use crate::pod::admission::{Grant, Usage, other_os, port_conflict, rejection};
+use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored, containers_of};
 use crate::runtime::RuntimeEvent;
@@ -42,6 +43,7 @@ pub struct Pods {
     context: Arc<Context>,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
+    label_check: LabelCheck,
     /// Pods of a previous agent by uid, until a worker adopts them.
     restored: HashMap<String, Restored>,
     /// Events of pods without a worker, until the first list is complete.
@@ -64,6 +66,7 @@ impl Pods {
             restored,
             workers: HashMap::new(),
             tasks: JoinSet::new(),
+            label_check: LabelCheck::default(),
             buffered: Vec::new(),
             listed: HashSet::new(),
             is_listed: false,
@@ -84,6 +87,11 @@ impl Pods {
                 Some(event) = events.recv() => self.handle_runtime_event(event).await,
                 Some(Order { uid, eviction, stopped }) = self.evictions.recv() => {
                     self.send(&uid, Message::Evicted { eviction, stopped }).await;
+                }
+                (pods, node) = self.label_check.next(|| self.node.clone().read()) => {
+                    for (uid, pod) in pods {
+                        self.add(&uid, pod, node.as_ref()).await;
+                    }
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
                     Ok(uid) => {
@@ -107,6 +115,7 @@ impl Pods {
             Event::Apply(pod) => self.apply(pod).await,
             Event::Delete(pod) => {
                 let uid = pod.metadata.uid.unwrap_or_default();
+                self.label_check.waiting.remove(&uid);
                 if let Some(handle) = self.workers.get_mut(&uid) {
                     handle.is_deleted = true;
                 }
@@ -130,19 +139,33 @@ impl Pods {
             }
             return;
         }
-        let ips = self.restored.get(&uid).and_then(|restored| restored.sandbox_ips.as_ref());
+        if self.is_new(&uid, &pod) && !self.node.is_selected_by(&pod) {
+            self.label_check.waiting.insert(uid, pod);
+        } else {
+            self.label_check.waiting.remove(&uid);
+            self.add(&uid, pod, None).await;
+        }
+    }
+
+    /// Whether no agent has admitted or rejected the pod yet.
+    fn is_new(&self, uid: &str, pod: &Pod) -> bool {
+        pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(uid)
+    }
+
+    /// Starts a worker. A new pod must select the `node`, if there is one to check against.
+    async fn add(&mut self, uid: &str, pod: Arc<Pod>, node: Option<&Node>) {
+        let ips = self.restored.get(uid).and_then(|restored| restored.sandbox_ips.as_ref());
         if let Some(ips) = ips.filter(|ips| !ips.is_empty()) {
             self.context.pod_rules.reconnect(pod.clone(), ips.iter().filter_map(|ip| ip.parse().ok()).collect()).await;
         }
-        let is_new =
-            pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(&uid);
+        let is_new = self.is_new(uid, &pod);
         let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
-        let rejected = if is_new { self.reject(&uid, &pod, usage).await } else { None };
+        let rejected = if is_new { self.reject(uid, &pod, usage, node) } else { None };
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
         let is_resized = allocation != Allocation::of(&pod);
-        self.spawn(&uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
+        self.spawn(uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
         if is_resized {
-            self.update(&uid, pod).await;
+            self.update(uid, pod).await;
         }
         let (own, others) = std::mem::take(&mut self.buffered).into_iter().partition(|event| uid_of(event) == uid);
         self.buffered = others;
@@ -152,8 +175,8 @@ impl Pods {
     }
 
     /// Reason and message, if the node cannot run this new pod.
-    async fn reject(&self, uid: &str, pod: &Pod, usage: Usage) -> Option<(&'static str, String)> {
-        let refusal = self.node.refusal(pod).await;
+    fn reject(&self, uid: &str, pod: &Pod, usage: Usage, node: Option<&Node>) -> Option<(&'static str, String)> {
+        let refusal = self.node.refusal(pod).or_else(|| other_node(pod, node?));
         let is_live =
             |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted && !handle.is_rejected);
         let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
@@ -227,6 +250,7 @@ impl Pods {
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
     async fn finish_list(&mut self) {
+        self.label_check.waiting.retain(|uid, _| self.listed.contains(uid));
         let gone: Vec<String> = self.workers.keys().filter(|uid| !self.listed.contains(*uid)).cloned().collect();
         for uid in gone {
             self.send(&uid, Message::Gone).await;
