@@ -141,6 +141,7 @@ impl Machine {
                 (record.is_ready, record.is_started) = (false, false);
             }
             RestoredState::Running | RestoredState::Exited { .. } => {
+                // Like a kubelet, the agent does not repeat a `postStart` hook that its own end has interrupted.
                 // Probe results in the status may be those of an earlier instance.
                 let is_same = matches!(&record.run, RunState::Running { container_id, .. } if *container_id == found.container_id);
                 record.run = RunState::Running { container_id: found.container_id.clone(), started_at };
