@@ -26,6 +26,8 @@ pub const RETRY_MAX: Duration = Duration::from_secs(15);
 
 /// Longer termination messages are truncated.
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
+/// The containers of a pod get equal shares of this for their messages, which are truncated to fit.
+pub const POD_TERMINATION_MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// With `FallbackToLogsOnError`: how much of the end of the log becomes the message.
 pub const TERMINATION_LOG_BYTES_MAX: usize = 2048;
 pub const TERMINATION_LOG_LINES_MAX: usize = 80;

@@ -15,6 +15,7 @@ use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbo
 use super::resources::qos_class;
 use super::restart::ContainerKind;
 use super::termination::Termination;
+use crate::limits::POD_TERMINATION_MESSAGES_BYTES_MAX;
 
 /// Prefix of container ids in the API.
 pub const ID_SCHEME: &str = "kontiki://";
@@ -47,6 +48,11 @@ pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], 
         let records = machine.containers.iter().enumerate().filter(|(_, record)| kinds.contains(&record.kind));
         records.map(|(container, record)| container_status(machine, container, record)).collect()
     };
+    let by_name = |kind: ContainerKind| {
+        let mut statuses = statuses(&[kind]);
+        statuses.sort_by(|one, other| one.name.cmp(&other.name));
+        statuses
+    };
     let some = |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
     let finished = machine.finished.as_ref();
     let phase = phase(machine);
@@ -65,8 +71,8 @@ pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], 
         start_time: Some(Time(machine.start_time)),
         qos_class: Some(qos_class(machine.spec()).name().to_owned()),
         init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
-        container_statuses: Some(statuses(&[ContainerKind::Main])),
-        ephemeral_container_statuses: some(statuses(&[ContainerKind::Ephemeral])),
+        container_statuses: Some(by_name(ContainerKind::Main)),
+        ephemeral_container_statuses: some(by_name(ContainerKind::Ephemeral)),
         ..PodStatus::default()
     }
 }
@@ -272,7 +278,7 @@ fn container_status(machine: &Machine, container: usize, record: &ContainerRecor
         name: record.name.clone(),
         state: Some(state(machine, record)),
         last_state: Some(ContainerState {
-            terminated: record.last.as_ref().map(terminated),
+            terminated: record.last.as_ref().map(|last| terminated(machine, last)),
             ..ContainerState::default()
         }),
         ready: record.is_ready || is_completed_init,
@@ -283,6 +289,7 @@ fn container_status(machine: &Machine, container: usize, record: &ContainerRecor
         container_id,
         allocated_resources: spec.resources.as_ref().and_then(|resources| resources.requests.clone()),
         resources: (record.kind != ContainerKind::Ephemeral).then(|| resources(machine, container, record)),
+        stop_signal: spec.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
         user: record.user.clone(),
         volume_mounts: spec.volume_mounts.as_ref().map(|mounts| mounts.iter().map(mount_status).collect()),
         ..ContainerStatus::default()
@@ -317,7 +324,7 @@ fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
             ..ContainerState::default()
         },
         RunState::Terminated(termination) => {
-            ContainerState { terminated: Some(terminated(termination)), ..ContainerState::default() }
+            ContainerState { terminated: Some(terminated(machine, termination)), ..ContainerState::default() }
         }
     }
 }
@@ -336,14 +343,15 @@ fn waiting(machine: &Machine, record: &ContainerRecord, reason: &str, message: O
     }
 }
 
-fn terminated(termination: &Termination) -> ContainerStateTerminated {
+fn terminated(machine: &Machine, termination: &Termination) -> ContainerStateTerminated {
+    let bytes_max = POD_TERMINATION_MESSAGES_BYTES_MAX / machine.containers.len();
     ContainerStateTerminated {
         container_id: (!termination.container_id.is_empty())
             .then(|| format!("{ID_SCHEME}{}", termination.container_id)),
         exit_code: termination.exit_code,
         signal: None,
         reason: Some(termination.reason.clone()),
-        message: termination.message.clone(),
+        message: termination.message.as_ref().map(|text| text[..text.floor_char_boundary(bytes_max)].to_owned()),
         started_at: Some(Time(termination.started_at.unwrap_or(Timestamp::UNIX_EPOCH))),
         finished_at: Some(Time(termination.finished_at)),
     }
