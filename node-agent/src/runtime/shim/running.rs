@@ -199,11 +199,14 @@ pub(super) fn parse_signal(text: &str) -> i32 {
     if let Some(offset) = name.strip_prefix("RTMIN") {
         return libc::SIGRTMIN() + offset.strip_prefix('+').and_then(|offset| offset.parse::<i32>().ok()).unwrap_or(0);
     }
+    if let Some(offset) = name.strip_prefix("RTMAX") {
+        return libc::SIGRTMAX() - offset.strip_prefix('-').and_then(|offset| offset.parse::<i32>().ok()).unwrap_or(0);
+    }
     match name {
         "HUP" => libc::SIGHUP,
         "INT" => libc::SIGINT,
         "QUIT" => libc::SIGQUIT,
-        "ABRT" => libc::SIGABRT,
+        "ABRT" | "IOT" => libc::SIGABRT,
         "KILL" => libc::SIGKILL,
         "USR1" => libc::SIGUSR1,
         "USR2" => libc::SIGUSR2,
@@ -213,6 +216,23 @@ pub(super) fn parse_signal(text: &str) -> i32 {
         "STOP" => libc::SIGSTOP,
         "WINCH" => libc::SIGWINCH,
         "PWR" => libc::SIGPWR,
+        "BUS" => libc::SIGBUS,
+        "FPE" => libc::SIGFPE,
+        "ILL" => libc::SIGILL,
+        "PROF" => libc::SIGPROF,
+        "SEGV" => libc::SIGSEGV,
+        "STKFLT" => libc::SIGSTKFLT,
+        "SYS" => libc::SIGSYS,
+        "TRAP" => libc::SIGTRAP,
+        "TSTP" => libc::SIGTSTP,
+        "TTIN" => libc::SIGTTIN,
+        "TTOU" => libc::SIGTTOU,
+        "URG" => libc::SIGURG,
+        "VTALRM" => libc::SIGVTALRM,
+        "XCPU" => libc::SIGXCPU,
+        "XFSZ" => libc::SIGXFSZ,
+        "CHLD" | "CLD" => libc::SIGCHLD,
+        "IO" | "POLL" => libc::SIGIO,
         _ => libc::SIGTERM,
     }
 }
@@ -227,5 +247,7 @@ mod tests {
         assert_eq!(parse_signal("int"), libc::SIGINT);
         assert_eq!(parse_signal("9"), 9);
         assert_eq!(parse_signal("SIGRTMIN+3"), libc::SIGRTMIN() + 3);
+        assert_eq!(parse_signal("SIGRTMAX-2"), libc::SIGRTMAX() - 2);
+        assert_eq!(parse_signal("SIGTSTP"), libc::SIGTSTP);
     }
 }
