@@ -2,6 +2,7 @@
 
 mod containers;
 mod kubelet;
+mod lifecycle;
 mod registry;
 
 use std::path::Path;

@@ -140,6 +140,12 @@ impl Machine {
         );
     }
 
+    /// Kills the agent and leaves what a reboot would: no shims, containers, pod cgroups, links or run directory.
+    pub fn lose_pods(&self) {
+        self.kill("agent");
+        self.succeed(&format!("kontiki node-agent --only-remove-pods --cgroup-parent {}", self.cgroup));
+    }
+
     /// Sends a signal, such as `STOP`, to a command of [`Machine::spawn`].
     pub fn signal(&self, name: &str, signal: &str) {
         self.succeed(&format!("kill -{signal} $(cat '{}')", self.pid(name)));
