@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::informers::Cluster;
 use super::object::{self, Object};
 use super::plan::{Action, Attempt, Failure, Step};
-use super::pods::names;
+use super::pods::{is_same_template, names};
 use super::resource::Resource;
 
 /// The label of pods with the name or hash of their revision.
@@ -48,7 +48,9 @@ impl History {
     ) -> Result<Arc<ControllerRevision>, Box<Step>> {
         let data = restoring(template);
         let next = self.0.last().and_then(|revision| revision.revision).unwrap_or(0) + 1;
-        match self.0.iter().rposition(|revision| revision.data.0 == data) {
+        let is_same =
+            |own: &Value| *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"]);
+        match self.0.iter().rposition(|revision| is_same(&revision.data.0)) {
             Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
             Some(at) => {
                 let old = self.0[at].as_ref();

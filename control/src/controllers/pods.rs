@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::catalog;
 use serde_json::{Value, json};
 
 use super::informers::Cluster;
@@ -18,6 +19,19 @@ use super::resource::{Key, Resource};
 
 pub mod claims;
 pub mod names;
+
+/// Whether two pod templates differ at most in empty values, such as `readOnly: false`. Any write omits those, but stored
+/// objects may still have them.
+#[must_use]
+pub fn is_same_template(a: &Value, b: &Value) -> bool {
+    let type_ = catalog::kind("", "podtemplates").type_ref().field("template").expect("a PodTemplate has a template");
+    let [a, b] = [a, b].map(|template| {
+        let mut template = template.clone();
+        type_.omit_empty(&mut template);
+        template
+    });
+    a == b
+}
 
 /// `status.phase`, `Pending` by default.
 #[must_use]

@@ -109,3 +109,13 @@ fn failed_pods_are_replaced_after_a_while() {
     simulation.now += limits::FAILED_DAEMON_POD_KEPT;
     assert_eq!(settle(&mut simulation), ["delete n1", "create n1"]);
 }
+
+#[test]
+fn omitting_the_empty_values_of_the_template_replaces_no_pod() {
+    let template = |container: Value| json!({"spec": {"template": {"spec": {"containers": [container]}}}});
+    let mut simulation = Simulation::new([node("n1", &json!([])), set(&json!({}))]);
+    simulation.edit(&KIND, &key(), &template(json!({"name": "c", "image": "one", "env": [], "tty": false})));
+    assert_eq!(settle(&mut simulation), ["create n1"]);
+    simulation.edit(&KIND, &key(), &template(json!({"name": "c", "image": "one"})));
+    assert_eq!(settle(&mut simulation), [""; 0]);
+}

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::rollout::Goal;
 use crate::controllers::object::{self, Object};
+use crate::controllers::pods;
 use crate::controllers::resource::Resource;
 
 pub const HASH_LABEL: &str = "pod-template-hash";
@@ -41,8 +42,13 @@ impl Revisions {
     pub fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
         sets.sort_by_key(|set| (set.created_at(), set.name().to_owned()));
         let template = without_hash(&deployment.spec.template);
-        let is_new = |set: &Arc<ReplicaSet>| set.spec.template.as_ref().map(without_hash).as_ref() == Some(&template);
-        let new = sets.iter().position(is_new).map(|at| sets.remove(at));
+        let templates = || sets.iter().map(|set| set.spec.template.as_ref().map(without_hash));
+        // The exact comparison is cheap, and nearly always finds the set.
+        let at = templates().position(|own| own.as_ref() == Some(&template)).or_else(|| {
+            let template = json!(template);
+            templates().position(|own| pods::is_same_template(&json!(own), &template))
+        });
+        let new = at.map(|at| sets.remove(at));
         Self { new, old: sets }
     }
 

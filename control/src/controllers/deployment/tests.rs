@@ -112,3 +112,16 @@ fn a_rollout_without_progress_times_out() {
     });
     assert_eq!(status.unwrap()[0]["reason"], "ProgressDeadlineExceeded");
 }
+
+#[test]
+fn a_replica_set_without_the_empty_values_of_the_template_is_still_the_new_one() {
+    let mut stored = deployment(1, "one");
+    stored["spec"]["template"]["spec"]["containers"][0] = json!({"name": "c", "image": "one", "env": [], "tty": false});
+    let mut cluster = Cluster::default().with([stored]);
+    assert_eq!(settle(&mut cluster, 2), ["create 1"]);
+    let mut set = json!(cluster.replica_sets.iter().next().unwrap().as_ref());
+    kontiki_kinds::verbs::drop_absent(kontiki_kinds::catalog::kind("apps", "replicasets"), &mut set);
+    set["metadata"]["resourceVersion"] = "100".into();
+    cluster.put(set, now());
+    assert_eq!(settle(&mut cluster, 101), [""; 0]);
+}
