@@ -2,162 +2,18 @@
 //! accounts, and access reviews. Two servers share a store, and one of them receives its responses late, so that no
 //! decision may depend on an up-to-date cache.
 
-use std::time::{Duration, Instant};
-
 use http::Request;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
-use kontiki_control::io::etcd::Storage;
-use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use kube::Client;
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
 
-/// Timeout for every operation, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-struct World {
-    servers: Vec<Running>,
-    _leadership: watch::Sender<bool>,
-    _dir: tempfile::TempDir,
-    _etcd: crate::support::Etcd,
-}
-
-/// Delay of the second server's responses from the store.
-const LAG: Duration = Duration::from_millis(50);
-
-/// A proxy for `endpoint` that delays responses by [`LAG`].
-async fn slow_proxy(endpoint: &str) -> String {
-    let target = endpoint.trim_start_matches("http://").to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let Ok(store) = TcpStream::connect(&target).await else { continue };
-            let ((mut from_client, to_client), (from_store, mut to_store)) = (client.into_split(), store.into_split());
-            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_store).await });
-            tokio::spawn(delay(from_store, to_client));
-        }
-    });
-    format!("http://{address}")
-}
-
-async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
-    let (sender, mut under_way) = mpsc::unbounded_channel::<(tokio::time::Instant, Vec<u8>)>();
-    tokio::spawn(async move {
-        while let Some((due, bytes)) = under_way.recv().await {
-            tokio::time::sleep_until(due).await;
-            if to.write_all(&bytes).await.is_err() {
-                return;
-            }
-        }
-    });
-    let mut buffer = vec![0; 64 << 10];
-    while let Ok(size @ 1..) = from.read(&mut buffer).await {
-        if sender.send((tokio::time::Instant::now() + LAG, buffer[..size].to_vec())).is_err() {
-            return;
-        }
-    }
-}
-
-/// Status code and JSON body; `null` for other bodies.
-type Reply = (u16, Value);
-
-async fn client(kubeconfig: &str) -> Client {
-    let config = Kubeconfig::from_yaml(kubeconfig).unwrap();
-    let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await.unwrap();
-    Client::try_from(config).unwrap()
-}
-
-async fn send(client: &Client, request: Request<Vec<u8>>) -> Reply {
-    let response = client.send(request.map(kube::client::Body::from)).await.unwrap();
-    let code = response.status().as_u16();
-    let body = response.into_body().collect_bytes().await.unwrap();
-    (code, serde_json::from_slice(&body).unwrap_or(Value::Null))
-}
-
-async fn call(client: &Client, method: &str, path: &str, body: Value) -> Reply {
-    let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-    let bytes = if body.is_null() { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
-    let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, content_type);
-    send(client, request.body(bytes).unwrap()).await
-}
-
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
-impl World {
-    async fn start() -> Self {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let etcd = crate::support::Etcd::start();
-        let dir = tempfile::tempdir().unwrap();
-        let (leadership, leads) = watch::channel(false);
-        let mut servers = Vec::new();
-        for (name, endpoint) in [("one", etcd.endpoint.clone()), ("two", slow_proxy(&etcd.endpoint).await)] {
-            let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path().join(name));
-            config.run_controllers = false;
-            let storage = Storage::connect(&[endpoint]).unwrap();
-            let started = tokio::time::timeout(PATIENCE, ControlPlane::start(config, storage, leads.clone()));
-            servers.push(started.await.unwrap().unwrap());
-        }
-        let world = Self { servers, _leadership: leadership, _dir: dir, _etcd: etcd };
-        let admin = world.admin(0).await;
-        eventually("the cluster has its namespaces", async || {
-            call(&admin, "GET", "/api/v1/namespaces/kube-node-lease", Value::Null).await.0 == 200
-        })
-        .await;
-        world
-    }
-
-    fn url(&self, server: usize) -> [String; 1] {
-        [format!("https://{}", self.servers[server].address())]
-    }
-
-    async fn admin(&self, server: usize) -> Client {
-        client(&self.servers[server].admin_kubeconfig(&self.url(server)).unwrap()).await
-    }
-
-    async fn agent(&self, server: usize, node: &str) -> Client {
-        client(&self.servers[server].pki().agent_kubeconfig(node, &self.url(server)).unwrap()).await
-    }
-
-    /// A connected client without credentials.
-    async fn anonymous(&self, server: usize) -> Client {
-        let mut config = kube::Config::new(self.url(server)[0].parse().unwrap());
-        config.accept_invalid_certs = true;
-        let client = Client::try_from(config).unwrap();
-        assert_eq!(call(&client, "GET", "/version", Value::Null).await.0, 200);
-        client
-    }
-
-    async fn stop(self) {
-        for server in &self.servers {
-            server.shutdown().await;
-        }
-    }
-}
+use crate::support::world::{PATIENCE, World, call, create, eventually, send};
 
 /// Status code for a request that has only a bearer token.
 async fn code_with_token(anonymous: &Client, token: &str) -> u16 {
     let request = Request::get("/apis").header(AUTHORIZATION, format!("Bearer {token}"));
     send(anonymous, request.body(Vec::new()).unwrap()).await.0
-}
-
-async fn create(client: &Client, path: &str, body: Value) -> Value {
-    let (code, answer) = call(client, "POST", path, body).await;
-    assert_eq!(code, 201, "POST {path}: {answer}");
-    answer
 }
 
 /// Creates a pod on `node` that mounts a token of its account, and a secret and a claim with the pod's name.

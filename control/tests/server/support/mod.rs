@@ -3,6 +3,7 @@
 pub mod https;
 #[path = "../../../../tests/support/kubectls.rs"]
 mod kubectls;
+pub mod world;
 
 pub use kubectls::kubectls;
 
