@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests do I/O")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod admission;
 mod controllers;
 mod credentials;
 mod custom_resources;

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 /// Serves `answer` to reviews. Returns the URL and the certificate as base64.
-fn serve(answer: fn(&Value) -> Value) -> (String, String) {
+pub fn serve(answer: fn(&Value) -> Value) -> (String, String) {
     let server = crate::support::https::Server::start();
     let authority = STANDARD.encode(&server.certificate);
     let url = server.url.clone();

@@ -111,7 +111,8 @@ pub trait Plugin: Sync {
         &[]
     }
 
-    /// Completes the object of a create or update. Runs after defaults have been set, which then happens again.
+    /// Completes the object of a create or update. Runs after defaults have been set, which then happens again. May run
+    /// several times on one object, so it must be idempotent.
     ///
     /// # Errors
     /// To reject the write.

@@ -14,6 +14,13 @@ pub enum NamespaceState {
     Terminating,
 }
 
+impl NamespaceState {
+    #[must_use]
+    pub fn of(namespace: &Value) -> Self {
+        if meta(namespace, "deletionTimestamp").is_empty() { Self::Active } else { Self::Terminating }
+    }
+}
+
 /// Returns the object to store. The edge runs the two halves itself, with admission in between.
 ///
 /// # Errors

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::admission::{Attributes, Operation, View};
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::{self, Kind, User};
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::dynamic::{GROUP, MUTATING, VALIDATING};
-use super::{Api, ObjectKey, WriteOptions};
+use super::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::admission::PLUGINS;
 use crate::authentication::user;
 use crate::authorization::node::BoundPods;
@@ -29,8 +30,9 @@ impl Api {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         self.wait_for_view().await?;
+        self.check_lifecycle(write).await?;
         if write.operation != Operation::Delete {
-            PLUGINS.iter().try_for_each(|plugin| plugin.mutate(write, object, self))?;
+            self.mutate_by_plugins(write, object).await?;
         }
         if options.is_admitted { Ok(()) } else { self.run_mutating(write, object).await }
     }
@@ -49,7 +51,7 @@ impl Api {
             let warnings = write.kind.strategy.warnings(object);
             write.warnings.extend(warnings);
         }
-        PLUGINS.iter().try_for_each(|plugin| plugin.validate(write, object, self))?;
+        self.run_plugins(&mut |plugin| plugin.validate(write, object, self)).await?;
         if options.is_admitted { Ok(()) } else { self.run_validating(write, object).await }
     }
 
@@ -68,9 +70,57 @@ impl Api {
     ) -> Result<WriteOptions, ApiError> {
         self.wait_for_view().await?;
         let write = options.attributes(operation, key, old);
+        self.check_lifecycle(&write).await?;
         self.run_mutating(&write, request).await?;
         self.run_validating(&write, request).await?;
         Ok(WriteOptions { is_admitted: true, ..options })
+    }
+
+    pub(super) async fn mutate_by_plugins(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
+        self.run_plugins(&mut |plugin| plugin.mutate(write, object, self)).await
+    }
+
+    /// A plugin that refuses gets a second try with up-to-date caches: it may have missed an object that is only just created.
+    async fn run_plugins(
+        &self,
+        run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
+    ) -> Result<(), ApiError> {
+        for plugin in PLUGINS {
+            if run(*plugin).is_ok() {
+                continue;
+            }
+            for (group, resource) in plugin.reads() {
+                self.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+            }
+            run(*plugin)?;
+        }
+        Ok(())
+    }
+
+    /// Upstream's `NamespaceLifecycle`. It decides on the cache, not on the store: PodSecurity and namespace selectors read the
+    /// labels from there, and would let everything into a namespace that the cache does not have yet.
+    async fn check_lifecycle(&self, write: &Attributes<'_>) -> Result<(), ApiError> {
+        if write.operation == Operation::Delete && write.is("", "namespaces") {
+            return write.old.map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
+        }
+        let Some(namespace) = write.namespace else { return Ok(()) };
+        let cache = self.cache(core_kind("namespaces"));
+        let check = || match cache.get(namespace) {
+            None => check_namespace(write.kind, namespace, write.name, NamespaceState::Missing),
+            Some(entry) if write.operation == Operation::Create && write.subresource.is_empty() => {
+                check_namespace(write.kind, namespace, write.name, NamespaceState::of(&entry.object()))
+            }
+            Some(_) => Ok(()),
+        };
+        if check().is_ok() {
+            return Ok(());
+        }
+        cache.wait_for_latest().await?;
+        match write.operation {
+            Operation::Create | Operation::Connect => check(),
+            // Objects outlive a namespace whose finalizers were removed by hand.
+            Operation::Update | Operation::Delete => Ok(()),
+        }
     }
 
     /// Plugins never decide on an empty cache.

@@ -336,8 +336,7 @@ impl Api {
                 Err(error) => return Err(error),
             },
         };
-        let terminating = object["metadata"].get("deletionTimestamp").is_some();
-        let state = if terminating { NamespaceState::Terminating } else { NamespaceState::Active };
+        let state = NamespaceState::of(&object);
         Ok((state, Some(Precondition::At { key: key.storage_key().into(), mod_revision: revision })))
     }
 }

@@ -94,6 +94,15 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 
 impl World {
     pub async fn start() -> Self {
+        Self::of(2).await
+    }
+
+    /// Without the lagging server.
+    pub async fn single() -> Self {
+        Self::of(1).await
+    }
+
+    async fn of(count: usize) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -101,7 +110,8 @@ impl World {
         let dir = tempfile::tempdir().unwrap();
         let (leadership, leads) = watch::channel(false);
         let mut servers = Vec::new();
-        for (name, endpoint) in [("one", etcd.endpoint.clone()), ("two", slow_proxy(&etcd.endpoint).await)] {
+        let endpoints = [("one", etcd.endpoint.clone()), ("two", slow_proxy(&etcd.endpoint).await)];
+        for (name, endpoint) in endpoints.into_iter().take(count) {
             let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path().join(name));
             config.run_controllers = false;
             let storage = Storage::connect(&[endpoint]).unwrap();
