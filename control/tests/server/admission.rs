@@ -1,5 +1,7 @@
 //! The admission chain as a whole: how plugins, policies and webhooks work together, and what they see.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -47,6 +49,15 @@ fn pod(name: &str, spec: &Value) -> Value {
     json!({"metadata": {"name": name}, "spec": merged(json!({"containers": [{"name": "c", "image": "i"}]}), spec)})
 }
 
+fn patching(operation: &Value) -> Value {
+    json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(json!([operation]).to_string())})
+}
+
+/// Settings of a webhook that only sees objects of this name.
+fn only(name: &str) -> Value {
+    json!({"matchConditions": [{"name": "name", "expression": format!("request.name == '{name}'")}]})
+}
+
 #[track_caller]
 fn assert_refused((code, status): &Reply, expected: u16, part: &str) {
     assert!(*code == expected && status["message"].as_str().unwrap().contains(part), "{code}: {status}");
@@ -83,6 +94,68 @@ async fn a_lagging_server_admits_as_if_it_had_seen_the_latest_objects() {
         ("DELETE", "default", 403, "may not be deleted"),
     ] {
         assert_refused(&call(admin, method, &format!("{NAMESPACES}/{path}"), named("a")).await, code, why);
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plugins_and_webhooks_run_again_after_a_webhook_adds_a_container() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let limits =
+        json!([{"type": "Container", "default": {"cpu": "2", "memory": "1Gi"}, "defaultRequest": {"cpu": "100m"}}]);
+    let range = json!({"metadata": {"name": "r"}, "spec": {"limits": limits}});
+    configure(admin, &format!("{NAMESPACES}/default/limitranges"), range).await;
+    let count = |request: &Value| {
+        let count = request["object"]["spec"]["containers"].as_array().unwrap().len();
+        patching(&json!({"op": "add", "path": "/metadata/labels/containers", "value": count.to_string()}))
+    };
+    let inject = |_: &Value| {
+        let sidecar = json!({"name": "side", "image": "i", "resources": {"limits": {"cpu": "1"}}});
+        patching(&json!({"op": "add", "path": "/spec/containers/-", "value": sidecar}))
+    };
+    add_webhook(admin, "mutating", "a", count, json!({"rules": rules("pods"), "reinvocationPolicy": "IfNeeded"})).await;
+    add_webhook(admin, "mutating", "b", inject, json!({"rules": rules("pods")})).await;
+
+    let labelled = merged(pod("p", &json!({})), &json!({"metadata": {"labels": {"containers": "0"}}}));
+    let made = create(admin, &format!("{NAMESPACES}/default/pods"), labelled).await;
+    assert_eq!(made["metadata"]["labels"]["containers"], "2");
+    let spec = &made["spec"];
+    let lengths = ["containers", "volumes", "tolerations"].map(|list| spec[list].as_array().unwrap().len());
+    assert_eq!(lengths, [2, 1, 2], "{spec}");
+    let (main, sidecar) = (&spec["containers"][0], &spec["containers"][1]);
+    assert_eq!(main["volumeMounts"].as_array().unwrap().len(), 1);
+    assert_eq!(sidecar["volumeMounts"], main["volumeMounts"]);
+    let resources = json!({"cpu": "1", "memory": "1Gi"});
+    assert_eq!(sidecar["resources"], json!({"limits": resources, "requests": resources}));
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhooks_are_called_when_their_conditions_hold_and_only_waited_for_so_long() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let deny = |_: &Value| json!({"allowed": false});
+    let broken = |name: &str, failure_policy: &str| {
+        let expression = format!("request.name == '{name}' && object.data.missing == 'x'");
+        json!({"matchConditions": [{"name": "broken", "expression": expression}], "failurePolicy": failure_policy})
+    };
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", silent.local_addr().unwrap());
+    let slow = merged(only("slow"), &json!({"clientConfig": {"url": url}, "timeoutSeconds": 1}));
+    add_webhook(admin, "validating", "denied", deny, only("denied")).await;
+    add_webhook(admin, "validating", "failing", deny, broken("failing", "Fail")).await;
+    add_webhook(admin, "validating", "ignored", deny, broken("ignored", "Ignore")).await;
+    add_webhook(admin, "validating", "slow", deny, slow).await;
+
+    create(admin, MAPS, named("other")).await;
+    create(admin, MAPS, named("ignored")).await;
+    for (name, code, why) in [
+        ("denied", 400, "denied the request"),
+        ("failing", 403, "== 'x'' resulted in error: no such key"),
+        ("slow", 500, "context deadline exceeded"),
+    ] {
+        assert_refused(&call(admin, "POST", MAPS, named(name)).await, code, why);
     }
     world.stop().await;
 }

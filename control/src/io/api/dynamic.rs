@@ -33,6 +33,14 @@ enum Hook {
     Webhook(Value),
 }
 
+/// What a mutating hook has done with the object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Skipped,
+    Unchanged,
+    Changed,
+}
+
 /// A write in the API version that a hook asks for.
 struct Seen<'a> {
     /// `None` for the version of the write.
@@ -42,18 +50,29 @@ struct Seen<'a> {
 }
 
 impl Api {
-    /// Runs the mutating hooks one by one. Those that ask for it run again if a later one changes the object.
+    /// Runs the mutating hooks one by one. If any changes the object, the plugins run again, and then the hooks that ask for it
+    /// and have not seen the result.
     pub(super) async fn run_mutating(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
         let hooks = self.hooks(MUTATING, write);
-        let mut last_change = 0;
-        for (at, hook) in hooks.iter().enumerate() {
-            if self.mutate_by(hook, write, object).await? {
-                last_change = at;
+        let mut reinvoked = Vec::new();
+        // How many of them ran before the last change.
+        let mut outdated = None;
+        for hook in &hooks {
+            let outcome = self.mutate_by(hook, write, object).await?;
+            if outcome == Outcome::Changed {
+                outdated = Some(reinvoked.len());
+            }
+            if outcome != Outcome::Skipped && hook.is_reinvoked() {
+                reinvoked.push(hook);
             }
         }
-        for hook in &hooks[..last_change] {
-            if hook.is_reinvoked() {
-                self.mutate_by(hook, write, object).await?;
+        let Some(outdated) = outdated else { return Ok(()) };
+        let before = object.clone();
+        self.mutate_by_plugins(write, object).await?;
+        let mut is_changed = *object != before;
+        for (at, hook) in reinvoked.into_iter().enumerate() {
+            if is_changed || at < outdated {
+                is_changed |= self.mutate_by(hook, write, object).await? == Outcome::Changed;
             }
         }
         Ok(())
@@ -65,30 +84,34 @@ impl Api {
         try_join_all(hooks.iter().map(|hook| self.validate_by(hook, write, object))).await.map(drop)
     }
 
-    /// Returns whether the hook has changed the object.
-    async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<bool, ApiError> {
-        let Some(seen) = self.see(hook, write, object).await? else { return Ok(false) };
+    async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<Outcome, ApiError> {
+        let Some(seen) = self.see(hook, write, object).await? else { return Ok(Outcome::Skipped) };
         let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
         let mut new = match hook {
-            Hook::Policy { .. } if is_delete => return Ok(false),
+            Hook::Policy { .. } if is_delete => return Ok(Outcome::Skipped),
             Hook::Policy { policy, binding } => {
                 BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.mutate(&review)?
             }
+            Hook::Webhook(webhook) if !self.is_wanted(webhook, &review)? => return Ok(Outcome::Skipped),
             Hook::Webhook(webhook) => match self.call_webhook(webhook, &review).await? {
                 Some(patch) if !is_delete => patch::json(review.object, &patch)?,
-                _ => return Ok(false),
+                _ => return Ok(Outcome::Unchanged),
             },
         };
         drop_absent(write.kind, &mut new);
         if new == *seen.object {
-            return Ok(false);
+            return Ok(Outcome::Unchanged);
         }
         check_identity(write.operation, &seen.object, &new)?;
         *object = match seen.kind {
             Some(kind) => self.convert(&kind, write.kind, &new).await?.into_owned(),
             None => new,
         };
-        Ok(true)
+        // Later hooks and the plugins rely on defaults: a container's limits are also its requests.
+        if object["kind"] == write.kind.kind {
+            write.kind.strategy.default(object);
+        }
+        Ok(Outcome::Changed)
     }
 
     async fn validate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
@@ -98,6 +121,7 @@ impl Api {
             Hook::Policy { policy, binding } => {
                 BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.validate(&review)
             }
+            Hook::Webhook(webhook) if !self.is_wanted(webhook, &review)? => Ok(()),
             Hook::Webhook(webhook) => self.call_webhook(webhook, &review).await.map(drop),
         }
     }

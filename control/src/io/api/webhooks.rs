@@ -24,7 +24,7 @@ pub trait Webhooks: std::fmt::Debug + Send + Sync {
 }
 
 impl Api {
-    /// Calls a webhook if its conditions match, and returns its patch.
+    /// Calls a webhook, and returns its patch.
     ///
     /// # Errors
     /// If it denies the write, or fails and must not be ignored.
@@ -38,11 +38,6 @@ impl Api {
             tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
             Ok(None)
         };
-        match self.is_wanted(webhook, review) {
-            Ok(true) => {}
-            Ok(false) => return Ok(None),
-            Err(why) => return failed(why),
-        }
         if write.dry_run && !matches!(text(webhook, "/sideEffects"), "None" | "NoneOnDryRun") {
             let why = format!("admission webhook {name:?} does not support dry run");
             return Err(ApiError::bad_request(why));
@@ -68,12 +63,23 @@ impl Api {
         denial.map_or(Ok(patch), Err)
     }
 
-    fn is_wanted(&self, webhook: &Value, review: &Review<'_>) -> Result<bool, String> {
+    /// Whether a webhook's match conditions hold.
+    ///
+    /// # Errors
+    /// 403 if one has no value, unless the webhook's failures are ignored.
+    pub(super) fn is_wanted(&self, webhook: &Value, review: &Review<'_>) -> Result<bool, ApiError> {
         let conditions = items(webhook, "/matchConditions");
         if conditions.is_empty() {
             return Ok(true);
         }
         let authorizer = self.authorizer(review.write.user);
-        Scope::new(review, self, &authorizer).matches(conditions, &mut Budget::default())
+        match Scope::new(review, self, &authorizer).matches(conditions, &mut Budget::default()) {
+            Ok(is_wanted) => Ok(is_wanted),
+            Err(why) if fails_closed(webhook) => Err(review.write.forbidden(&why)),
+            Err(why) => {
+                tracing::warn!(webhook = text(webhook, "/name"), why, "ignoring a webhook whose condition failed");
+                Ok(false)
+            }
+        }
     }
 }

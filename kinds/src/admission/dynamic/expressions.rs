@@ -85,11 +85,12 @@ impl<'a> Scope<'a> {
     pub fn matches(&self, conditions: &[Value], budget: &mut Budget) -> Result<bool, String> {
         let mut failure = None;
         for condition in conditions {
-            match self.run(text(condition, "/expression"), Place::Validation, budget) {
+            let expression = text(condition, "/expression");
+            match self.run(expression, Place::Validation, budget) {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => return Ok(false),
                 Err(error) => {
-                    failure.get_or_insert_with(|| format!("matchCondition {}: {error}", text(condition, "/name")));
+                    failure.get_or_insert_with(|| format!("expression '{expression}' resulted in error: {error}"));
                 }
             }
         }
