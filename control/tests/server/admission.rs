@@ -41,6 +41,21 @@ async fn add_webhook(client: &Client, phase: &str, name: &str, answer: fn(&Value
     configure(client, &registration(&format!("{phase}webhookconfigurations")), configuration).await;
 }
 
+/// Registers a policy for ConfigMaps of one name, with a binding.
+async fn add_policy(client: &Client, phase: &str, name: &str, spec: Value, binding: Value) {
+    let spec = merged(
+        merged(spec, &only(name)),
+        &json!({"matchConstraints": {"resourceRules": [{
+            "operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"],
+        }]}}),
+    );
+    let binding = merged(binding, &json!({"policyName": name}));
+    for (resource, spec) in [("admissionpolicies", spec), ("admissionpolicybindings", binding)] {
+        let object = json!({"metadata": {"name": name}, "spec": spec});
+        configure(client, &registration(&format!("{phase}{resource}")), object).await;
+    }
+}
+
 fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
 }
@@ -157,5 +172,57 @@ async fn webhooks_are_called_when_their_conditions_hold_and_only_waited_for_so_l
     ] {
         assert_refused(&call(admin, "POST", MAPS, named(name)).await, code, why);
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_webhooks_and_policies_add_is_pruned_and_type_checked() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let unknown = |_: &Value| patching(&json!({"op": "add", "path": "/unknown", "value": 1}));
+    let mistyped = |_: &Value| patching(&json!({"op": "add", "path": "/immutable", "value": "yes"}));
+    add_webhook(admin, "mutating", "unknown", unknown, only("unknown")).await;
+    add_webhook(admin, "mutating", "mistyped", mistyped, only("mistyped")).await;
+    for (name, field) in [("unknown-policy", "unknown"), ("mistyped-policy", "immutable")] {
+        let expression = format!("[JSONPatch{{op: 'add', path: '/{field}', value: 'yes'}}]");
+        let mutations = json!([{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]);
+        add_policy(admin, "mutating", name, json!({"mutations": mutations, "reinvocationPolicy": "Never"}), json!({}))
+            .await;
+    }
+    for name in ["unknown", "unknown-policy"] {
+        assert_eq!(create(admin, MAPS, named(name)).await.get("unknown"), None, "{name}");
+    }
+    for (name, code) in [("mistyped", 500), ("mistyped-policy", 422)] {
+        assert_refused(&call(admin, "POST", MAPS, named(name)).await, code, "cannot be handled as a ConfigMap");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policies_change_and_check_objects_by_their_parameters() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let map = |name: &str, data: Value| json!({"metadata": {"name": name}, "data": data});
+    configure(admin, MAPS, map("settings", json!({"colour": "blue"}))).await;
+    let kind = json!({"apiVersion": "v1", "kind": "ConfigMap"});
+    let reference = json!({"name": "settings", "parameterNotFoundAction": "Deny"});
+    let expression = "Object{data: {'colour': params.data.colour}}";
+    let mutations = json!([{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]);
+    let spec = json!({"paramKind": kind, "mutations": mutations, "reinvocationPolicy": "Never"});
+    add_policy(admin, "mutating", "painted", spec, json!({"paramRef": reference})).await;
+    let spec = json!({"paramKind": kind, "validations": [{"expression": "object.data.colour == params.data.colour"}]});
+    add_policy(admin, "validating", "checked", spec, json!({"paramRef": reference, "validationActions": ["Deny"]}))
+        .await;
+
+    let painted = create(admin, MAPS, map("painted", json!({"size": "1"}))).await;
+    assert_eq!(painted["data"], json!({"size": "1", "colour": "blue"}));
+    assert_refused(
+        &call(admin, "POST", MAPS, map("checked", json!({"colour": "red"}))).await,
+        422,
+        "failed expression",
+    );
+    create(admin, MAPS, map("checked", json!({"colour": "blue"}))).await;
+    let without_settings = format!("{NAMESPACES}/kube-public/configmaps");
+    assert_refused(&call(admin, "POST", &without_settings, named("painted")).await, 422, "no params found");
     world.stop().await;
 }

@@ -19,9 +19,9 @@ pub use update::{Target, Update, finish_update, prepare_update, update};
 use serde_json::Value;
 
 use crate::catalog::Kind;
-use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::table::Table;
+use kontiki_schema::{Gvk, strict};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
@@ -29,6 +29,18 @@ pub fn drop_absent(kind: &Kind, object: &mut Value) {
     if kind.strategy.custom().is_none() {
         drop_nulls(object);
         kind.type_ref().omit_empty(object);
+    }
+}
+
+/// Removes and reports the unknown fields of a patched object.
+///
+/// # Errors
+/// 400 for a wrong type.
+pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
+    let gvk = kind.gvk();
+    match kind.strategy.custom() {
+        Some(custom) => custom.decode(object).map_err(|why| strict::decoding_error(&gvk, &why)),
+        None => strict::prune(&gvk, object),
     }
 }
 

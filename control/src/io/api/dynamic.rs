@@ -12,8 +12,7 @@ use kontiki_kinds::admission::dynamic::review::Review;
 use kontiki_kinds::admission::{Attributes, Operation, View};
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::verbs::{drop_absent, meta};
-use kontiki_schema::patch;
+use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
@@ -87,18 +86,17 @@ impl Api {
     async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<Outcome, ApiError> {
         let Some(seen) = self.see(hook, write, object).await? else { return Ok(Outcome::Skipped) };
         let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
-        let mut new = match hook {
+        let new = match hook {
             Hook::Policy { .. } if is_delete => return Ok(Outcome::Skipped),
             Hook::Policy { policy, binding } => {
                 BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.mutate(&review)?
             }
             Hook::Webhook(webhook) if !self.is_wanted(webhook, &review)? => return Ok(Outcome::Skipped),
             Hook::Webhook(webhook) => match self.call_webhook(webhook, &review).await? {
-                Some(patch) if !is_delete => patch::json(review.object, &patch)?,
+                Some(patch) if !is_delete => review.patched(&patch).map_err(ApiError::internal)?,
                 _ => return Ok(Outcome::Unchanged),
             },
         };
-        drop_absent(write.kind, &mut new);
         if new == *seen.object {
             return Ok(Outcome::Unchanged);
         }

@@ -157,18 +157,6 @@ pub fn fit(
     Ok((decoded.value, warnings))
 }
 
-/// Removes and reports the unknown fields of a patched object.
-///
-/// # Errors
-/// 400 for a wrong type.
-pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
-    let gvk = kind.gvk();
-    match kind.strategy.custom() {
-        Some(custom) => custom.decode(object).map_err(|why| strict::decoding_error(&gvk, &why)),
-        None => strict::prune(&gvk, object),
-    }
-}
-
 /// Decodes a document without validating its fields, such as options or a review. An empty body is an empty object.
 ///
 /// # Errors

@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use kontiki_kinds::catalog::{Context, Kind, metrics};
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, number};
 use kontiki_kinds::verbs::table::Include;
-use kontiki_kinds::verbs::{DeleteOptions, Target};
+use kontiki_kinds::verbs::{self, DeleteOptions, Target};
 use kontiki_schema::patch;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, strict};
@@ -192,7 +192,7 @@ impl HttpServer {
         let edit = |old: &Value, _: &Context| {
             let (new, unknown) = body::blocking(raw.len(), || {
                 let mut new = patch.apply(old, &gvk)?;
-                let unknown = body::prune(key.kind, &mut new)?;
+                let unknown = verbs::prune(key.kind, &mut new)?;
                 Ok::<_, ApiError>((new, unknown))
             })?;
             let mut strict_errors = duplicates.clone();

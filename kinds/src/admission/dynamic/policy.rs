@@ -2,7 +2,6 @@
 
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
-use kontiki_schema::patch;
 use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
 
@@ -167,7 +166,7 @@ fn mutated(
     let failed = |error: ApiError| error.message;
     if text(mutation, "/patchType") == "JSONPatch" {
         let operations = run(text(mutation, "/jsonPatch/expression"))?;
-        return patch::json(object, operations.to_string().as_bytes()).map_err(failed);
+        return review.patched(operations.to_string().as_bytes());
     }
     let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
     for field in ["apiVersion", "kind"] {
@@ -178,8 +177,7 @@ fn mutated(
     let writer = Writer { manager: "policy", api_version: &api_version, subresource: "", now: "", resets: &[] };
     let mut merged = apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
     merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
-    crate::verbs::drop_absent(kind, &mut merged);
-    Ok(merged)
+    review.decoded(merged)
 }
 
 /// Group and resource of a policy's parameters, and whether they are namespaced.

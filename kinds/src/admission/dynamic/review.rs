@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::{Gvk, patch, strict};
 use serde_json::{Value, json};
 
 use super::constraints::operation;
 use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
 use crate::catalog::json_fields::{items, text};
+use crate::verbs::{drop_absent, prune};
 
 const V1: &str = "admission.k8s.io/v1";
 
@@ -40,9 +42,9 @@ impl Review<'_> {
     pub fn request(&self, uid: &str) -> Value {
         let Attributes { kind, user, subresource, name, namespace, dry_run, .. } = self.write;
         let resource = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.resource});
-        let gvk = |kind: &Kind| match kind.subresource(subresource).filter(|body| body.kind != kind.kind) {
-            Some(body) => json!({"group": body.group, "version": body.version, "kind": body.kind}),
-            None => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
+        let gvk = |kind: &Kind| {
+            let Gvk { group, version, kind } = self.body_kind(kind).unwrap_or_else(|| kind.gvk());
+            json!({"group": group, "version": version, "kind": kind})
         };
         let options = match self.write.operation {
             Operation::Create => Some("CreateOptions"),
@@ -77,6 +79,33 @@ impl Review<'_> {
         request["object"] = self.object.clone();
         request["oldObject"] = self.write.old.cloned().unwrap_or_default();
         json!({"apiVersion": api_version, "kind": "AdmissionReview", "request": request})
+    }
+
+    /// Applies a JSON patch to the object.
+    ///
+    /// # Errors
+    /// Why the patch does not apply, or its result is not of the object's type.
+    pub fn patched(&self, operations: &[u8]) -> Result<Value, String> {
+        self.decoded(patch::json(self.object, operations).map_err(|error| error.message)?)
+    }
+
+    /// Treats a changed object like the body of a request, so that nothing is stored that clients cannot read.
+    pub(super) fn decoded(&self, mut new: Value) -> Result<Value, String> {
+        if new == *self.object {
+            return Ok(new);
+        }
+        let kind = self.write.kind;
+        let pruned = match self.body_kind(kind) {
+            Some(gvk) => strict::prune(&gvk, &mut new).map(drop),
+            None => prune(kind, &mut new).map(|_| drop_absent(kind, &mut new)),
+        };
+        pruned.map(|()| new).map_err(|error| error.message)
+    }
+
+    /// The kind of a subresource that has its own, such as Scale.
+    fn body_kind(&self, kind: &Kind) -> Option<Gvk> {
+        let body = kind.subresource(self.write.subresource).filter(|body| body.kind != kind.kind)?;
+        Some(Gvk::new(&body.group, &body.version, &body.kind))
     }
 }
 
