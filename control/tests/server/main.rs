@@ -11,3 +11,4 @@ mod kubectl;
 mod support;
 mod trust;
 mod webhooks;
+mod writes;

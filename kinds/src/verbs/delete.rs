@@ -54,9 +54,7 @@ impl DeleteOptions {
         Ok(options)
     }
 
-    /// # Errors
-    /// 422 for an unknown propagation policy.
-    pub fn check(&self) -> Result<(), ApiError> {
+    fn check(&self) -> Result<(), ApiError> {
         match self.propagation.as_deref() {
             None | Some("Orphan" | "Background" | "Foreground") => Ok(()),
             Some(other) => {

@@ -6,13 +6,13 @@ use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use kontiki_kinds::catalog::{Context, Kind, metrics};
-use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, number};
+use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_kinds::verbs::{self, DeleteOptions, Target};
 use kontiki_schema::patch;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, strict};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::body::{self, FieldValidation};
 use super::negotiate::{self, media_type};
@@ -73,9 +73,8 @@ impl HttpServer {
                 Ok(respond::list(kind, &list, format))
             }
             "watch" => self.watch(&call, kind, namespace, None).await,
-            "create" if kind.namespaced && namespace.is_none() => {
-                Err(ApiError::bad_request("an empty namespace may not be set during creation"))
-            }
+            // Across namespaces, objects can only be read.
+            _ if kind.namespaced && namespace.is_none() => Err(ApiError::method_not_allowed()),
             "create" => self.create(call, kind, namespace, body).await,
             "deletecollection" => self.delete_collection(call, kind, namespace, body).await,
             _ => Err(ApiError::method_not_allowed()),
@@ -276,11 +275,10 @@ async fn delete_options(call: &Call, body: Body) -> Result<DeleteOptions, ApiErr
     let raw = body::read(body).await?;
     let mut options = DeleteOptions::from_body(&body::plain(&call.headers, &raw)?)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
-    if let Some(policy) = call.query.param("propagationPolicy") {
-        options.propagation = Some(policy.to_owned());
-    }
+    let orphan = call.query.param("orphanDependents").map(|_| flag(&call.query, "orphanDependents"));
+    let query = json!({"propagationPolicy": call.query.param("propagationPolicy"), "orphanDependents": orphan});
+    options.propagation = DeleteOptions::from_body(&query)?.propagation.or(options.propagation);
     options.dry_run |= dry_run(call)?;
-    options.check()?;
     Ok(options)
 }
 
