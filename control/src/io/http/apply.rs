@@ -30,20 +30,19 @@ impl HttpServer {
         call.warnings.extend(warnings);
         let api_version = key.kind.api_version();
         let merge = |live: Option<&Value>, ctx: &Context| {
+            if live.is_none() {
+                refuse_uid(key, &applied)?;
+            }
             body::blocking(raw.len(), || {
                 let writer = options.writer(key.kind, &api_version, &ctx.now);
                 apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
             })
         };
-        let changed = self.inner.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await;
-        let (code, object) = match changed {
-            Err(error) if error.code == 404 && target == Target::Main => {
-                self.authorize_create(call, key).await?;
-                refuse_uid(key, &applied)?;
-                let new = merge(None, &crate::io::clock::context(&call.user))?;
-                (StatusCode::CREATED, self.inner.api.create(key.kind, key.namespace, new, &options).await?)
+        let (code, object) = match target {
+            Target::Main => self.modify_or_create(call, key, &options, &merge).await?,
+            _ => {
+                (StatusCode::OK, self.inner.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await?)
             }
-            other => (StatusCode::OK, other?),
         };
         Ok(respond::object(code, key.kind, &object, format))
     }

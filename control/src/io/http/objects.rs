@@ -20,7 +20,11 @@ use super::route::ResourcePath;
 use super::{Call, HandlerResult, HttpServer, apply, respond};
 use crate::authorization::{Attributes, ResourceRequest};
 use crate::io::api::{ObjectKey, Removed, WriteOptions};
+use crate::io::clock;
 use crate::limits;
+
+/// Derives the object to write from the current one, if there is any.
+type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);
 
 impl HttpServer {
     pub(super) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
@@ -143,20 +147,39 @@ impl HttpServer {
         let raw = body::read(body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
-        let changed = self.inner.api.modify(key, target, &options, |_, _| Ok(object.clone())).await;
-        let (code, object) = match changed {
-            Err(error) if error.code == 404 && target == Target::Main && kind.strategy.allows_create_on_update() => {
-                self.authorize_create(call, key).await?;
-                let made = self.inner.api.create(kind, key.namespace, object, &options).await?;
-                (StatusCode::CREATED, made)
-            }
-            other => (StatusCode::OK, other?),
+        let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
+            self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
+        } else {
+            (StatusCode::OK, self.inner.api.modify(key, target, &options, |_, _| Ok(object.clone())).await?)
         };
         Ok(respond::object(code, kind, &object, format))
     }
 
-    /// A PUT that creates an object also requires the `create` permission.
-    pub(super) async fn authorize_create(&self, call: &Call, key: ObjectKey<'_>) -> Result<(), ApiError> {
+    /// Updates an object, or creates it if it is missing. If someone else creates it first, theirs is updated.
+    pub(super) async fn modify_or_create(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        options: &WriteOptions,
+        edit: EditOrCreate<'_>,
+    ) -> Result<(StatusCode, Value), ApiError> {
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            match self.inner.api.modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx)).await {
+                Err(error) if error.code == 404 => {}
+                changed => return Ok((StatusCode::OK, changed?)),
+            }
+            self.authorize_create(call, key).await?;
+            let new = edit(None, &clock::context(&call.user))?;
+            match self.inner.api.create(key.kind, key.namespace, new, options).await {
+                Err(error) if error.reason == "AlreadyExists" => {}
+                made => return Ok((StatusCode::CREATED, made?)),
+            }
+        }
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+
+    /// A PUT or an apply that creates an object also requires the `create` permission.
+    async fn authorize_create(&self, call: &Call, key: ObjectKey<'_>) -> Result<(), ApiError> {
         let request = ResourceRequest {
             verb: "create",
             group: &key.kind.group,
