@@ -6,7 +6,7 @@ use http::header::CONTENT_TYPE;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{Reply, World, call, create, send};
+use crate::support::world::{Reply, World, call, create, eventually, send};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -46,5 +46,61 @@ async fn of_concurrent_applies_or_puts_one_creates_the_object_and_the_others_upd
     }
     let (_, map) = call(admin, "GET", &format!("{MAPS}/shared"), Value::Null).await;
     assert_eq!(map["data"], json!({"a": "x", "b": "x", "c": "x", "d": "x"}));
+    world.stop().await;
+}
+
+/// The managers that own a field of `spec`, with their subresources.
+fn owners(object: &Value, field: &str) -> Value {
+    let entries = object["metadata"]["managedFields"].as_array().unwrap().iter();
+    let owning = entries.filter(|entry| entry["fieldsV1"]["f:spec"].get(format!("f:{field}")).is_some());
+    owning.map(|entry| json!([entry["manager"], entry["subresource"]])).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_applied_scale_owns_the_replicas_of_its_object() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
+    let version = json!({
+        "name": "v1", "served": true, "storage": true,
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}},
+        "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
+    });
+    let names = json!({"plural": "pools", "kind": "Pool"});
+    let spec = json!({"group": "test.io", "scope": "Cluster", "names": names, "versions": [version]});
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    create(admin, definitions, json!({"metadata": {"name": "pools.test.io"}, "spec": spec})).await;
+    eventually("pools are served", async || call(admin, "GET", "/apis/test.io/v1/pools", Value::Null).await.0 == 200)
+        .await;
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}, "spec": spec});
+    let pool = json!({"apiVersion": "test.io/v1", "kind": "Pool", "metadata": {"name": "p"}, "spec": {"size": 1}});
+
+    for (path, object, field) in [
+        ("/apis/apps/v1/namespaces/default/deployments/d", deployment, "replicas"),
+        ("/apis/test.io/v1/pools/p", pool, "size"),
+    ] {
+        let scale = async |query: &str, spec: Value| {
+            let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": spec});
+            apply(admin, &format!("{path}/scale?fieldManager=scaler{query}"), &scale).await
+        };
+        let main = format!("{path}?fieldManager=owner");
+        assert_eq!(apply(admin, &main, &object).await.0, 201);
+        let (code, status) = scale("", json!({"replicas": 3})).await;
+        assert!(code == 409 && status["message"].as_str().unwrap().contains("conflict with \"owner\""), "{status}");
+        let (_, scaled) = scale("&force=true", json!({"replicas": 3})).await;
+        assert_eq!((&scaled["kind"], &scaled["spec"]["replicas"]), (&json!("Scale"), &json!(3)), "{scaled}");
+        let (_, stored) = call(admin, "GET", path, Value::Null).await;
+        assert_eq!((&stored["spec"][field], owners(&stored, field)), (&json!(3), json!([["scaler", "scale"]])));
+        assert_eq!(apply(admin, &main, &object).await.0, 409);
+
+        // Handing the replicas back keeps their number.
+        let mut shared = object.clone();
+        shared["spec"][field] = 3.into();
+        assert_eq!(apply(admin, &main, &shared).await.0, 200);
+        assert_eq!(scale("", json!({})).await.1["spec"]["replicas"], 3);
+        assert_eq!(owners(&call(admin, "GET", path, Value::Null).await.1, field), json!([["owner", null]]));
+    }
     world.stop().await;
 }

@@ -2,12 +2,11 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::catalog::{Context, Kind};
+use kontiki_kinds::catalog::Context;
 use kontiki_kinds::verbs::list::{Query, flag};
-use kontiki_kinds::verbs::{Target, meta, set_meta};
-use kontiki_schema::apply;
+use kontiki_kinds::verbs::{Target, group_version, meta, set_meta};
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::strict;
+use kontiki_schema::{Gvk, apply, strict};
 use serde_json::Value;
 
 use super::body::{self, FieldValidation};
@@ -22,12 +21,9 @@ impl HttpServer {
     pub(super) async fn apply(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
         let subresource = target.subresource();
         let options = WriteOptions { is_apply: true, ..write_options(call, subresource)? };
-        require_manager(call)?;
         let (force, format) = (flag(&call.query, "force"), response_format(call)?);
-        let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
         let raw = body::read(body).await?;
-        let (applied, warnings) = configuration(key, &raw, validation)?;
-        call.warnings.extend(warnings);
+        let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
         let api_version = key.kind.api_version();
         let merge = |live: Option<&Value>, ctx: &Context| {
             if live.is_none() {
@@ -66,29 +62,30 @@ fn require_manager(call: &Call) -> Result<(), ApiError> {
     Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
 }
 
-/// Decodes the body, which is YAML or JSON. Its name follows from the path.
-fn configuration(
-    key: ObjectKey<'_>,
-    raw: &[u8],
-    validation: FieldValidation,
-) -> Result<(Value, Vec<String>), ApiError> {
-    let gvk = key.kind.gvk();
+/// Decodes the body, which is YAML or JSON, as the object's kind or that of a subresource. Its name follows from the path.
+pub(super) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u8]) -> Result<Value, ApiError> {
+    require_manager(call)?;
+    let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
+    let api_version = group_version(&gvk.group, &gvk.version);
     let is_json = raw.trim_ascii_start().starts_with(b"{");
     let decoded = body::blocking(raw.len(), || match is_json {
-        true => strict::check(&gvk, raw),
-        false => strict::check_yaml(&gvk, raw),
+        true => strict::check(gvk, raw),
+        false => strict::check_yaml(gvk, raw),
     })?;
-    let (mut applied, errors) = body::fit(key.kind, decoded, raw.len(), FieldValidation::Warn)?;
-    check_type(key.kind, &applied)?;
+    let (mut applied, errors) = match *gvk == key.kind.gvk() {
+        true => body::fit(key.kind, decoded, raw.len(), FieldValidation::Warn)?,
+        false => (decoded.value, decoded.strict_errors),
+    };
+    check_type(&api_version, &gvk.kind, &applied)?;
     // Dropping a field would take it from its other owners, so the field validation does not matter.
     let unknown = errors.iter().find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));
     if let Some(field) = unknown {
         let (namespace, name) = (meta(&applied, "namespace"), meta(&applied, "name"));
-        let what = format!("{namespace}/{name}; {}, Kind={}", key.kind.api_version(), key.kind.kind);
+        let what = format!("{namespace}/{name}; {api_version}, Kind={}", gvk.kind);
         let why = format!("failed to create typed patch object ({what}): .{field}: field not declared in schema");
         return Err(ApiError::new(500, "", why));
     }
-    let warnings = validation.enforce(&gvk, errors)?;
+    call.warnings.extend(validation.enforce(gvk, errors)?);
     match meta(&applied, "name") {
         "" => set_meta(&mut applied, "name", Some(key.name.into())),
         name if name != key.name => {
@@ -97,11 +94,11 @@ fn configuration(
         }
         _ => {}
     }
-    Ok((applied, warnings))
+    Ok(applied)
 }
 
-fn check_type(kind: &Kind, applied: &Value) -> Result<(), ApiError> {
-    for (field, expected) in [("apiVersion", kind.api_version()), ("kind", kind.kind.clone())] {
+fn check_type(api_version: &str, kind: &str, applied: &Value) -> Result<(), ApiError> {
+    for (field, expected) in [("apiVersion", api_version), ("kind", kind)] {
         match applied[field].as_str().unwrap_or_default() {
             "" => return Err(ApiError::bad_request(format!("the applied configuration has no {field}"))),
             found if found != expected => {

@@ -31,6 +31,7 @@ mod proxy;
 mod respond;
 mod reviews;
 mod route;
+mod scale;
 mod seats;
 mod storage_access;
 mod subresources;

@@ -6,17 +6,15 @@ use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::Context;
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::verbs::{Target, check_type_of, group_version, meta};
-use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::objects::{Patch, response_format, write_options};
+use super::objects::{response_format, write_options};
 use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::admission::node_restriction;
 use crate::authentication::token_request;
 use crate::io::api::{ObjectKey, WriteOptions, core_kind};
 use crate::io::clock;
-use crate::limits;
 
 impl HttpServer {
     pub(super) async fn subresource(
@@ -46,10 +44,6 @@ impl HttpServer {
             ("finalize", _) => self.finalize(&call, key, body).await,
             ("binding", _) => self.bind(&call, key.namespace, Some(key.name), body).await,
             ("eviction", _) => self.evict(&call, key, body).await,
-            ("scale", "get") => {
-                let object = self.inner.api.get(key, false).await?;
-                Ok(respond::json(StatusCode::OK, &scale_of(key, &object)?))
-            }
             ("scale", _) => self.scale(&call, key, verb, body).await,
             ("token", _) => self.token(&call, key, body).await,
             ("log", _) => self.log(&call, key).await,
@@ -111,36 +105,6 @@ impl HttpServer {
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
     }
 
-    async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
-        let raw = body::read(body).await?;
-        let scale_gvk = Gvk::new("autoscaling", "v1", "Scale");
-        let patch = match verb {
-            "patch" => Some(Patch::parse(super::negotiate::media_type(&call.headers), &raw)?),
-            _ => None,
-        };
-        for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let mut object = self.inner.api.get(key, false).await?;
-            let present = scale_of(key, &object)?;
-            let mut wanted = match &patch {
-                Some(patch) => patch.apply(&present, &scale_gvk)?,
-                None => body::plain(&call.headers, &raw)?,
-            };
-            check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
-            if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
-                break;
-            }
-            let options = write_options(call, "scale")?;
-            let options = self.inner.api.admit(Operation::Update, key, options, Some(&present), &mut wanted).await?;
-            key.kind.strategy.apply_scale(&mut object, &wanted)?;
-            // The object keeps its resource version, so this fails if admission has seen an outdated Scale.
-            match self.inner.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
-                Err(error) if error.code == 409 => {}
-                written => return Ok(respond::json(StatusCode::OK, &scale_of(key, &written?)?)),
-            }
-        }
-        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
-    }
-
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut request = body::plain(&call.headers, &body::read(body).await?)?;
         self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
@@ -176,8 +140,4 @@ impl HttpServer {
         let name = reference["name"].as_str().unwrap_or_default();
         self.inner.api.get(ObjectKey { kind: core_kind(resource), namespace, name }, false).await.map(Some)
     }
-}
-
-fn scale_of(key: ObjectKey<'_>, object: &Value) -> Result<Value, ApiError> {
-    key.kind.strategy.scale(object).ok_or_else(|| ApiError::internal(format!("{} has no scale", key.kind.kind)))
 }

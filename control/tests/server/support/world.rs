@@ -97,7 +97,7 @@ impl World {
         Self::of(2).await
     }
 
-    /// Without the lagging server.
+    /// One server. It leads, so it establishes CustomResourceDefinitions.
     pub async fn single() -> Self {
         Self::of(1).await
     }
@@ -108,7 +108,7 @@ impl World {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let etcd = super::Etcd::start();
         let dir = tempfile::tempdir().unwrap();
-        let (leadership, leads) = watch::channel(false);
+        let (leadership, leads) = watch::channel(count == 1);
         let mut servers = Vec::new();
         let endpoints = [("one", etcd.endpoint.clone()), ("two", slow_proxy(&etcd.endpoint).await)];
         for (name, endpoint) in endpoints.into_iter().take(count) {
