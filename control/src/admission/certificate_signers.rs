@@ -117,6 +117,7 @@ mod tests {
             user: &user,
             old: Some(&old),
             dry_run: false,
+            options: &Value::Null,
             warnings: &Warnings::default(),
             audit: &Default::default(),
         };

@@ -197,6 +197,7 @@ mod tests {
             user: &user,
             old,
             dry_run: false,
+            options: &Value::Null,
             warnings: &Warnings::default(),
             audit: &Default::default(),
         };

@@ -226,3 +226,33 @@ async fn policies_change_and_check_objects_by_their_parameters() {
     assert_refused(&call(admin, "POST", &without_settings, named("painted")).await, 422, "no params found");
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn webhooks_see_the_options_of_a_write_and_its_dry_run() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    create(admin, MAPS, named("a")).await;
+    let echo = |request: &Value| json!({"allowed": false, "status": {"details": {"dryRun": request["dryRun"], "options": request["options"]}}});
+    add_webhook(admin, "validating", "echo", echo, json!({"sideEffects": "NoneOnDryRun"})).await;
+    let deletion = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": "u"}});
+    for (method, path, body, options) in [
+        ("POST", "?dryRun=All", named("b"), json!({"kind": "CreateOptions", "dryRun": ["All"]})),
+        (
+            "PATCH",
+            "/a?fieldManager=m&fieldValidation=Strict",
+            json!({}),
+            json!({"kind": "UpdateOptions", "fieldManager": "m", "fieldValidation": "Strict"}),
+        ),
+        (
+            "DELETE",
+            "/a?gracePeriodSeconds=0",
+            deletion.clone(),
+            merged(deletion, &json!({"kind": "DeleteOptions", "gracePeriodSeconds": 0})),
+        ),
+    ] {
+        let options = merged(options, &json!({"apiVersion": "meta.k8s.io/v1"}));
+        let (_, status) = call(admin, method, &format!("{MAPS}{path}"), body).await;
+        assert_eq!(status["details"], json!({"dryRun": method == "POST", "options": options}), "{status}");
+    }
+    world.stop().await;
+}

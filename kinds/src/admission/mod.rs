@@ -59,6 +59,8 @@ pub struct Attributes<'a> {
     /// The stored object; `None` for a create.
     pub old: Option<&'a Value>,
     pub dry_run: bool,
+    /// The client's `CreateOptions`, `UpdateOptions` or `DeleteOptions`, without their type and `dryRun`. `null` if it set none.
+    pub options: &'a Value,
     /// Plugins add what the client should know.
     pub warnings: &'a Warnings,
     pub audit: &'a AuditAnnotations,

@@ -83,6 +83,7 @@ fn run_on(
         user: &user,
         old: old.as_ref(),
         dry_run: false,
+        options: &Value::Null,
         warnings: &warnings,
         audit: &Default::default(),
     };

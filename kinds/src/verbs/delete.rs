@@ -1,7 +1,7 @@
 //! Deletes objects, with preconditions, grace periods, finalizers and propagation to dependents.
 
 use kontiki_schema::status::{ApiError, FieldError};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::update::is_finished;
 use super::{meta, set_meta};
@@ -52,6 +52,18 @@ impl DeleteOptions {
         }
         options.check()?;
         Ok(options)
+    }
+
+    /// The options as policies and webhooks see them.
+    #[must_use]
+    pub fn given(&self) -> Value {
+        let Self { grace_period_s, uid, resource_version, propagation, dry_run: _ } = self;
+        let mut given = json!({"gracePeriodSeconds": grace_period_s, "propagationPolicy": propagation});
+        if uid.is_some() || resource_version.is_some() {
+            given["preconditions"] = json!({"uid": uid, "resourceVersion": resource_version});
+        }
+        super::drop_nulls(&mut given);
+        given
     }
 
     fn check(&self) -> Result<(), ApiError> {
@@ -148,8 +160,6 @@ fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::super::testing::{WIDGET, context, widget};
     use super::*;
     use crate::catalog::Strategy;

@@ -30,6 +30,8 @@ pub struct WriteOptions {
     pub subresource: String,
     /// Decide, but do not store.
     pub dry_run: bool,
+    /// What the query says besides, for policies and webhooks: `fieldManager` and `fieldValidation`.
+    pub given: Value,
     /// Policies and webhooks have already seen the request: see [`Api::admit`].
     pub is_admitted: bool,
     pub warnings: Warnings,
@@ -76,6 +78,7 @@ impl WriteOptions {
             user: &self.user,
             old,
             dry_run: self.dry_run,
+            options: &self.given,
             warnings: &self.warnings,
             audit: &self.audit,
         }
@@ -229,11 +232,15 @@ impl Api {
         deletion: &DeleteOptions,
         options: &WriteOptions,
     ) -> Result<Removed, ApiError> {
+        let given = deletion.given();
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let ctx = clock::context(&options.user);
             let (old, revision) = self.read(key).await?;
-            let write =
-                Attributes { dry_run: deletion.dry_run, ..options.attributes(Operation::Delete, key, Some(&old)) };
+            let write = Attributes {
+                dry_run: deletion.dry_run,
+                options: &given,
+                ..options.attributes(Operation::Delete, key, Some(&old))
+            };
             self.mutate(options, &write, &mut old.clone()).await?;
             self.validate(options, &write, &old).await?;
             match verbs::delete(key.kind, &old, deletion, &ctx)? {

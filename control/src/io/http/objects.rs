@@ -357,7 +357,13 @@ fn manager(call: &Call) -> Result<String, ApiError> {
 
 /// Who writes, and how; `subresource` is empty for the object itself.
 pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
-    Ok(WriteOptions { manager: manager(call)?, dry_run: dry_run(call)?, ..call.write_options(subresource) })
+    let mut given = Value::Null;
+    for name in ["fieldManager", "fieldValidation"] {
+        if let Some(value) = call.query.param(name).filter(|value| !value.is_empty()) {
+            given[name] = value.into();
+        }
+    }
+    Ok(WriteOptions { manager: manager(call)?, dry_run: dry_run(call)?, given, ..call.write_options(subresource) })
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.

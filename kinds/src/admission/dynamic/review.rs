@@ -46,12 +46,6 @@ impl Review<'_> {
             let Gvk { group, version, kind } = self.body_kind(kind).unwrap_or_else(|| kind.gvk());
             json!({"group": group, "version": version, "kind": kind})
         };
-        let options = match self.write.operation {
-            Operation::Create => Some("CreateOptions"),
-            Operation::Update => Some("UpdateOptions"),
-            Operation::Delete => Some("DeleteOptions"),
-            Operation::Connect => None,
-        };
         let mut request = json!({
             "uid": uid,
             "kind": gvk(kind),
@@ -63,13 +57,29 @@ impl Review<'_> {
             "operation": operation(self.write.operation),
             "userInfo": user.info(),
             "dryRun": dry_run,
-            "options": options.map(|kind| json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"})),
+            "options": self.options(),
         });
         if !subresource.is_empty() {
             request["subResource"] = subresource.into();
             request["requestSubResource"] = subresource.into();
         }
         request
+    }
+
+    fn options(&self) -> Value {
+        let kind = match self.write.operation {
+            Operation::Create => "CreateOptions",
+            Operation::Update => "UpdateOptions",
+            Operation::Delete => "DeleteOptions",
+            Operation::Connect => return Value::Null,
+        };
+        let mut options = self.write.options.clone();
+        options["kind"] = kind.into();
+        options["apiVersion"] = "meta.k8s.io/v1".into();
+        if self.write.dry_run {
+            options["dryRun"] = json!(["All"]);
+        }
+        options
     }
 
     /// The body of the request to a webhook.

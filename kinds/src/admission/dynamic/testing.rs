@@ -42,6 +42,7 @@ pub(crate) fn write<T>(group: &str, resource: &str, then: impl FnOnce(&Attribute
         user: &user,
         old: None,
         dry_run: false,
+        options: &Value::Null,
         warnings: &Warnings::default(),
         audit: &Default::default(),
     })
