@@ -1,5 +1,7 @@
 //! Verbs on objects through HTTP: their options, their races, and resource versions.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
@@ -102,5 +104,33 @@ async fn an_applied_scale_owns_the_replicas_of_its_object() {
         assert_eq!(scale("", json!({})).await.1["spec"]["replicas"], 3);
         assert_eq!(owners(&call(admin, "GET", path, Value::Null).await.1, field), json!([["owner", null]]));
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_wait_for_a_future_version_and_refuse_a_forgotten_one() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let get = async |rest: String| call(admin, "GET", &format!("{MAPS}{rest}"), Value::Null).await;
+    let version = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
+    let first = version(&create(admin, MAPS, json!({"metadata": {"name": "a"}})).await);
+    create(admin, MAPS, json!({"metadata": {"name": "b"}})).await;
+
+    // The watch cache starts with the first list, and knows no earlier changes.
+    let (_, page) = get("?limit=1".to_owned()).await;
+    let (_, event) = get(format!("?watch=true&timeoutSeconds=10&resourceVersion={first}")).await;
+    assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)), "{event}");
+
+    assert_eq!(get("/a?resourceVersion=x".to_owned()).await.0, 500);
+    assert_eq!(get(format!("/a?resourceVersion={first}")).await.0, 200);
+    let future = get(format!("/a?resourceVersion={}", first + 1_000_000));
+    assert!(tokio::time::timeout(Duration::from_millis(200), future).await.is_err());
+    create(admin, MAPS, json!({"metadata": {"name": "c"}})).await;
+
+    world.compact().await;
+    let next = |list: &Value| format!("?limit=1&continue={}", list["metadata"]["continue"].as_str().unwrap());
+    let (code, expired) = get(next(&page)).await;
+    assert_eq!((code, &expired["reason"]), (410, &json!("Expired")), "{expired}");
+    assert_eq!(get(next(&expired)).await.1["items"][0]["metadata"]["name"], "b");
     world.stop().await;
 }

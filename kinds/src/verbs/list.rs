@@ -113,6 +113,22 @@ pub fn number<T: std::str::FromStr>(query: &impl Query, name: &str) -> Result<Op
     }
 }
 
+/// The `resourceVersion` of a request for one object.
+///
+/// # Errors
+/// 500 if it is malformed, as in Kubernetes.
+pub fn oldest_revision(query: &impl Query) -> Result<Option<i64>, ApiError> {
+    let given = text(query, "resourceVersion");
+    match given.parse::<u64>() {
+        Ok(revision) => Ok(Some(i64::try_from(revision).unwrap_or(i64::MAX))),
+        Err(_) if given.is_empty() => Ok(None),
+        Err(_) => {
+            let why = format!("strconv.ParseUint: parsing {given:?}: invalid syntax");
+            Err(ApiError::new(500, "", format!("resourceVersion: Invalid value: {given:?}: {why}")))
+        }
+    }
+}
+
 fn selectors(kind: &Kind, query: &impl Query) -> Result<(LabelSelector, FieldSelector), ApiError> {
     let labels = LabelSelector::parse(text(query, "labelSelector"))?;
     let fields = FieldSelector::parse(text(query, "fieldSelector"))?;

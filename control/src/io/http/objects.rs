@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use kontiki_kinds::catalog::{Context, Kind, metrics};
-use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number};
+use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_kinds::verbs::{self, DeleteOptions, Target};
 use kontiki_schema::patch;
@@ -121,21 +121,27 @@ impl HttpServer {
 
     async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         match verb {
-            "get" => {
-                let format = response_format(&call)?;
-                let cached = call.query.param("resourceVersion") == Some("0");
-                if !cached && matches!(format, negotiate::Format::Json) {
-                    return Ok(respond::bytes(StatusCode::OK, respond::JSON, self.inner.api.get_encoded(key).await?));
-                }
-                let object = self.inner.api.get(key, cached).await?;
-                Ok(respond::object(StatusCode::OK, key.kind, &object, format))
-            }
+            "get" => self.get(&call, key).await,
             "watch" => self.watch(&call, key.kind, key.namespace, Some(key.name)).await,
             "update" => self.replace(&call, key, Target::Main, body).await,
             "patch" => self.patch(&call, key, Target::Main, body).await,
             "delete" => self.delete(&call, key, body).await,
             _ => Err(ApiError::method_not_allowed()),
         }
+    }
+
+    /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as it has reached that.
+    pub(super) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        let (api, format) = (&self.inner.api, response_format(call)?);
+        let revision = oldest_revision(&call.query)?;
+        match revision {
+            None if matches!(format, negotiate::Format::Json) => {
+                return Ok(respond::bytes(StatusCode::OK, respond::JSON, api.get_encoded(key).await?));
+            }
+            None | Some(0) => {}
+            Some(revision) => api.cache(key.kind).wait_for(revision).await?,
+        }
+        Ok(respond::object(StatusCode::OK, key.kind, &api.get(key, revision.is_some()).await?, format))
     }
 
     /// PUT of an object or its status.

@@ -34,10 +34,7 @@ impl HttpServer {
             return match verb {
                 "update" => self.replace(&call, key, target, body).await,
                 "patch" => self.patch(&call, key, target, body).await,
-                _ => {
-                    let object = self.inner.api.get(key, false).await?;
-                    Ok(respond::object(StatusCode::OK, kind, &object, response_format(&call)?))
-                }
+                _ => self.get(&call, key).await,
             };
         }
         match (subresource, verb) {

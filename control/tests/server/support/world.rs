@@ -21,7 +21,7 @@ pub struct World {
     pub servers: Vec<Running>,
     _leadership: watch::Sender<bool>,
     _dir: tempfile::TempDir,
-    _etcd: super::Etcd,
+    etcd: super::Etcd,
 }
 
 /// Delay of the second server's responses from the store.
@@ -118,13 +118,19 @@ impl World {
             let started = tokio::time::timeout(PATIENCE, ControlPlane::start(config, storage, leads.clone()));
             servers.push(started.await.unwrap().unwrap());
         }
-        let world = Self { servers, _leadership: leadership, _dir: dir, _etcd: etcd };
+        let world = Self { servers, _leadership: leadership, _dir: dir, etcd };
         let admin = world.admin(0).await;
         eventually("the cluster has its namespaces", async || {
             call(&admin, "GET", "/api/v1/namespaces/kube-node-lease", Value::Null).await.0 == 200
         })
         .await;
         world
+    }
+
+    /// Compacts the store's whole history.
+    pub async fn compact(&self) {
+        let storage = Storage::connect(std::slice::from_ref(&self.etcd.endpoint)).unwrap();
+        storage.compact(storage.revision().await.unwrap()).await.unwrap();
     }
 
     fn url(&self, server: usize) -> [String; 1] {
