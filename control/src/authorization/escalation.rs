@@ -56,6 +56,10 @@ impl Plugin for RoleEscalation {
         if own().any(|rule| allows(rule, &Request::Resource(exempt))) {
             return Ok(());
         }
+        // Whoever creates the role later would decide what this binding grants.
+        if !is_role && view.get(GROUP, resource, write.namespace.filter(|_| resource == "roles"), name).is_none() {
+            return Err(ApiError::not_found(GROUP, resource, name));
+        }
         let missing: Vec<String> =
             wanted.iter().flat_map(single).filter(|rule| !own().any(|own| covers(own, rule))).map(shown).collect();
         if !missing.is_empty() {

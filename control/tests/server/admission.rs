@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{Reply, World, call, create};
+use crate::support::world::{Reply, World, call, create, send};
 use crate::webhooks::serve;
 
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -253,6 +253,46 @@ async fn webhooks_see_the_options_of_a_write_and_its_dry_run() {
         let options = merged(options, &json!({"apiVersion": "meta.k8s.io/v1"}));
         let (_, status) = call(admin, method, &format!("{MAPS}{path}"), body).await;
         assert_eq!(status["details"], json!({"dryRun": method == "POST", "options": options}), "{status}");
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn users_grant_only_rights_that_they_hold_unless_they_may_escalate_or_bind() {
+    const GROUP: &str = "rbac.authorization.k8s.io";
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = |resource: &str| format!("/apis/{GROUP}/v1/namespaces/default/{resource}");
+    let role = |name: &str, rules: Value| json!({"metadata": {"name": name}, "rules": rules});
+    let reading = |resource: &str| json!({"verbs": ["get"], "apiGroups": [""], "resources": [resource]});
+    let binding = |user: &str, role: &str| {
+        json!({
+            "metadata": {"generateName": "b-"}, "subjects": [{"kind": "User", "name": user}],
+            "roleRef": {"apiGroup": GROUP, "kind": "Role", "name": role},
+        })
+    };
+    for (user, verbs) in [("ann", json!(["create"])), ("bob", json!(["create", "escalate", "bind"]))] {
+        let granting = json!({"verbs": verbs, "apiGroups": [GROUP], "resources": ["roles", "rolebindings"]});
+        create(admin, &path("roles"), role(user, json!([granting, reading("pods")]))).await;
+        create(admin, &path("rolebindings"), binding(user, user)).await;
+    }
+    for (user, resource, object, code) in [
+        ("ann", "roles", role("pods", json!([reading("pods")])), 201),
+        ("ann", "rolebindings", binding("eve", "pods"), 201),
+        ("ann", "roles", role("secrets", json!([reading("secrets")])), 403),
+        ("ann", "rolebindings", binding("ann", "secrets"), 404),
+        ("bob", "roles", role("secrets", json!([reading("secrets")])), 201),
+        ("ann", "rolebindings", binding("ann", "secrets"), 403),
+        ("bob", "rolebindings", binding("eve", "secrets"), 201),
+        ("bob", "rolebindings", binding("eve", "missing"), 201),
+    ] {
+        let request = http::Request::post(path(resource)).header("Impersonate-User", user);
+        let request = request.header("Content-Type", "application/json").body(object.to_string().into_bytes());
+        let reply = send(admin, request.unwrap()).await;
+        assert_eq!(reply.0, code, "{user} creates {object}: {}", reply.1);
+        if code == 403 {
+            assert_refused(&reply, code, "attempting to grant RBAC permissions not currently held");
+        }
     }
     world.stop().await;
 }
