@@ -212,3 +212,25 @@ fn an_object_is_the_same_without_the_empty_values_that_go_clients_omit() {
     let replaced = cluster.ok(&kubectl, &["replace", "-f-", shown], &deployment(""));
     assert!(replaced.starts_with("1,0,"), "{replaced}");
 }
+
+#[test]
+fn applied_objects_are_compared_pruned_and_migrated_to_server_side_apply() {
+    let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
+    let ok = |arguments: &[&str], stdin: &str| cluster.ok(&kubectl, arguments, stdin);
+    let large = CONFIG.replace("blue", "blue, size: large");
+    ok(&["apply", "-f-"], &format!("{large}---{}", CONFIG.replace("settings", "obsolete")));
+
+    let diff = cluster.run(&kubectl, &["diff", "-f-"], &large.replace("blue", "green"));
+    let shown = String::from_utf8_lossy(&diff.stdout);
+    let changed: Vec<&str> = shown.lines().filter(|line| line.starts_with("- ") || line.starts_with("+ ")).collect();
+    assert_eq!((diff.status.code(), changed), (Some(1), vec!["-  colour: blue", "+  colour: green"]));
+
+    let pruned = ok(&["apply", "--prune", "-l", "app=web", "--prune-allowlist=core/v1/ConfigMap", "-f-"], &large);
+    assert_eq!(pruned, "configmap/settings unchanged\nconfigmap/obsolete pruned\n");
+
+    // Neither does the changed value conflict with the client-side manager, nor does that keep the removed one.
+    ok(&["apply", "--server-side", "-f-"], &CONFIG.replace("blue", "green"));
+    let path = "-o=jsonpath={.data} {.metadata.managedFields[*].manager}";
+    let stored = ok(&["get", "cm", "settings", "--show-managed-fields", path], "");
+    assert!(stored.starts_with(r#"{"colour":"green"} kubectl"#) && !stored.contains("client-side"), "{stored}");
+}
