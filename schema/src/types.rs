@@ -134,6 +134,12 @@ impl<'a> TypeRef<'a> {
         }
     }
 
+    /// The type of the items of a custom resource's list, however the list merges.
+    #[must_use]
+    pub fn custom_item(self) -> Option<Self> {
+        if let Self::Custom(custom) = self { custom.schema.item().map(|item| custom.part(item)) } else { None }
+    }
+
     /// The value that identifies a list item without this field.
     #[must_use]
     pub fn default(self) -> Option<Cow<'a, Value>> {

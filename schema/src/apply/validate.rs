@@ -30,8 +30,19 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
         return;
     }
     let shape = type_.shape();
+    // Atomic values of built-in kinds were checked when the body was decoded.
+    let has_fields = matches!(
+        (shape, type_),
+        (Shape::Struct | Shape::Map(_), _) | (Shape::Atomic(Container::Object), TypeRef::Custom(_))
+    );
     match (shape, value) {
-        (Shape::Struct | Shape::Map(_), Value::Object(fields)) => {
+        (Shape::Atomic(Container::List), Value::Array(items)) => {
+            let Some(item_type) = type_.custom_item() else { return };
+            for (at, item) in items.iter().enumerate() {
+                visit(item_type, item, &format!("{path}[{at}]"), errors);
+            }
+        }
+        (_, Value::Object(fields)) if has_fields => {
             for (name, value) in fields {
                 let (field, is_declared) = field_type(type_, name);
                 if !is_declared && type_.other_fields().is_none() {

@@ -53,15 +53,31 @@ use crate::status::FieldError;
 ///
 /// The error is one of type, for a 400.
 pub fn decode(object: &mut Value, schema: &Schema, origin: Origin) -> Result<Vec<String>, String> {
-    let mut unknown = match object.as_object_mut() {
-        Some(map) => metadata::coerce_metadata(map, &path::Path::Root, origin)?,
-        None => Vec::new(),
-    };
+    let mut unknown = coerce_own_metadata(object, origin)?;
     unknown.extend(prune(object, schema));
     prune_nulls(object, schema);
     unknown.extend(metadata::coerce_embedded(object, schema, origin)?);
-    unknown.truncate(limits::STRICT_ERRORS_MAX);
-    Ok(unknown.into_iter().map(|path| format!("unknown field \"{path}\"")).collect())
+    Ok(strict_errors(unknown))
+}
+
+/// Like [`decode`], for the configuration of a server-side apply. Only its metadata change: a `null` claims a field, whereas
+/// leaving the field out would remove it.
+pub fn decode_configuration(configuration: &mut Value) -> Result<Vec<String>, String> {
+    coerce_own_metadata(configuration, Origin::Request).map(strict_errors)
+}
+
+/// Like [`decode`], for the result of a server-side apply. Forbidden nulls stay, so that validation refuses them.
+pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
+    prune(object, schema);
+    metadata::coerce_embedded(object, schema, Origin::Request).map(drop)
+}
+
+fn coerce_own_metadata(object: &mut Value, origin: Origin) -> Result<Vec<String>, String> {
+    object.as_object_mut().map_or(Ok(Vec::new()), |map| metadata::coerce_metadata(map, &path::Path::Root, origin))
+}
+
+fn strict_errors(unknown: Vec<String>) -> Vec<String> {
+    unknown.into_iter().take(limits::STRICT_ERRORS_MAX).map(|path| format!("unknown field \"{path}\"")).collect()
 }
 
 /// Validates a custom resource, except for its own metadata. `old` is the object before an update.

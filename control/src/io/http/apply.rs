@@ -6,7 +6,7 @@ use kontiki_kinds::catalog::Context;
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_kinds::verbs::{Target, group_version, meta, set_meta};
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::{Gvk, apply, strict};
+use kontiki_schema::{Gvk, apply, strict, structural};
 use serde_json::Value;
 
 use super::body::{self, FieldValidation};
@@ -31,7 +31,12 @@ impl HttpServer {
             }
             body::blocking(raw.len(), || {
                 let writer = options.writer(key.kind, &api_version, &ctx.now);
-                apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
+                let mut merged = apply::apply(key.kind.type_ref(), live, &applied, &writer, force)?;
+                if let Some(custom) = key.kind.strategy.custom() {
+                    let decoded = structural::decode_applied(&mut merged, custom.schema());
+                    decoded.map_err(|why| strict::decoding_error(&key.kind.gvk(), &why))?;
+                }
+                Ok(merged)
             })
         };
         let (code, object) = match target {
@@ -72,10 +77,10 @@ pub(super) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u
         true => strict::check(gvk, raw),
         false => strict::check_yaml(gvk, raw),
     })?;
-    let (mut applied, errors) = match *gvk == key.kind.gvk() {
-        true => body::fit(key.kind, decoded, raw.len(), FieldValidation::Warn)?,
-        false => (decoded.value, decoded.strict_errors),
-    };
+    let (mut applied, mut errors) = (decoded.value, decoded.strict_errors);
+    if key.kind.strategy.custom().is_some() && *gvk == key.kind.gvk() {
+        errors.extend(structural::decode_configuration(&mut applied).map_err(|why| strict::decoding_error(gvk, &why))?);
+    }
     check_type(&api_version, &gvk.kind, &applied)?;
     // Dropping a field would take it from its other owners, so the field validation does not matter.
     let unknown = errors.iter().find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));

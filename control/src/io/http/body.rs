@@ -141,7 +141,7 @@ pub fn object(
 ///
 /// # Errors
 /// 400 for malformed metadata, and for unknown or duplicate fields if validation is strict.
-pub fn fit(
+fn fit(
     kind: &Kind,
     mut decoded: Decoded,
     size: usize,

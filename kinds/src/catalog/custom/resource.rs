@@ -118,8 +118,8 @@ impl CustomResource {
 
     fn validate_all(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let Compiled { schema, rules, scale, .. } = self.compiled();
-        let mut errors = scale.as_ref().map(|scale| scale.validate(object)).unwrap_or_default();
-        errors.extend(structural::validate_object(object, schema, rules, old));
+        let mut errors = structural::validate_object(object, schema, rules, old);
+        errors.extend(scale.iter().flat_map(|scale| scale.validate(object)));
         errors
     }
 }
