@@ -21,6 +21,10 @@ pub fn render(response: &Response, known: Option<&Value>, shows_managers: bool) 
     for warning in &response.warnings {
         write!(text, "\nwarning: {}", mask(warning)).unwrap();
     }
+    if response.body.starts_with(r#"{"type":"#) {
+        events(&mut text, &response.body);
+        return text;
+    }
     let Ok(body) = serde_json::from_str::<Value>(&response.body) else {
         write!(text, "\n{}", mask(response.body.trim_end())).unwrap();
         return text;
@@ -36,6 +40,17 @@ pub fn render(response: &Response, known: Option<&Value>, shows_managers: bool) 
         object(&mut text, &body, known, shows_managers);
     }
     text
+}
+
+/// Each event of a watch, and how its object differs from that of the one before.
+fn events(text: &mut String, body: &str) {
+    let mut previous = None;
+    for line in body.lines() {
+        let mut event: Value = serde_json::from_str(line).unwrap();
+        write!(text, "\nevent: {}", event["type"].as_str().unwrap_or("-")).unwrap();
+        object(text, &event["object"], previous.as_ref(), false);
+        previous = Some(event["object"].take());
+    }
 }
 
 fn status(text: &mut String, body: &Value) {

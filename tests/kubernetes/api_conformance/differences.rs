@@ -86,6 +86,7 @@ fn comparable_line(line: &str) -> String {
         None => line,
     };
     let line = line.split("Syntax error: ").next().unwrap_or_default();
+    let line = line.split("valueUnstructured{").next().unwrap_or_default();
     let mut parts = line.split("value: ");
     let mut shown = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -28,6 +28,7 @@ class Kind:
         self.version = prefix[0] if prefix else group
         self.seed = seed
         self.name = seed["kind"]
+        self.is_custom = "schema" in seed
         self.cluster = seed.get("cluster", False)
         root = f"/apis/{self.version}" if "/" in self.version else f"/api/{self.version}"
         self.path = f"{root}/{self.plural}" if self.cluster else f"{root}/namespaces/{{id}}/{self.plural}"
@@ -80,7 +81,7 @@ def mistaken(value):
     """Values that are wrong in most places."""
     if isinstance(value, bool):
         return []
-    if isinstance(value, int):
+    if isinstance(value, (int, float)):
         return [-1]
     if isinstance(value, str):
         return ["", "-Not valid-"]
@@ -254,9 +255,64 @@ def deletes(kind):
         yield "list nothing", "GET", kind.path, {}, None
 
 
+def definition(kind):
+    group, version = kind.version.split("/")
+    schema = {"openAPIV3Schema": {"type": "object"} | kind.seed["schema"]}
+    spec = {
+        "group": group,
+        "scope": "Cluster" if kind.cluster else "Namespaced",
+        "names": {"plural": kind.plural, "kind": kind.name},
+        "versions": [{"name": version, "served": True, "storage": True, "schema": schema} | kind.seed.get("version", {})],
+    }
+    body = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.plural}.{group}"}}
+    yield "define it", "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {}, body | {"spec": spec}
+    yield "wait until it is served", "AWAIT", kind.path, {}, None
+
+
+def variations(value):
+    """Custom kinds have no Go type that would refuse these, so their schema must."""
+    values = [REMOVED, None, *different(value), 1000, "text", 0.25 if isinstance(value, (int, float)) else []]
+    if isinstance(value, dict):
+        values += [{}, value | {"nonsense": 1}]
+    if isinstance(value, list):
+        values += [[*value, value[0]], value[::-1]]
+    return {"nothing" if other is REMOVED else json.dumps(other): other for other in values if other != value}
+
+
+def custom_writes(kind):
+    """Varies each value in each kind of write. All are dry runs."""
+    owned = f"{kind.path}/{kind.other('applied')}"
+    base = "apply it again"
+    body = kind.object(kind.seed["full"], kind.other("applied"))
+    yield base, "PATCH", f"{owned}?fieldManager=one", {"Content-Type": APPLY}, body
+    for path, value in leaves(kind.seed["full"]):
+        for shown, other in variations(value).items():
+            what, changed = f"{spelled(path)} as {shown}", Changed(base, path, other)
+            yield f"create {what}", "POST", f"{kind.path}?dryRun=All", {}, changed
+            yield f"merge {what}", "PATCH", f"{owned}?dryRun=All", {"Content-Type": MERGE}, changed
+            yield f"apply {what}", "PATCH", f"{owned}?dryRun=All&fieldManager=one", {"Content-Type": APPLY}, changed
+            yield f"contest {what}", "PATCH", f"{owned}?dryRun=All&fieldManager=two", {"Content-Type": APPLY}, changed
+
+
+def watches(kind):
+    """Each watch replays the changes since the list."""
+    path = f"{kind.path}/{kind.other('watched')}"
+    yield "list before watching", "GET", f"{kind.path}?{kind.all}", {}, None
+    yield "create while watched", "POST", kind.path, {}, kind.object(kind.seed["minimal"], kind.other("watched"))
+    for title, value in [("label", "1"), ("label again", "1"), ("unlabel", None)]:
+        yield f"{title} while watched", "PATCH", path, {"Content-Type": MERGE}, {"metadata": {"labels": {"seen": value}}}
+    yield "delete while watched", "DELETE", path, {}, None
+    watch = f"{kind.path}?watch=true&timeoutSeconds=1&resourceVersion={{listed}}"
+    yield "watch", "GET", watch, {}, None
+    yield "watch by label", "GET", f"{watch}&labelSelector=seen", {}, None
+    yield "watch metadata only", "GET", watch, {"Accept": METADATA}, None
+
+
 def sequence(kind):
     minimal, full = kind.seed["minimal"], kind.seed["full"]
     body = kind.object(full, kind.names[1])
+    if kind.is_custom:
+        yield from definition(kind)
     yield "create a small one", "POST", kind.path, {}, kind.object(minimal, kind.names[0])
     yield "create it again", "POST", kind.path, {}, kind.object(minimal, kind.names[0])
     yield LARGE, "POST", kind.path, {}, body
@@ -268,6 +324,9 @@ def sequence(kind):
     yield from metadata_mistakes(kind, minimal)
     yield from mutations(kind, body)
     yield from writes(kind)
+    if kind.is_custom:
+        yield from custom_writes(kind)
+        yield from watches(kind)
     yield from subresources(kind)
     yield from deletes(kind)
 
@@ -299,7 +358,7 @@ def main():
     for kind in kinds():
         cases = list(text(sequence(kind)))
         total += len(cases)
-        folder = kind.version.replace("/", "_")
+        folder = "custom" if kind.is_custom else kind.version.replace("/", "_")
         file = recorded / f"{folder}_{kind.plural}.txt"
         file.write_text("\n".join(cases))
         print(f"{len(cases):5} {file.name}", file=sys.stderr)

@@ -20,13 +20,15 @@ pub struct Session<'a> {
     known: HashMap<String, Value>,
     /// `{continue}`, `{version}` and `{uid}`, from the last answers that had them.
     last: [(&'static str, String); 3],
+    /// `{listed}`: the version of the last list.
+    listed: String,
 }
 
 impl<'a> Session<'a> {
     pub fn new(client: &'a kube::Client) -> Self {
         let id = format!("t{:06x}", rand::random::<u32>() >> 8);
         let last = [("{continue}", String::new()), ("{version}", String::new()), ("{uid}", String::new())];
-        Self { client, id, known: HashMap::new(), last }
+        Self { client, id, known: HashMap::new(), last, listed: String::new() }
     }
 
     /// The server's answers to all cases, rendered.
@@ -74,11 +76,14 @@ impl<'a> Session<'a> {
     }
 
     fn filled(&self, text: &str) -> String {
-        let text = text.replace("{id}", &self.id);
+        let text = text.replace("{id}", &self.id).replace("{listed}", &self.listed);
         self.last.iter().fold(text, |text, (name, value)| text.replace(name, value))
     }
 
     fn remember(&mut self, received: &Value) {
+        if let (Some(_), Some(version)) = (received.get("items"), received["metadata"]["resourceVersion"].as_str()) {
+            version.clone_into(&mut self.listed);
+        }
         for ((_, value), field) in self.last.iter_mut().zip(["continue", "resourceVersion", "uid"]) {
             if let Some(new) = received["metadata"][field].as_str().filter(|new| !new.is_empty()) {
                 new.clone_into(value);

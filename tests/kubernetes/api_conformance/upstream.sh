@@ -67,7 +67,7 @@ start() {
     > etcd.log 2>&1 < /dev/null &
   echo $! > etcd.pid
   GOMEMLIMIT=350MiB setsid ./kube-apiserver --etcd-servers http://127.0.0.1:16379 --bind-address 127.0.0.1 --secure-port 16443 \
-    --advertise-address 127.0.0.1 --tls-cert-file pki/server.crt --tls-private-key-file pki/server.key \
+    --advertise-address 192.0.2.1 --tls-cert-file pki/server.crt --tls-private-key-file pki/server.key \
     --client-ca-file pki/ca.crt --token-auth-file pki/tokens.csv --authorization-mode Node,RBAC --allow-privileged=true \
     --service-cluster-ip-range 10.96.0.0/16 --service-account-issuer https://kubernetes.default.svc.cluster.local \
     --service-account-key-file pki/accounts.key --service-account-signing-key-file pki/accounts.key \
