@@ -1,6 +1,7 @@
 //! Computes the files of volumes that are made of API objects, and the volume mounts of containers.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{
@@ -50,6 +51,8 @@ pub enum VolumeError {
     Field(#[from] downward_api::FieldError),
     #[error("subPathExpr: {0}")]
     Expansion(#[from] TooLarge),
+    #[error("missing value for {0}")]
+    NoValue(String),
 }
 
 const MODE_DEFAULT: i32 = 0o644;
@@ -250,9 +253,8 @@ fn resolve_mount(
     budget: &mut Budget,
 ) -> Result<Mount, VolumeError> {
     let place = place.ok_or_else(|| VolumeError::NoVolume(mount.name.clone()))?;
-    let lookup = |name: &str| env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let expression =
-        mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()).map(|path| expand(path, lookup, budget));
+        mount.sub_path_expr.as_deref().filter(|path| !path.is_empty()).map(|path| expand_sub_path(path, env, budget));
     let sub_path = expression.transpose()?.or_else(|| mount.sub_path.clone()).filter(|path| !path.is_empty());
     if let Some(path) = &sub_path
         && (path.starts_with('/') || path.split('/').any(|part| part == ".."))
@@ -274,6 +276,21 @@ fn resolve_mount(
         _ => Propagation::Private,
     };
     Ok(Mount { destination: mount.mount_path.clone().into(), source, read_only, propagation })
+}
+
+/// Every variable needs a value. With an empty one, the container would get the directories of all others.
+fn expand_sub_path(expression: &str, env: &[(String, String)], budget: &mut Budget) -> Result<String, VolumeError> {
+    let missing = RefCell::new(BTreeSet::new());
+    let lookup = |name: &str| {
+        let value = env.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+        if value.is_none_or(str::is_empty) {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    };
+    let path = expand(expression, lookup, budget)?;
+    let missing = Vec::from_iter(missing.into_inner());
+    if missing.is_empty() { Ok(path) } else { Err(VolumeError::NoValue(missing.join(", "))) }
 }
 
 #[cfg(test)]
@@ -428,5 +445,13 @@ mod tests {
             assert_eq!(sub_path("subPath", path, ""), Err(VolumeError::Path(path.into())));
             assert_eq!(sub_path("subPathExpr", "$(V)", path), Err(VolumeError::Path(path.into())), "after expansion");
         }
+    }
+
+    #[test]
+    fn every_variable_of_a_sub_path_needs_a_value() {
+        let env = [("EMPTY".into(), String::new()), ("SET".into(), "x".into())];
+        let expand = |expression| expand_sub_path(expression, &env, &mut Budget::default());
+        assert_eq!(expand("$(UNSET)/$(SET)/$(EMPTY)$(EMPTY)"), Err(VolumeError::NoValue("EMPTY, UNSET".into())));
+        assert_eq!(expand("$$(UNSET)/$(SET)").unwrap(), "$(UNSET)/x");
     }
 }
