@@ -84,6 +84,8 @@ pub const NODE_IMAGES_MAX: usize = 50;
 pub const POD_CIDR_PATIENCE: Duration = Duration::from_secs(3);
 /// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Such connections at once. More replace the oldest, or are closed. One address cannot take the places of all others.
+pub const HANDSHAKES: Limits = Limits { open_max: 512, per_source_max: 32, spare: 64, buffered_max: 0 };
 
 /// Size of the pieces in which exec, attach and port-forward pass on data.
 pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;

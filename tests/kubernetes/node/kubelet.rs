@@ -1,5 +1,8 @@
 //! What administrators and monitoring expect of a kubelet: its flags, its admission, its Events and its port.
 
+use std::io::{ErrorKind, Read as _};
+use std::net::TcpStream;
+
 use serde_json::json;
 
 use super::{await_log, boot_with, pod};
@@ -20,6 +23,7 @@ fn a_node_is_configured_and_monitored_like_a_kubelet() {
     unsuitable_pods_are_rejected(&node);
     a_pod_runs_with_warnings(&node);
     rbac_decides_who_reads_metrics(&node);
+    a_stranger_cannot_fill_the_port(&node);
     a_deleted_pod_serves_until_its_probe_fails(&node);
     a_reboot_is_reported(&node);
 }
@@ -81,6 +85,18 @@ fn rbac_decides_who_reads_metrics(node: &Machine) {
     expect(get(&token, "/containerLogs/default/web/c"), "99\n");
     expect(get(&token, "/stats/summary"), "subresource=stats");
     expect(get(&token, "/exec/default/web/c?command=true&output=1"), "verb=create");
+}
+
+fn a_stranger_cannot_fill_the_port(node: &Machine) {
+    let silent = Vec::from_iter((0..200).map(|_| TcpStream::connect((node.address.as_str(), 10250)).unwrap()));
+    // This needs a new connection, which is accepted after all others.
+    assert_eq!(node.kubectl("exec web -- echo served"), "served\n");
+    let is_open = |mut stream: &TcpStream| {
+        stream.set_nonblocking(true).unwrap();
+        stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    };
+    let open = silent.iter().filter(|stream| is_open(stream)).count();
+    assert!(open < 100, "{open} connections are open");
 }
 
 fn a_deleted_pod_serves_until_its_probe_fails(node: &Machine) {

@@ -28,7 +28,7 @@ use axum::routing::{any, delete, get};
 use futures::FutureExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
-use kontiki_connections::Gate;
+use kontiki_connections::{Gate, Place, Timeouts};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
@@ -41,7 +41,9 @@ use super::files::Files;
 use super::usage::UsageMonitor;
 use crate::agent::pod_table::PodTable;
 use crate::agent::{AgentError, ClusterAccess};
-use crate::limits::{GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, TLS_HANDSHAKE_TIMEOUT};
+use crate::limits::{
+    GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, HANDSHAKES, TLS_HANDSHAKE_TIMEOUT,
+};
 use access::{Guest, Reviewer};
 use session::Sessions;
 
@@ -99,15 +101,16 @@ impl KubeletApi {
 
     /// Serves until dropped, with one task per connection.
     pub async fn serve(mut self, reviewer: Reviewer) {
-        let (reviewer, gate) = (Arc::new(reviewer), Gate::new(GUEST_CONNECTIONS));
+        let (reviewer, handshakes, guests) = (Arc::new(reviewer), Gate::new(HANDSHAKES), Gate::new(GUEST_CONNECTIONS));
         let mut connections = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
                 accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => {
+                    Ok((stream, peer)) => {
+                        let Some(place) = handshakes.enter(Some(peer.ip())) else { continue };
                         self.renew();
                         let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
-                        connections.spawn(serve_one(stream, acceptor, router, reviewer.clone(), gate.clone()));
+                        connections.spawn(serve_one(stream, place, acceptor, router, reviewer.clone(), guests.clone()));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "the agent's server cannot accept a connection");
@@ -131,17 +134,28 @@ impl KubeletApi {
     }
 }
 
-async fn serve_one(stream: TcpStream, acceptor: TlsAcceptor, router: Router, reviewer: Arc<Reviewer>, gate: Arc<Gate>) {
+async fn serve_one(
+    stream: TcpStream,
+    handshake: Arc<Place>,
+    acceptor: TlsAcceptor,
+    router: Router,
+    reviewer: Arc<Reviewer>,
+    guests: Arc<Gate>,
+) {
     let _ = stream.set_nodelay(true);
     let address = stream.peer_addr().ok().map(|peer| peer.ip());
-    let Ok(Ok(stream)) = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await else { return };
+    let accepted = tokio::select! {
+        accepted = acceptor.accept(stream) => accepted,
+        () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
+    };
+    let Ok(stream) = accepted else { return };
     let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));
     let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
     // Anyone can connect, but nobody may crowd out the API servers.
     let (router, must_close) = if user.as_ref().is_some_and(access::is_trusted) {
         (router, std::future::pending().boxed())
     } else {
-        let Some(place) = gate.enter(address) else { return };
+        let Some(place) = guests.enter(address) else { return };
         server.http1().max_buf_size(GUEST_BUFFER_BYTES as usize);
         server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(GUEST_BUFFER_BYTES);
         let guest = Guest { user, reviewer, place: place.clone() };
