@@ -151,7 +151,7 @@ pub struct ContainerPlan {
     /// `readOnlyRootFilesystem`.
     #[serde(default)]
     pub read_only_root: bool,
-    /// Directories that are exempt from `read_only_root`.
+    /// Directories that are exempt from `read_only_root`. Paths with `..`, or where none can be created, are skipped.
     #[serde(default)]
     pub writable_paths: Vec<PathBuf>,
     /// Not empty. `argv[0]` is searched for in the container's `PATH` unless it contains a slash.

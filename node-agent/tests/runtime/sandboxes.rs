@@ -7,11 +7,15 @@ use crate::support::{is_unified, on_a_node, sandbox, wait_until};
 #[test]
 fn only_the_volume_paths_of_a_read_only_root_are_writable() {
     on_a_node(|mut node| async move {
-        std::os::unix::fs::symlink("/", node.directory.join("rootfs/all")).unwrap();
+        for (name, target) in [("all", "/"), ("dangling", "/missing"), ("loop", "/loop")] {
+            std::os::unix::fs::symlink(target, node.directory.join("rootfs").join(name)).unwrap();
+        }
         let mut plan =
             node.shell("p", "for f in /x /../x /bin/x /etc/passwd /new/x; do touch $f 2>&- && echo $f; done");
         plan.read_only_root = true;
-        plan.writable_paths = ["/", "/all", "/etc", "/new", "/proc"].map(Into::into).into();
+        let long = format!("/{}", "x".repeat(300));
+        let unusable = ["/etc/../bin", "/dangling", "/dangling/x", "/loop", "/etc/passwd/x", &long];
+        plan.writable_paths = unusable.iter().chain(&["/", "/all", "/etc", "/new", "/proc"]).map(Into::into).collect();
         assert_eq!(node.run("p", plan).await.1, "/etc/passwd\n/new/x\n");
     });
 }

@@ -180,7 +180,12 @@ pub(super) fn mask(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
 /// Mounts a directory on itself, so that it stays writable when the root becomes read-only. An image cannot exempt its
 /// whole root this way, not even through a symlink.
 pub(super) fn keep_writable(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
-    let found = existing(root, target)?.map_or_else(|| paths::make_directory(root, target), Ok)?;
+    let found = existing(root, target).and_then(|found| found.map_or_else(|| paths::make_directory(root, target), Ok));
+    let found = match found {
+        // No directory can be there. The container may never use the path.
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG) => return Ok(()),
+        found => found?,
+    };
     let identity = |fd| rustix::fs::fstat(fd).map(|status| (status.st_dev, status.st_ino));
     if identity(found.as_fd())? == identity(root)? { Ok(()) } else { attach(clone_of(found.as_fd())?, &found) }
 }

@@ -76,9 +76,10 @@ pub(super) fn prepare(
     let cannot_mount =
         |path: &'static str| move |error| StartError::io(Stage::Mount, format!("cannot mount {path}"), &error);
     let cgroups = cgroup_mounts(cgroups).map_err(cannot_mount("/sys/fs/cgroup"))?;
+    let writable = plan.writable_paths.iter().filter(|_| plan.read_only_root);
     Ok(Prepared {
         root_read_only: plan.read_only_root,
-        writable: if plan.read_only_root { targets(&plan.writable_paths)? } else { Vec::new() },
+        writable: writable.filter_map(|path| Target::parse(path)).collect(),
         shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten())
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
