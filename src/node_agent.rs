@@ -81,6 +81,10 @@ pub struct Arguments {
     /// With --network cni: directory of the plugins [default: /opt/cni/bin].
     #[arg(long, value_name = "DIR")]
     cni_bin_dir: Option<PathBuf>,
+    /// Resolver configuration for names outside the cluster [default: /etc/resolv.conf, or for pods, the servers behind
+    /// systemd-resolved].
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<PathBuf>,
     /// Labels of the Node.
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = flags::label)]
     node_labels: Vec<(String, String)>,
@@ -151,6 +155,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
         bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
     }
+    if let Some(path) = &arguments.resolv_conf {
+        std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
+    }
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -216,6 +223,7 @@ impl Arguments {
         config.capacity.pods = Some(self.max_pods);
         config.reserved.clone_from(&self.system_reserved);
         config.unsafe_sysctls.clone_from(&self.allowed_unsafe_sysctls);
+        config.resolv_conf.clone_from(&self.resolv_conf);
         config.network = self.network;
         config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
         config.cni.bin_dir = self.cni_bin_dir.clone().unwrap_or(config.cni.bin_dir);

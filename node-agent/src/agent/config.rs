@@ -43,6 +43,8 @@ pub struct AgentConfig {
     /// The servers of cluster DNS, instead of the address of its Service.
     pub cluster_dns: Vec<IpAddr>,
     pub cluster_domain: String,
+    /// Replaces the machine's resolver configuration, for pods and for cluster DNS.
+    pub resolv_conf: Option<PathBuf>,
     /// Where Ingresses are served over HTTP and HTTPS, while there are any.
     pub ingress_http: Option<SocketAddr>,
     pub ingress_https: Option<SocketAddr>,
@@ -103,6 +105,7 @@ impl AgentConfig {
             cni: Cni { config_dir: "/etc/cni/net.d".into(), bin_dir: "/opt/cni/bin".into() },
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
+            resolv_conf: None,
             ingress_http: None,
             ingress_https: None,
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },

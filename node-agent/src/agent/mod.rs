@@ -269,12 +269,14 @@ impl Agent {
         let (dns, view) = self.listen_for_dns().await;
         let routed = ranges.filter(|_| config.network != Mode::Cni);
         let gateways = |address| ingress::gateways::serve(client(), address, services.clone());
+        let resolve =
+            |dns: DnsListener| dns.serve(services.clone(), &config.cluster_domain, config.resolv_conf.as_deref());
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
             services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
             Box::pin(ingress::serve(client(), config, services.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
-            OptionFuture::from(dns.map(|dns| dns.serve(services.clone(), &config.cluster_domain))),
+            OptionFuture::from(dns.map(resolve)),
             OptionFuture::from(routed.map(|ranges| pod_network::follow(client(), config, node, ranges, outcome))),
         );
     }
@@ -290,7 +292,7 @@ impl Agent {
         NodeNames {
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             hosts: machine::read("/etc/hosts"),
-            resolv_conf: machine::read("/etc/resolv.conf"),
+            resolv_conf: self.config.resolv_conf.as_ref().map_or_else(machine::resolv_conf_for_pods, machine::read),
             cluster_dns: self.config.cluster_dns.iter().map(ToString::to_string).collect(),
             cluster_domain: self.config.cluster_domain.clone(),
         }

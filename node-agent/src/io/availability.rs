@@ -20,7 +20,7 @@ impl Availability {
         observations.extend(disk(&self.image_dir, Signal::ImageDisk, Signal::ImageInodes));
         observations.extend(pids(
             &machine::read("/proc/loadavg"),
-            &["pid_max", "threads-max"].map(|name| machine::read(&format!("/proc/sys/kernel/{name}"))),
+            &["pid_max", "threads-max"].map(|name| machine::read(format!("/proc/sys/kernel/{name}"))),
         ));
         observations
     }

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -62,9 +63,10 @@ impl DnsListener {
     }
 
     /// Answers queries. Never returns. Those that arrive before the Services are known have to wait.
-    pub async fn serve(self, services: Arc<Services>, domain: &str) {
+    pub async fn serve(self, services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) {
         services.complete().await;
-        let forwarder = Forwarder { cache: Mutex::default(), started: Instant::now() };
+        let resolv_conf = resolv_conf.unwrap_or(Path::new(machine::RESOLV_CONF)).to_owned();
+        let forwarder = Forwarder { resolv_conf, cache: Mutex::default(), started: Instant::now() };
         let resolver = Arc::new(Resolver { services, zone: Zone::new(domain), forwarder });
         tokio::join!(serve_datagrams(self.datagrams, resolver.clone()), serve_streams(self.streams, resolver));
     }
@@ -191,6 +193,7 @@ impl Resolver {
 }
 
 struct Forwarder {
+    resolv_conf: PathBuf,
     cache: Mutex<Cache>,
     started: Instant,
 }
@@ -202,7 +205,7 @@ impl Forwarder {
             return Some(answer);
         }
         // Read each time, because laptops change networks.
-        let servers = crate::pod::name_resolution::nameservers(&machine::read("/etc/resolv.conf"));
+        let servers = crate::pod::name_resolution::nameservers(&machine::read(&self.resolv_conf));
         for server in std::iter::repeat_n(&servers, DNS_ROUNDS).flatten() {
             let server = SocketAddr::new(*server, PORT);
             match timeout(DNS_SERVER_TIMEOUT, ask(server, query, transport)).await {

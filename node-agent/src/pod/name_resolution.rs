@@ -81,6 +81,12 @@ pub fn nameservers(resolv_conf: &str) -> Vec<std::net::IpAddr> {
     parse(resolv_conf).nameservers.iter().filter_map(|address| address.parse().ok()).collect()
 }
 
+/// Whether all its servers are on loopback addresses, which mean something else in a pod.
+pub fn is_only_local(resolv_conf: &str) -> bool {
+    let servers = nameservers(resolv_conf);
+    !servers.is_empty() && servers.iter().all(std::net::IpAddr::is_loopback)
+}
+
 /// `/etc/resolv.conf` for the pod's `dnsPolicy` and `dnsConfig`. Without `cluster_dns`, `ClusterFirst` falls back to the
 /// node's own. Also returns a warning if entries had to be left out.
 pub fn resolv_conf(
@@ -245,5 +251,12 @@ mod tests {
             options ndots:2
         "#]]
         .assert_eq(&of(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.1"], "searches": ["a.b"], "options": [{"name": "ndots", "value": "2"}]}})));
+    }
+
+    #[test]
+    fn a_resolver_is_local_if_all_its_servers_are() {
+        assert!(is_only_local("nameserver 127.0.0.53\nnameserver ::1\n"));
+        assert!(!is_only_local("nameserver 127.0.0.53\nnameserver 192.0.2.53\n"));
+        assert!(!is_only_local("search example.org\n"));
     }
 }
