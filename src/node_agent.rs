@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Taint;
-use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess, flags};
+use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess, PodLimits, flags};
 use kontiki_node_agent::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::limits::PODS_MAX_DEFAULT;
 use kontiki_node_agent::pod_network::routes::Mode;
+use kontiki_node_agent::runtime::limits::{LOG_FILE_SIZE_MAX, LOG_FILES_MAX, POD_PIDS_MAX};
+use kontiki_node_agent::runtime::plan::LogLimits;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -94,6 +96,15 @@ pub struct Arguments {
     /// Number of pods that the node accepts.
     #[arg(long, default_value_t = PODS_MAX_DEFAULT)]
     max_pods: u32,
+    /// Processes and threads that a new pod may have; -1 for no limit.
+    #[arg(long, value_name = "COUNT", default_value_t = POD_PIDS_MAX, value_parser = flags::pids, allow_negative_numbers = true)]
+    pod_max_pids: u64,
+    /// Size at which the log of a container is rotated, such as 10Mi.
+    #[arg(long, value_name = "SIZE", default_value_t = LOG_FILE_SIZE_MAX, value_parser = flags::size)]
+    container_log_max_size: u64,
+    /// Log files to keep of a container, including the current one.
+    #[arg(long, value_name = "COUNT", default_value_t = LOG_FILES_MAX, value_parser = clap::value_parser!(u32).range(2..))]
+    container_log_max_files: u32,
     /// Resources that pods cannot request, such as cpu=500m,memory=1Gi. Repeated amounts add up.
     #[arg(long, visible_alias = "kube-reserved", value_name = "RESOURCE=AMOUNT,…")]
     #[arg(value_delimiter = ',', value_parser = flags::reserved)]
@@ -221,6 +232,8 @@ impl Arguments {
         config.labels = self.node_labels.iter().cloned().collect();
         config.taints.clone_from(&self.register_with_taints);
         config.capacity.pods = Some(self.max_pods);
+        let logs = LogLimits { file_size_max: self.container_log_max_size, files_max: self.container_log_max_files };
+        config.pod_limits = PodLimits { pids: Some(self.pod_max_pids), logs };
         config.reserved.clone_from(&self.system_reserved);
         config.unsafe_sysctls.clone_from(&self.allowed_unsafe_sysctls);
         config.resolv_conf.clone_from(&self.resolv_conf);

@@ -154,6 +154,7 @@ fn run(mut node: Node, spec: Value) -> Run {
         },
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable { memory_bytes: 1 << 30, ..Allocatable::default() },
+        pod_limits: kontiki_node_agent::agent::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
     });

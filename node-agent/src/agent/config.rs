@@ -17,6 +17,7 @@ use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
 use crate::pod_network::routes::Mode;
 use crate::runtime::Cni;
+use crate::runtime::plan::LogLimits;
 
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
@@ -49,6 +50,7 @@ pub struct AgentConfig {
     pub ingress_http: Option<SocketAddr>,
     pub ingress_https: Option<SocketAddr>,
     pub capacity: CapacityOverrides,
+    pub pod_limits: PodLimits,
     /// How much of each resource must stay available. Otherwise pods are evicted.
     pub eviction_hard: Thresholds,
     /// Additional labels of the Node object.
@@ -82,6 +84,14 @@ pub struct CapacityOverrides {
     pub pods: Option<u32>,
 }
 
+/// What the node imposes on every new pod.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PodLimits {
+    /// Processes and threads. `None` is the runtime's default.
+    pub pids: Option<u64>,
+    pub logs: LogLimits,
+}
+
 impl AgentConfig {
     /// Defaults for a node of this name, on loopback addresses.
     pub fn new(
@@ -109,6 +119,7 @@ impl AgentConfig {
             ingress_http: None,
             ingress_https: None,
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
+            pod_limits: PodLimits::default(),
             eviction_hard: Thresholds::default(),
             labels: BTreeMap::new(),
             taints: Vec::new(),

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeCl
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
+use super::config::PodLimits;
 use super::pod_rules::PodRules;
 use super::pod_table::PodTable;
 use crate::csi::Csi;
@@ -29,6 +30,7 @@ pub struct Context {
     pub names: NodeNames,
     pub host_ips: Vec<String>,
     pub allocatable: Allocatable,
+    pub pod_limits: PodLimits,
     pub pod_table: Arc<PodTable>,
     pub pod_rules: PodRules,
 }

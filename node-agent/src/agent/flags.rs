@@ -1,4 +1,4 @@
-//! Parses the values of flags that describe the Node, in the kubelet's syntax.
+//! Parses the values of the agent's flags, in the kubelet's syntax.
 //!
 //! The API server would refuse a bad label or taint too, but the agent would retry its registration forever.
 
@@ -7,6 +7,7 @@ use kontiki_rules::names::{label_value, qualified_name};
 use kontiki_rules::node_labels::is_agent_label;
 
 use crate::pod::quantity;
+use crate::runtime::limits::PIDS_UNLIMITED;
 
 /// A part of the machine that pods cannot request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,6 +47,18 @@ pub fn reserved(text: &str) -> Result<Reserved, String> {
     Ok(Reserved { resource: resource.to_owned(), amount })
 }
 
+/// A limit on processes. Zero or less is none.
+pub fn pids(text: &str) -> Result<u64, String> {
+    let count: i64 = text.parse().map_err(|_| "expected a number, or -1 for no limit")?;
+    Ok(if count > 0 { count.unsigned_abs().min(PIDS_UNLIMITED) } else { PIDS_UNLIMITED })
+}
+
+/// A quantity of bytes, more than zero.
+pub fn size(text: &str) -> Result<u64, String> {
+    let bytes = quantity::units(text).filter(|bytes| *bytes > 0).ok_or("expected a size such as 10Mi")?;
+    Ok(bytes.unsigned_abs())
+}
+
 fn key_and_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     qualified_name(key).or(label_value(value)).map_or(Ok((key.to_owned(), value.to_owned())), Err)
@@ -66,5 +79,11 @@ mod tests {
         for text in ["cpu", "cpu=-1", "memory=much", "gpu=1"] {
             assert!(reserved(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn limits_are_parsed() {
+        assert_eq!(["100", "-1", "0", "99999999"].map(|text| pids(text).unwrap()), [100, 4 << 20, 4 << 20, 4 << 20]);
+        assert_eq!(["1Ki", "0", "much"].map(|text| size(text).ok()), [Some(1024), None, None]);
     }
 }

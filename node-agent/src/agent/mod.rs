@@ -68,7 +68,7 @@ use pod_rules::PodRules;
 use pod_table::PodTable;
 use services::{Router, Services};
 
-pub use config::{AgentConfig, CapacityOverrides, ClusterAccess};
+pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
 
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
@@ -234,6 +234,7 @@ impl Agent {
             names: self.names(),
             host_ips: vec![self.config.address.to_string()],
             allocatable: node::allocatable(&self.config),
+            pod_limits: self.config.pod_limits,
             pod_table,
             pod_rules,
         }))

@@ -10,7 +10,7 @@ use super::api_backoff::retry;
 use super::context::Context;
 use super::volumes;
 use crate::pod::{name_resolution, resources, spec_of};
-use crate::runtime::plan::{NetworkMode, SandboxPlan, TmpfsPlan};
+use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
 
 const BUILT_IN: &str = "kontiki";
 const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
@@ -57,7 +57,7 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         oci_runtime: None,
         user_namespace: spec.host_users == Some(false),
         qos: resources::qos_class(spec),
-        limits: resources::pod_limits(spec),
+        limits: CgroupLimits { pids: context.pod_limits.pids, ..resources::pod_limits(spec) },
         shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
         tmpfs: memory_volumes.collect(),
         sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),

@@ -24,8 +24,7 @@ use crate::pod::resources::{self, Amounts};
 use crate::pod::security::{self, ImageUser, Privileges};
 use crate::pod::{argv, name_resolution, spec_of, volume};
 use crate::runtime::plan::{
-    ContainerPlan, LogLimits, Mount, MountSource, Propagation, TerminationLog, default_masked_paths,
-    default_read_only_paths,
+    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
 };
 use crate::services::objects::cluster_dns;
 
@@ -257,7 +256,7 @@ fn assemble(
         pid_namespace_of: start.target.clone(),
         limits: resources::container_limits(&amounts),
         log_path: context.files.log(pod, &container.name, start.attempt),
-        log_limits: LogLimits::default(),
+        log_limits: context.pod_limits.logs,
         termination_log: Some(termination_log),
         tty: container.tty == Some(true),
         stdin: container.stdin == Some(true),

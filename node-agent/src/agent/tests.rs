@@ -291,6 +291,7 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
         },
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable::default(),
+        pod_limits: super::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
     });

@@ -69,7 +69,10 @@ pub(crate) const MOUNT_OPTIONS_SIZE_MAX: usize = 4095;
 
 /// Default limit on processes and threads per pod. `fork` then fails with `EAGAIN`, so a fork bomb cannot exhaust the
 /// node's process ids (32,768 by default).
-pub(crate) const POD_PIDS_MAX: u64 = 4096;
+pub const POD_PIDS_MAX: u64 = 4096;
+
+/// No kernel has more process ids, and cgroups refuse a higher limit.
+pub const PIDS_UNLIMITED: u64 = 4 << 20;
 
 /// Clients whose endpoint a node remembers for `sessionAffinity: ClientIP`. Further ones are sent to any endpoint.
 pub(crate) const REMEMBERED_CLIENTS_MAX: u32 = 65_536;
