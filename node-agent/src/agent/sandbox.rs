@@ -9,12 +9,12 @@ use kube::ResourceExt as _;
 use super::api_backoff::retry;
 use super::context::Context;
 use super::volumes;
+use crate::io::volumes::empty_dir_mode;
 use crate::pod::{name_resolution, resources, spec_of};
 use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
 
 const BUILT_IN: &str = "kontiki";
 const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
-const MEMORY_VOLUME_MODE: u32 = 0o777;
 
 /// Returns the pod's addresses.
 pub async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
@@ -40,11 +40,11 @@ pub async fn remove(context: &Context, uid: &str) {
 fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     let spec = spec_of(pod);
     let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
+    let group = volumes::fs_group(pod);
     let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
         let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
-        let size =
-            source.size_limit.as_ref().and_then(|size| u64::try_from(crate::pod::quantity::units(&size.0)?).ok());
-        Some((volume.name.clone(), TmpfsPlan { size, mode: MEMORY_VOLUME_MODE }))
+        let size = resources::memory_volume_size(spec, source, &context.allocatable);
+        Some((volume.name.clone(), TmpfsPlan { size, mode: empty_dir_mode(group), group }))
     });
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
     SandboxPlan {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_rules::resources::peak;
 
@@ -114,6 +114,14 @@ fn total(spec: &PodSpec, value: impl Fn(&Container) -> Option<u64>) -> u64 {
     let inits = spec.init_containers.iter().flatten().map(|init| (init.restart_policy.as_deref(), value(init)));
     let add = |sum: &mut u64, more: &u64| *sum = sum.saturating_add(*more);
     peak(spec.containers.iter().map(value), inits, add, |most, other| *most = (*most).max(*other))
+}
+
+/// The size of an `emptyDir` in memory: its own limit, the pod's or the node's, whichever is lowest.
+pub fn memory_volume_size(spec: &PodSpec, source: &EmptyDirVolumeSource, node: &Allocatable) -> Option<u64> {
+    let own = source.size_limit.as_ref().and_then(|size| quantity::units(&size.0));
+    let limits = [own, Some(node.memory_bytes)].map(|bytes| u64::try_from(bytes?).ok());
+    // To the kernel, 0 is unlimited.
+    limits.into_iter().chain([pod_limits(spec).memory_bytes]).flatten().filter(|bytes| *bytes > 0).min()
 }
 
 /// A pod's total for `ephemeral-storage`.
@@ -231,5 +239,15 @@ mod tests {
         assert_eq!(oom_score_adj(QosClass::Burstable, &Amounts::default(), 1024), 999);
         assert_eq!(oom_score_adj(QosClass::BestEffort, &half, 1024), 1000);
         assert_eq!(oom_score_adj(QosClass::Guaranteed, &half, 1024), -997);
+    }
+
+    #[test]
+    fn a_memory_volume_has_the_lowest_limit() {
+        let node = Allocatable { memory_bytes: 900, ..Allocatable::default() };
+        for (own, of_pod, size) in [("100", "500", 100), ("700", "500", 500), ("0", "500", 500), ("1Gi", "0", 900)] {
+            let spec = spec(json!([{"name": "c", "resources": {"limits": {"memory": of_pod}}}]), json!([]));
+            let source = serde_json::from_value(json!({"sizeLimit": own})).unwrap();
+            assert_eq!(memory_volume_size(&spec, &source, &node), Some(size), "{own} {of_pod}");
+        }
     }
 }

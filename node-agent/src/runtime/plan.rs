@@ -93,6 +93,9 @@ pub struct TmpfsPlan {
     /// In bytes. `None` is the kernel's default, half of the memory.
     pub size: Option<u64>,
     pub mode: u32,
+    /// Of its root directory. `None` is root.
+    #[serde(default)]
+    pub group: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

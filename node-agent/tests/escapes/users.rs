@@ -15,7 +15,7 @@ use crate::support::{Node, on_a_node, sandbox};
 async fn create(node: &Node, pod_uid: &str, share_pids: bool) -> bool {
     let mut plan = sandbox(pod_uid);
     (plan.user_namespace, plan.share_pids) = (true, share_pids);
-    plan.tmpfs.insert("memory".to_owned(), TmpfsPlan { size: None, mode: 0o755 });
+    plan.tmpfs.insert("memory".to_owned(), TmpfsPlan { size: None, mode: 0o755, group: None });
     let created = node.runtime.create_sandbox(plan).await;
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let mut version = release.split('.').map_while(|part| part.parse::<u32>().ok());

@@ -150,7 +150,7 @@ async fn prepare_volume(
     projected::prepare(context, pod, volume, path, state).await
 }
 
-fn fs_group(pod: &Pod) -> Option<u32> {
+pub fn fs_group(pod: &Pod) -> Option<u32> {
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
     group.and_then(|group| u32::try_from(group).ok())
 }

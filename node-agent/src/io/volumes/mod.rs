@@ -20,7 +20,11 @@ pub fn make_empty_dir(path: &Path, group: Option<u32>) -> io::Result<()> {
     let volume = open_volume(path)?;
     volume.set_group(group)?;
     // After `fchown`, which clears the set-group-id bit.
-    volume.set_mode(if group.is_some() { 0o2777 } else { 0o777 })
+    volume.set_mode(empty_dir_mode(group))
+}
+
+pub fn empty_dir_mode(group: Option<u32>) -> u32 {
+    if group.is_some() { 0o2777 } else { 0o777 }
 }
 
 /// Opens or creates the directory of a volume. Its parents are accessible only to the agent.

@@ -84,7 +84,7 @@ impl PodMounts {
     /// Fails if the kernel cannot give files on a tmpfs to the pod's users, as before Linux 6.3.
     pub(in crate::runtime) fn check_users(&self) -> io::Result<()> {
         let Some(users) = &self.users else { return Ok(()) };
-        users.map(tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o700 }, false)?.as_fd())
+        users.map(tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o700, group: None }, false)?.as_fd())
     }
 
     /// The id on the node of a user in the containers.
@@ -105,13 +105,13 @@ impl PodMounts {
 fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     let namespace = current_namespace()?;
     // Open to the users of a pod that has its own.
-    let root = tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o711 }, false)?;
+    let root = tmpfs(&TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o711, group: None }, false)?;
     move_mount(&root, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
     for path in [PodMounts::DEVICES, PodMounts::ROOT] {
         create_directory(root.as_fd(), path)?;
     }
-    mount(root.as_fd(), PodMounts::SHM, &TmpfsPlan { size: Some(plan.shm_size), mode: 0o1777 })?;
-    let empty = mount(root.as_fd(), PodMounts::EMPTY, &TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o755 })?;
+    mount(root.as_fd(), PodMounts::SHM, &TmpfsPlan { size: Some(plan.shm_size), mode: 0o1777, group: None })?;
+    let empty = mount(root.as_fd(), PodMounts::EMPTY, &TmpfsPlan { size: Some(EMPTY_SIZE), mode: 0o755, group: None })?;
     for (name, plan) in &plan.tmpfs {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         mount(root.as_fd(), &path, plan)?;

@@ -70,7 +70,7 @@ pub(super) fn cgroup_mounts(directories: &[(&str, PathBuf)]) -> io::Result<Vec<P
             is_directory: true,
         })
     };
-    let parent = tmpfs(&TmpfsPlan { size: None, mode: 0o755 }, false)?;
+    let parent = tmpfs(&TmpfsPlan { size: None, mode: 0o755, group: None }, false)?;
     directories.iter().try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
     let each = directories.iter().map(|(name, directory)| read_only(clone_tree(directory)?, name));
     [read_only(parent, "")].into_iter().chain(each).collect()
@@ -174,6 +174,9 @@ pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
         fsconfig_set_string(&context, "size", size.to_string())?;
     }
     fsconfig_set_string(&context, "mode", format!("{:o}", plan.mode))?;
+    if let Some(group) = plan.group {
+        fsconfig_set_string(&context, "gid", group.to_string())?;
+    }
     fsconfig_create(&context)?;
     let mut flags = MountAttrFlags::MOUNT_ATTR_NOSUID;
     if !privileged {

@@ -18,7 +18,7 @@ use crate::runtime::plan::{ContainerPlan, Propagation, TmpfsPlan};
 
 pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
     let plan = launch.plan;
-    mount(&tmpfs(&TmpfsPlan { size: None, mode: 0o711 }, false)?, bundle, true)?;
+    mount(&tmpfs(&TmpfsPlan { size: None, mode: 0o711, group: None }, false)?, bundle, true)?;
     mount(&prepared.root, &bundle.join("rootfs"), true)?;
     let is_shared = plan.mounts.iter().any(|mount| mount.propagation == Propagation::Bidirectional);
     let mut config = json!({
