@@ -70,7 +70,7 @@ fn in_message(message: &Message, object: &Value, path: &str, warnings: &mut Vec<
             return;
         }
         let Some(field) = message.field(name) else { continue };
-        if let Some(missing) = missing(message, field) {
+        if let Some(missing) = missing(message, field).or_else(|| missing_for_value(message, field, value)) {
             warnings.push(format!("{path}.{name} has no effect yet: {missing}"));
             continue;
         }
@@ -90,6 +90,12 @@ fn in_message(message: &Message, object: &Value, path: &str, warnings: &mut Vec<
 fn missing(message: &Message, field: &Field) -> Option<&'static str> {
     let found = UNSERVED.iter().find(|(of, name, _)| *of == message.short_name() && *name == field.name);
     found.map(|(.., missing)| *missing)
+}
+
+/// For fields of which only some values work.
+fn missing_for_value(message: &Message, field: &Field, value: &Value) -> Option<&'static str> {
+    let is_medium = field.name == "medium" && message.short_name() == "EmptyDirVolumeSource";
+    (is_medium && value.as_str()? != "Memory").then_some("the volume is on the disk")
 }
 
 #[cfg(test)]
@@ -141,5 +147,13 @@ mod tests {
             let schema = Table::get().named(&format!("core.v1.{message}"));
             assert!(schema.is_some_and(|schema| schema.field(field).is_some()), "{message}.{field}");
         }
+    }
+
+    #[test]
+    fn huge_pages_as_a_medium_get_a_warning() {
+        let volumes = ["", "Memory", "HugePages-2Mi"].map(|medium| serde_json::json!({"emptyDir": {"medium": medium}}));
+        let mut warnings = Vec::new();
+        warn(&serde_json::json!({"volumes": volumes}), "spec", &mut warnings);
+        assert_eq!(warnings, ["spec.volumes[2].emptyDir.medium has no effect yet: the volume is on the disk"]);
     }
 }
