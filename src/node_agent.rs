@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Taint;
 use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess, PodLimits, flags};
+use kontiki_node_agent::eviction::images::Policy;
 use kontiki_node_agent::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::limits::PODS_MAX_DEFAULT;
 use kontiki_node_agent::pod_network::routes::Mode;
@@ -115,6 +116,16 @@ pub struct Arguments {
     /// Evict pods while the node has less available than this, in the kubelet's syntax.
     #[arg(long, value_name = "SIGNAL<AMOUNT,…", default_value = threshold::DEFAULT)]
     eviction_hard: Thresholds,
+    /// Start removing unused images when their disk is this full; 100 waits for --eviction-hard.
+    #[arg(long, value_name = "PERCENT", default_value_t = Policy::DEFAULT.high_percent)]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=100))]
+    image_gc_high_threshold: u8,
+    /// Stop removing unused images when their disk is this full.
+    #[arg(long, value_name = "PERCENT", default_value_t = Policy::DEFAULT.low_percent)]
+    image_gc_low_threshold: u8,
+    /// Keep new images for at least this long [default: 2m].
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    minimum_image_ttl_duration: Option<Duration>,
     /// Seconds between renewals of the node's Lease.
     #[arg(long, default_value_t = 1.0)]
     lease_renew: f64,
@@ -165,6 +176,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     check_lease(arguments.lease_renew, arguments.lease_duration)?;
     if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
         bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
+    }
+    if arguments.image_gc_low_threshold >= arguments.image_gc_high_threshold {
+        bail!("--image-gc-low-threshold must be less than --image-gc-high-threshold");
     }
     if let Some(path) = &arguments.resolv_conf {
         std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
@@ -241,6 +255,11 @@ impl Arguments {
         config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
         config.cni.bin_dir = self.cni_bin_dir.clone().unwrap_or(config.cni.bin_dir);
         config.eviction_hard.clone_from(&self.eviction_hard);
+        config.image_collection = Policy {
+            high_percent: self.image_gc_high_threshold,
+            low_percent: self.image_gc_low_threshold,
+            age_min: self.minimum_image_ttl_duration.unwrap_or(Policy::DEFAULT.age_min),
+        };
         config.lease_renew_interval = Duration::try_from_secs_f64(self.lease_renew).context("--lease-renew")?;
         Ok(config)
     }

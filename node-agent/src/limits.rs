@@ -117,6 +117,8 @@ pub const USAGE_WINDOW_MIN: Duration = Duration::from_secs(5);
 
 /// Interval between checks of what the node has left, and of what pods with storage limits use.
 pub const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks of which images are in use, and of how full their disk is.
+pub const IMAGE_COLLECTION_INTERVAL_S: i64 = 60;
 /// How long the Node's condition stays after the last shortage.
 pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 /// Time to stop an evicted pod, before the next one has to go.

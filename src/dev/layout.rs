@@ -212,8 +212,9 @@ impl Layout {
         words.pair("--listen", "127.0.0.1:0");
         words.pair("--bridge", &agent.bridge);
         words.pair("--cgroup-parent", &agent.cgroup_parent);
-        // The disk is the developer's, whose other files should not stop pods.
+        // The disk is the developer's, whose other files should not stop pods or remove images.
         words.pair("--eviction-hard", "memory.available<100Mi");
+        words.pair("--image-gc-high-threshold", "100");
         words.pair("--lease-renew", (self.node_grace_s as f64 / 4.0).max(0.5).to_string());
         words.pair("--lease-duration", self.node_grace_s.to_string());
         match agent.ingress {

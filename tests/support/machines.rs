@@ -134,9 +134,9 @@ impl Machine {
 
     /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be almost full.
     pub fn spawn_agent(&self, line: &str) {
-        self.spawn(
-            "agent",
-            &format!("{line} --cgroup-parent {} --eviction-hard 'memory.available<100Mi'", self.cgroup),
+        self.spawn_agent_with_thresholds(
+            line,
+            "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100",
         );
     }
 
@@ -144,6 +144,10 @@ impl Machine {
     pub fn lose_pods(&self) {
         self.kill("agent");
         self.succeed(&format!("kontiki node-agent --only-remove-pods --cgroup-parent {}", self.cgroup));
+    }
+
+    pub fn spawn_agent_with_thresholds(&self, line: &str, thresholds: &str) {
+        self.spawn("agent", &format!("{line} --cgroup-parent {} {thresholds}", self.cgroup));
     }
 
     /// Sends a signal, such as `STOP`, to a command of [`Machine::spawn`].

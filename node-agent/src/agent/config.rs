@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::AgentError;
 use super::flags::Reserved;
+use crate::eviction::images::Policy;
 use crate::eviction::threshold::Thresholds;
 use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
@@ -53,6 +54,7 @@ pub struct AgentConfig {
     pub pod_limits: PodLimits,
     /// How much of each resource must stay available. Otherwise pods are evicted.
     pub eviction_hard: Thresholds,
+    pub image_collection: Policy,
     /// Additional labels of the Node object.
     pub labels: BTreeMap<String, String>,
     /// Of a new Node object. An agent cannot change them later.
@@ -121,6 +123,7 @@ impl AgentConfig {
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
             pod_limits: PodLimits::default(),
             eviction_hard: Thresholds::default(),
+            image_collection: Policy::DEFAULT,
             labels: BTreeMap::new(),
             taints: Vec::new(),
             reserved: Vec::new(),

@@ -8,16 +8,17 @@ use k8s_openapi::jiff::Timestamp;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::config::AgentConfig;
+use super::image_collection::ImageCollector;
 use super::pod_table::PodTable;
 use crate::eviction::pressure::{Pressure, Pressures};
 use crate::eviction::threshold::{Resource, Shortage};
-use crate::eviction::{Cause, ContainerUse, Eviction, PodUse, images, is_critical, message, ranking, storage};
+use crate::eviction::{Cause, ContainerUse, Eviction, PodUse, is_critical, message, ranking, storage};
 use crate::image::Images;
 use crate::io::availability::Availability;
+use crate::io::disk_usage;
 use crate::io::files::Files;
 use crate::io::recorder::Recorder;
 use crate::io::usage::UsageMonitor;
-use crate::io::{disk_usage, pinned_images};
 use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE, SHUTDOWN_REPORT_TIME};
 use crate::pod::backoff::after;
 use crate::pod::machine::Note;
@@ -52,7 +53,9 @@ impl Evictor {
         // Before, the images of running pods look unused.
         self.pod_table.wait_until_complete().await;
         let (mut observed, mut measure_at) = (Pressures::default(), Timestamp::now());
+        let mut collector = ImageCollector::new(self);
         loop {
+            collector.collect_if_due().await;
             let mut stopping = Vec::new();
             if measure_at <= Timestamp::now() {
                 let started = Timestamp::now();
@@ -61,7 +64,7 @@ impl Evictor {
                 measure_at = after(Timestamp::now(), took.saturating_mul(DISK_MEASURING_PAUSE));
             }
             if stopping.is_empty() {
-                let shortages = self.shortages().await;
+                let shortages = self.shortages(&mut collector).await;
                 self.log_new(&shortages);
                 let found = shortages.iter().map(|shortage| shortage.resource.pressure());
                 self.publish(observed.observe(found, Timestamp::now()));
@@ -106,20 +109,19 @@ impl Evictor {
     }
 
     /// The shortages that remain after removing unused images.
-    async fn shortages(&self) -> Vec<Shortage> {
-        let shortages = self.observe();
-        if !shortages.iter().any(|shortage| shortage.resource.pressure() == Pressure::Disk) {
-            return shortages;
+    async fn shortages(&self, collector: &mut ImageCollector<'_>) -> Vec<Shortage> {
+        let lacks_disk =
+            |found: &[Shortage]| found.iter().any(|shortage| shortage.resource.pressure() == Pressure::Disk);
+        let mut shortages = self.observe();
+        if lacks_disk(&shortages) {
+            collector.collect().await;
+            shortages = self.observe();
         }
-        let mut unused = images::unused(&self.images.list().await, &self.pod_table.all());
-        let pinned = pinned_images::list(&self.config.data_dir);
-        unused.retain(|id| pinned.as_ref().is_ok_and(|pinned| !pinned.contains(id)));
-        if unused.is_empty() {
-            return shortages;
+        if lacks_disk(&shortages) {
+            collector.remove_all().await;
+            shortages = self.observe();
         }
-        tracing::info!(images = unused.len(), "the disk is almost full: removing unused images");
-        self.images.remove(unused).await;
-        self.observe()
+        shortages
     }
 
     fn observe(&self) -> Vec<Shortage> {
@@ -175,7 +177,7 @@ impl Evictor {
         Some(left)
     }
 
-    fn record(&self, is_warning: bool, reason: &'static str, message: impl FnOnce(&str, &str) -> String) {
+    pub(super) fn record(&self, is_warning: bool, reason: &'static str, message: impl FnOnce(&str, &str) -> String) {
         let message = message(&self.config.node_name, reason);
         self.recorder.record_node(&self.config.node_name, Note { is_warning, reason, message, field_path: None });
     }

@@ -2,7 +2,10 @@
 //!
 //! The API server would refuse a bad label or taint too, but the agent would retry its registration forever.
 
+use std::time::Duration;
+
 use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::jiff::SignedDuration;
 use kontiki_rules::names::{label_value, qualified_name};
 use kontiki_rules::node_labels::is_agent_label;
 
@@ -59,6 +62,12 @@ pub fn size(text: &str) -> Result<u64, String> {
     Ok(bytes.unsigned_abs())
 }
 
+/// Such as `90s` or `1h30m`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let parsed = if text == "0" { Some(SignedDuration::ZERO) } else { text.parse::<SignedDuration>().ok() };
+    parsed.and_then(|parsed| Duration::try_from(parsed).ok()).ok_or_else(|| "expected a duration such as 2m".to_owned())
+}
+
 fn key_and_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     qualified_name(key).or(label_value(value)).map_or(Ok((key.to_owned(), value.to_owned())), Err)
@@ -85,5 +94,7 @@ mod tests {
     fn limits_are_parsed() {
         assert_eq!(["100", "-1", "0", "99999999"].map(|text| pids(text).unwrap()), [100, 4 << 20, 4 << 20, 4 << 20]);
         assert_eq!(["1Ki", "0", "much"].map(|text| size(text).ok()), [Some(1024), None, None]);
+        let seconds = ["0", "2m0s", "1h30m", "-1s", "5"].map(|text| duration(text).ok().map(|found| found.as_secs()));
+        assert_eq!(seconds, [Some(0), Some(120), Some(5400), None, None]);
     }
 }

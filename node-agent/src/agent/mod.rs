@@ -11,6 +11,7 @@ pub mod context;
 pub mod eviction;
 pub mod flags;
 mod hooks;
+mod image_collection;
 mod image_pull;
 mod ingress;
 mod label_check;

@@ -1,12 +1,66 @@
-//! Finds images that the node can do without.
+//! Finds images that the node can do without, and decides when they go and in which order.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
 
 use crate::image::reference::Reference;
 use crate::image::{Image, Origin};
 use crate::pod::status::all_containers;
+
+/// When unused images are removed. The percentages are of the disk that holds them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    /// Removal starts here. 100 leaves it to disk pressure.
+    pub high_percent: u8,
+    /// Removal ends here.
+    pub low_percent: u8,
+    /// Younger images stay, because a pod is probably about to use them.
+    pub age_min: Duration,
+}
+
+impl Policy {
+    /// The kubelet's.
+    pub const DEFAULT: Self = Self { high_percent: 85, low_percent: 80, age_min: Duration::from_secs(120) };
+
+    /// The bytes to free. `None` below the high threshold.
+    pub fn excess_bytes(&self, available: u64, capacity: u64) -> Option<u64> {
+        let free_at = |percent: u8| capacity.saturating_mul(100_u64.saturating_sub(percent.into())) / 100;
+        let is_full = self.high_percent < 100 && available <= free_at(self.high_percent);
+        is_full.then(|| free_at(self.low_percent).saturating_sub(available))
+    }
+}
+
+/// When each image appeared, and when it was last seen in use. It starts anew with the agent.
+#[derive(Debug, Default)]
+pub struct History(Option<HashMap<String, Seen>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Seen {
+    first: Timestamp,
+    in_use: Timestamp,
+}
+
+impl History {
+    /// Returns the `unused` images that are old enough to go, least recently used first.
+    pub fn observe(&mut self, images: Vec<Image>, unused: &[String], age_min: Duration, now: Timestamp) -> Vec<Image> {
+        // Images from before the agent's start count as old. Otherwise pods would be evicted in their place.
+        let first = if self.0.is_some() { now } else { Timestamp::UNIX_EPOCH };
+        let before = self.0.take().unwrap_or_default();
+        let update = |image: &Image| {
+            let seen = before.get(&image.id).copied().unwrap_or(Seen { first, in_use: first });
+            (image.id.clone(), if unused.contains(&image.id) { seen } else { Seen { in_use: now, ..seen } })
+        };
+        let seen = self.0.insert(images.iter().map(update).collect());
+        let is_old = |image: &Image| now.duration_since(seen[&image.id].first).unsigned_abs() >= age_min;
+        let mut removable =
+            Vec::from_iter(images.into_iter().filter(|image| unused.contains(&image.id) && is_old(image)));
+        removable.sort_by_key(|image| seen[&image.id].in_use);
+        removable
+    }
+}
 
 /// The ids of images that can be removed: no pod runs or is about to run them, and a registry has them.
 pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
@@ -81,5 +135,30 @@ mod tests {
             })
             .collect();
         assert_eq!(unused(&images, &pods), ["sha256:finished"]);
+    }
+
+    #[test]
+    fn above_the_high_threshold_space_is_freed_down_to_the_low_one() {
+        let excess = [151, 150, 0].map(|available| Policy::DEFAULT.excess_bytes(available, 1000));
+        assert_eq!(excess, [None, Some(50), Some(200)]);
+        assert_eq!(Policy { high_percent: 100, ..Policy::DEFAULT }.excess_bytes(0, 1000), None);
+    }
+
+    #[test]
+    fn the_least_recently_used_images_go_first_and_young_ones_stay() {
+        let mut history = History::default();
+        let mut observe = |second: i64, all: &str, unused: &str| {
+            let images = all.chars().map(|id| Image { id: id.into(), ..Image::default() }).collect();
+            let unused = Vec::from_iter(unused.chars().map(String::from));
+            let now = Timestamp::from_second(1_000_000 + second).unwrap();
+            let removable = history.observe(images, &unused, Policy::DEFAULT.age_min, now);
+            String::from_iter(removable.into_iter().map(|image| image.id))
+        };
+        assert_eq!(observe(0, "ab", "b"), "b");
+        assert_eq!(observe(10, "abc", "abc"), "ba");
+        assert_eq!(observe(129, "abc", "ac"), "a");
+        assert_eq!(observe(130, "abc", "abc"), "acb");
+        assert_eq!(observe(140, "b", "b"), "b");
+        assert_eq!(observe(150, "ab", "ab"), "b", "an image that is pulled again is young");
     }
 }

@@ -42,6 +42,11 @@ fn memory(accounting: &dyn Accounting) -> Vec<Observation> {
         .collect()
 }
 
+/// The bytes of the file system that holds the images.
+pub fn image_space(image_dir: &Path) -> Option<Observation> {
+    disk(image_dir, Signal::ImageDisk, Signal::ImageInodes).into_iter().find(|found| found.signal == Signal::ImageDisk)
+}
+
 fn disk(path: &Path, space: Signal, inodes: Signal) -> Vec<Observation> {
     let Ok(stat) = rustix::fs::statvfs(path) else { return Vec::new() };
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
