@@ -143,7 +143,9 @@ pub fn ephemeral_storage(spec: &PodSpec) -> EphemeralStorage {
 }
 
 /// When memory runs out, the kernel kills processes with a high score first.
-pub fn oom_score_adj(class: QosClass, amounts: &Amounts, node_memory_bytes: u64) -> i32 {
+pub fn oom_score_adj(spec: &PodSpec, amounts: &Amounts, node_memory_bytes: u64) -> i32 {
+    let is_node_critical = spec.priority_class_name.as_deref() == Some("system-node-critical");
+    let class = if is_node_critical { QosClass::Guaranteed } else { qos_class(spec) };
     match class {
         QosClass::Guaranteed => -997,
         QosClass::BestEffort => 1000,
@@ -235,10 +237,15 @@ mod tests {
     #[test]
     fn out_of_memory_scores() {
         let half = Amounts { memory_request_bytes: Some(512), ..Amounts::default() };
-        assert_eq!(oom_score_adj(QosClass::Burstable, &half, 1024), 500);
-        assert_eq!(oom_score_adj(QosClass::Burstable, &Amounts::default(), 1024), 999);
-        assert_eq!(oom_score_adj(QosClass::BestEffort, &half, 1024), 1000);
-        assert_eq!(oom_score_adj(QosClass::Guaranteed, &half, 1024), -997);
+        let with = |resources: serde_json::Value| spec(json!([{"name": "c", "resources": resources}]), json!([]));
+        let burstable = with(json!({"requests": {"cpu": "1"}}));
+        assert_eq!(oom_score_adj(&burstable, &half, 1024), 500);
+        assert_eq!(oom_score_adj(&burstable, &Amounts::default(), 1024), 999);
+        assert_eq!(oom_score_adj(&with(json!({"limits": {"cpu": "1", "memory": "512"}})), &half, 1024), -997);
+        for (class, score) in [("", 1000), ("system-cluster-critical", 1000), ("system-node-critical", -997)] {
+            let best_effort = PodSpec { priority_class_name: Some(class.to_owned()), ..with(json!({})) };
+            assert_eq!(oom_score_adj(&best_effort, &half, 1024), score, "{class}");
+        }
     }
 
     #[test]
