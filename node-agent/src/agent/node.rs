@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{
-    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-    NodeRuntimeHandler, NodeSpec, NodeStatus, Pod,
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeSpec,
+    NodeStatus, Pod,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -242,7 +242,6 @@ impl NodeReporter {
             names: Some(image.repo_tags.into_iter().chain(image.repo_digests).collect()),
             size_bytes: i64::try_from(image.size_bytes).ok(),
         };
-        let handler = |name: &str| NodeRuntimeHandler { name: Some(name.to_owned()), features: None };
         NodeStatus {
             addresses: Some(vec![
                 address("InternalIP", self.config.address.to_string()),
@@ -262,7 +261,7 @@ impl NodeReporter {
             }),
             images: Some(images.into_iter().take(NODE_IMAGES_MAX).map(image).collect()),
             features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
-            runtime_handlers: Some(runtime_handlers().map(handler).collect()),
+            runtime_handlers: Some(runtime_handlers()),
             node_info: Some(machine::system_info()),
             ..NodeStatus::default()
         }

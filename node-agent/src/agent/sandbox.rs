@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod};
 use kube::ResourceExt as _;
 
 use super::api_backoff::retry;
 use super::context::Context;
 use super::volumes;
+use crate::io::machine;
 use crate::io::volumes::empty_dir_mode;
 use crate::pod::{name_resolution, resources, spec_of};
 use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
@@ -102,8 +103,17 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, St
 }
 
 /// The handlers that work on this node. The empty name is the default.
-pub fn runtime_handlers() -> impl Iterator<Item = &'static str> {
-    ["", BUILT_IN].into_iter().chain(OCI_RUNTIMES.into_iter().filter(|name| find_program(name).is_some()))
+pub fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
+    let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
+        name: Some(name.to_owned()),
+        features: Some(NodeRuntimeHandlerFeatures {
+            recursive_read_only_mounts: Some(true),
+            user_namespaces: Some(user_namespaces),
+        }),
+    };
+    let built_in = ["", BUILT_IN].map(|name| handler(name, machine::has_user_namespaces()));
+    let installed = OCI_RUNTIMES.into_iter().filter(|name| find_program(name).is_some());
+    built_in.into_iter().chain(installed.map(|name| handler(name, false))).collect()
 }
 
 fn find_program(name: &str) -> Option<PathBuf> {

@@ -48,6 +48,17 @@ pub fn system_info() -> NodeSystemInfo {
     }
 }
 
+/// Whether pods can have `hostUsers: false`. They need ID-mapped mounts of a tmpfs, which came with Linux 6.3.
+pub fn has_user_namespaces() -> bool {
+    let is_allowed = read("/proc/sys/user/max_user_namespaces").trim().parse::<u64>().is_ok_and(|count| count > 0);
+    is_allowed && kernel_version(&rustix::system::uname().release().to_string_lossy()) >= Some((6, 3))
+}
+
+fn kernel_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}
+
 /// The architecture by Go's name, as used in labels and image indexes.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
@@ -87,6 +98,7 @@ mod tests {
     fn system_files_are_parsed() {
         assert_eq!(memory_bytes("MemTotal:       16384 kB\nMemFree: 1 kB\n"), 16_777_216);
         assert_eq!(os_image("NAME=x\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"), "Debian GNU/Linux 12");
+        assert_eq!(["6.12.4-arch1", "6.3-rc1", ""].map(kernel_version), [Some((6, 12)), Some((6, 3)), None]);
         assert!(resources(Path::new("/")).memory_bytes > 0);
     }
 }
