@@ -16,7 +16,7 @@ use crate::runtime::limits::PIDS_UNLIMITED;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reserved {
     pub resource: String,
-    /// Bytes, or thousandths of a core.
+    /// Bytes, process ids, or thousandths of a core.
     pub amount: i64,
 }
 
@@ -43,8 +43,8 @@ pub fn taint(text: &str) -> Result<Taint, String> {
 pub fn reserved(text: &str) -> Result<Reserved, String> {
     let (resource, amount) = match text.split_once('=') {
         Some((resource @ "cpu", amount)) => (resource, quantity::milli(amount)),
-        Some((resource @ ("memory" | "ephemeral-storage"), amount)) => (resource, quantity::units(amount)),
-        _ => return Err("it must start with cpu=, memory= or ephemeral-storage=".to_owned()),
+        Some((resource @ ("memory" | "ephemeral-storage" | "pid"), amount)) => (resource, quantity::units(amount)),
+        _ => return Err("it must start with cpu=, memory=, ephemeral-storage= or pid=".to_owned()),
     };
     let amount = amount.filter(|amount| *amount >= 0).ok_or("expected a quantity such as 500m or 1Gi")?;
     Ok(Reserved { resource: resource.to_owned(), amount })

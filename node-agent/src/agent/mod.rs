@@ -94,6 +94,7 @@ pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: Cancell
         .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
     let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
     let runtime = Runtime::open(runtime_config(&config)).await?;
+    runtime.limit_pids_of_pods(node::pids_of_pods(&config))?;
     for warning in runtime.warnings() {
         tracing::warn!(warning, "this machine limits the runtime");
     }

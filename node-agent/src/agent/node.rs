@@ -31,8 +31,8 @@ use crate::eviction::EVICTED;
 use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
-use crate::io::machine;
 use crate::io::recorder::Recorder;
+use crate::io::{availability, machine};
 use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
 use crate::pod::admission::{forbidden_sysctl, other_node};
 use crate::pod::machine::Note;
@@ -56,6 +56,13 @@ pub fn allocatable(config: &AgentConfig) -> Allocatable {
         ),
         ..all
     }
+}
+
+/// The process ids that all pods may have together, if any are reserved.
+pub fn pids_of_pods(config: &AgentConfig) -> Option<u64> {
+    let reserved = config.reserved.iter().filter(|reserved| reserved.resource == "pid");
+    let reserved = reserved.map(|reserved| reserved.amount.unsigned_abs()).reduce(u64::saturating_add)?;
+    Some(availability::process_ids()?.capacity.saturating_sub(reserved))
 }
 
 /// The machine's resources, as detected or overridden.

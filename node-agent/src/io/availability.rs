@@ -18,10 +18,7 @@ impl Availability {
         let mut observations = memory(accounting);
         observations.extend(disk(&self.data_dir, Signal::NodeDisk, Signal::NodeInodes));
         observations.extend(disk(&self.image_dir, Signal::ImageDisk, Signal::ImageInodes));
-        observations.extend(pids(
-            &machine::read("/proc/loadavg"),
-            &["pid_max", "threads-max"].map(|name| machine::read(format!("/proc/sys/kernel/{name}"))),
-        ));
+        observations.extend(process_ids());
         observations
     }
 }
@@ -54,6 +51,11 @@ fn disk(path: &Path, space: Signal, inodes: Signal) -> Vec<Observation> {
     let all = [(space, bytes(stat.f_bavail), bytes(stat.f_blocks)), (inodes, stat.f_favail, stat.f_files)];
     let known = all.into_iter().filter(|(.., capacity)| *capacity > 0);
     known.map(|(signal, available, capacity)| Observation { signal, available, capacity }).collect()
+}
+
+pub fn process_ids() -> Option<Observation> {
+    let maxima = ["pid_max", "threads-max"].map(|name| machine::read(format!("/proc/sys/kernel/{name}")));
+    pids(&machine::read("/proc/loadavg"), &maxima)
 }
 
 /// The fourth field of `loadavg` is `<runnable>/<all>` threads.

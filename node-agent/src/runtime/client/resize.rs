@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use super::{Inner, Runtime};
 use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::error::RuntimeError;
+use crate::runtime::limits::PIDS_UNLIMITED;
 use crate::runtime::plan::{CPU_SHARES_MAX, CPU_SHARES_MIN, CgroupLimits, QosClass};
 
 impl Runtime {
@@ -25,6 +26,20 @@ impl Runtime {
         if let Some(shares) = limits.cpu_shares {
             pod.cpu_shares.store(shares, Ordering::Relaxed);
             self.inner.weigh(pod.plan.qos);
+        }
+        Ok(())
+    }
+
+    /// Limits the processes of all pods together. `None` lifts the limit that a previous agent may have set.
+    pub fn limit_pids_of_pods(&self, pids: Option<u64>) -> Result<(), RuntimeError> {
+        let path = cgroup::class_path(&self.inner.config.cgroup_parent, QosClass::Guaranteed);
+        let limits = CgroupLimits { pids: pids.or(Some(PIDS_UNLIMITED)), ..CgroupLimits::default() };
+        if pids.is_some() {
+            let created = self.inner.driver.create(&path, &limits);
+            self.inner.warn(created.map_err(RuntimeError::io("cannot create the cgroup of all pods"))?);
+        } else {
+            // Before the first pod, there is no such cgroup.
+            let _ = self.inner.driver.resize(&path, &limits);
         }
         Ok(())
     }
