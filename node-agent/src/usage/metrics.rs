@@ -23,7 +23,9 @@ const CADVISOR: [Metric; 8] = [
     WORKING_SET,
     START,
     ("cpu_cfs_periods_total", "Periods with a CPU limit", |of| of.usage.periods as f64),
-    ("cpu_cfs_throttled_periods_total", "Periods that reached it", |of| of.usage.throttled_periods as f64),
+    ("cpu_cfs_throttled_periods_total", "Periods in which the container was throttled", |of| {
+        of.usage.throttled_periods as f64
+    }),
     ("memory_usage_bytes", "Memory with all cached files", |of| of.usage.memory_bytes as f64),
     ("memory_rss", "Anonymous memory in bytes", |of| of.usage.rss_bytes as f64),
     ("threads", "Number of threads", |of| of.usage.processes as f64),

@@ -37,7 +37,7 @@ pub(super) struct EmptySandbox {
 }
 
 impl Runtime {
-    /// Keeps a spare sandbox for the next pod. Returns only with CNI plugins, which must know whom they connect.
+    /// Keeps a spare sandbox for the next pod. Returns only with CNI plugins, which need the pod's identity.
     pub async fn keep_spare(&self) {
         let inner = &self.inner;
         while inner.config.cni.is_none() {
@@ -154,7 +154,7 @@ impl Inner {
         self.call(empty, Call::ConfigureNetwork(empty.allocated.clone())).await
     }
 
-    /// The spare gives up the last address.
+    /// Discards the spare if no address is free.
     async fn allocate(self: &Arc<Self>) -> Result<Vec<Address>, RuntimeError> {
         let allocated = self.network.allocate();
         let Some(spare) = self.spare.lock().take_if(|_| allocated.is_err()) else { return allocated };
