@@ -3,6 +3,7 @@
 mod containers;
 mod kubelet;
 mod lifecycle;
+mod pod_fields;
 mod registry;
 
 use std::path::Path;
@@ -21,7 +22,10 @@ pub(super) fn boot(network: &mut Network, dir: &Path) -> Machine {
 }
 
 fn boot_with(network: &mut Network, dir: &Path, agent_flags: &str) -> Machine {
-    let node = Machine::boot(network, dir, "node");
+    start_cluster(Machine::boot(network, dir, "node"), dir, agent_flags)
+}
+
+fn start_cluster(node: Machine, dir: &Path, agent_flags: &str) -> Machine {
     // As systemd does.
     node.succeed("mount --make-rshared / && mkdir /var/lib/manifests");
     let join = node.create_cluster("--node-grace=600")[1].replace("kontiki node-agent", AGENT);
