@@ -23,7 +23,7 @@ pub struct Machine {
     pub address: String,
     pub link: Link,
     /// Parent cgroup of its pods. All machines share the cgroups of this one.
-    cgroup: String,
+    pub cgroup: String,
     dir: PathBuf,
     /// Process ID of its init in this namespace; all other processes die with it.
     init: u32,

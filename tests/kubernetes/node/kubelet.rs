@@ -1,21 +1,28 @@
 //! What administrators and monitoring expect of a kubelet: its flags, its admission, its Events and its port.
 
 use std::io::{ErrorKind, Read as _};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 
 use serde_json::json;
 
 use super::{await_log, boot_with, pod};
 use crate::support::await_eq;
+use crate::support::dev::TIMEOUT;
 use crate::support::machines::{Machine, Network};
+
+/// The address of the test itself.
+const RESOLVER: &str = "10.0.0.1";
 
 #[test]
 fn a_node_is_configured_and_monitored_like_a_kubelet() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let flags = "--node-labels disk=ssd --register-with-taints old:PreferNoSchedule --max-pods 7 \
-        --system-reserved cpu=100m --kube-reserved cpu=23m --allowed-unsafe-sysctls 'net.core.so*'";
-    let node = boot_with(&mut network, dir.path(), flags);
+        --system-reserved cpu=100m --kube-reserved cpu=23m,pid=1000 --allowed-unsafe-sysctls 'net.core.so*' \
+        --pod-max-pids 5000 --container-log-max-size 1Ki --container-log-max-files 2";
+    let resolv_conf = dir.path().join("resolv.conf");
+    std::fs::write(&resolv_conf, format!("nameserver {RESOLVER}\n")).unwrap();
+    let node = boot_with(&mut network, dir.path(), &format!("{flags} --resolv-conf {}", resolv_conf.display()));
     let found = node.kubectl(
         "get node node -o jsonpath={..labels.disk},{..taints[0].key},{..allocatable.pods},{..allocatable.cpu}",
     );
@@ -24,6 +31,7 @@ fn a_node_is_configured_and_monitored_like_a_kubelet() {
     a_pod_runs_with_warnings(&node);
     rbac_decides_who_reads_metrics(&node);
     a_stranger_cannot_fill_the_port(&node);
+    flags_set_the_resolver_logs_and_pids_of_pods(&node);
     a_deleted_pod_serves_until_its_probe_fails(&node);
     a_reboot_is_reported(&node);
 }
@@ -97,6 +105,29 @@ fn a_stranger_cannot_fill_the_port(node: &Machine) {
     };
     let open = silent.iter().filter(|stream| is_open(stream)).count();
     assert!(open < 100, "{open} connections are open");
+}
+
+fn flags_set_the_resolver_logs_and_pids_of_pods(node: &Machine) {
+    let resolver = UdpSocket::bind((RESOLVER, 53)).unwrap();
+    resolver.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let script = "seq 50000; cat /etc/resolv.conf; nslookup example.org. $DNS >/dev/null 2>&1; sleep 1000";
+    let mut noisy = pod("noisy", script);
+    let cluster_dns = node.kubectl("get service -n kube-system kube-dns -o jsonpath={.spec.clusterIP}");
+    noisy["spec"]["containers"][0]["env"] = json!([{"name": "DNS", "value": cluster_dns}]);
+    noisy["spec"]["dnsPolicy"] = "Default".into();
+    node.apply(&noisy.to_string());
+    let mut query = [0; 512];
+    let (_, from) = resolver.recv_from(&mut query).unwrap();
+    assert_eq!((from.ip().to_string(), &query[12..24]), (node.address.clone(), &b"\x07example\x03org"[..]));
+    await_log(node, "noisy --tail 1", &format!("nameserver {RESOLVER}\n"));
+    assert_eq!(node.succeed("ls /var/log/pods/default_noisy_*/c | wc -l"), "2\n");
+
+    let kubepods = format!("{}/kubepods", node.cgroup);
+    let limits = node.succeed(&format!(
+        "cd /sys/fs/cgroup/pids/{kubepods} 2>&- || cd /sys/fs/cgroup/{kubepods}; cat pids.max; cat besteffort/pod*/pids.max | uniq"
+    ));
+    let all: u64 = node.succeed("cd /proc/sys/kernel && sort -n pid_max threads-max | head -1").trim().parse().unwrap();
+    assert_eq!(limits, format!("{}\n5000\n", all - 1000));
 }
 
 fn a_deleted_pod_serves_until_its_probe_fails(node: &Machine) {
