@@ -1,24 +1,86 @@
-//! An exported image goes to a real registry with skopeo, and comes back through a mirror once it is signed.
+//! An exported image goes to a real registry with skopeo, and comes back through a mirror once it is signed. Another one
+//! needs a pull secret, and is removed when the disk fills up.
+
+use std::path::Path;
 
 use serde_json::json;
 
-use super::{AGENT, await_log, boot};
+use super::{AGENT, await_log, boot, pod};
 use crate::support::await_eq;
+use crate::support::images::image_of;
 use crate::support::machines::{Machine, Network};
 
 const REGISTRY: &str = "127.0.0.1:5000";
+const PRIVATE_REGISTRY: &str = "127.0.0.1:5001";
+/// The password is `sesame`.
+const HTPASSWD: &str = "ali:$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW";
 
 #[test]
-fn only_a_signed_image_is_pulled() {
+fn images_are_pulled_with_secrets_and_signatures_and_removed_when_unused() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let node = boot(&mut network, dir.path());
+    a_private_image_needs_a_pull_secret(&node, dir.path());
+    only_a_signed_image_is_pulled(&node);
+    a_full_disk_loses_the_images_that_no_pod_needs(&node);
+}
+
+fn a_private_image_needs_a_pull_secret(node: &Machine, dir: &Path) {
+    let config = json!({
+        "version": 0.1, "storage": {"inmemory": {}}, "http": {"addr": PRIVATE_REGISTRY},
+        "auth": {"htpasswd": {"realm": "private", "path": dir.join("htpasswd")}},
+    });
+    std::fs::write(dir.join("htpasswd"), HTPASSWD).unwrap();
+    std::fs::write(dir.join("private.yaml"), config.to_string()).unwrap();
+    node.spawn("private", &format!("docker-registry serve {}/private.yaml", dir.display()));
+    std::fs::write(dir.join("gold"), "gold\n").unwrap();
+    let archive = image_of(dir, &["cave:1"], &[("treasure", dir.join("gold"))]);
+    await_eq(
+        || node.succeed(&format!("busybox wget -qO- http://{PRIVATE_REGISTRY}/v2/ 2>&1 | grep -o 401 || true")),
+        "401\n",
+    );
+    let image = format!("{PRIVATE_REGISTRY}/cave:1");
+    let flags = "--quiet --dest-tls-verify=false --dest-creds ali:sesame";
+    node.succeed(&format!("skopeo copy {flags} docker-archive:{} docker://{image}", archive.display()));
+
+    let run = |name: &str, password: &str| {
+        let login = format!("--docker-server {PRIVATE_REGISTRY} --docker-username ali --docker-password {password}");
+        node.kubectl(&format!("create secret docker-registry {name} {login}"));
+        let mut pod = pod(name, "cat /usr/bin/treasure");
+        pod["spec"]["containers"][0]["image"] = image.as_str().into();
+        pod["spec"]["imagePullSecrets"] = json!([{"name": name}]);
+        node.apply(&pod.to_string());
+    };
+    run("owner", "sesame");
+    await_log(node, "owner", "gold\n");
+    // Although the node has the image by now.
+    run("thief", "barley");
+    await_eq(
+        || node.kubectl("get pod thief -o jsonpath={..waiting.reason} | grep -o ImagePull || true"),
+        "ImagePull\n",
+    );
+    node.kubectl("delete pod owner thief");
+}
+
+fn a_full_disk_loses_the_images_that_no_pod_needs(node: &Machine) {
+    let images = || node.succeed("kontiki image list | grep -Eo '(app|busybox|cave):1' | sort -u | xargs");
+    assert_eq!(images(), "app:1 busybox:1 cave:1\n");
+    node.stop("agent");
+    node.spawn_agent_with_thresholds(
+        AGENT,
+        "--eviction-hard '' --image-gc-high-threshold 1 --image-gc-low-threshold 0",
+    );
+    await_eq(|| node.kubectl("get events | grep -o FreeDiskSpaceFailed || true"), "FreeDiskSpaceFailed\n");
+    assert_eq!(images(), "app:1 busybox:1\n", "an image in use and an imported one stay");
+}
+
+fn only_a_signed_image_is_pulled(node: &Machine) {
     let config = json!({"version": 0.1, "storage": {"filesystem": {"rootdirectory": "/var/lib/registry"}}, "http": {"addr": REGISTRY}});
     node.succeed(&format!("cd && echo '{config}' > registry.yaml && kontiki image export busybox:1 app.tar"));
     node.spawn("registry", "docker-registry serve ~/registry.yaml");
     await_eq(|| node.succeed(&format!("busybox wget -qO- http://{REGISTRY}/v2/ || true")), "{}");
-    push(&node, "docker-archive:app.tar", "other");
-    let digest = push(&node, "oci-archive:app.tar", "1");
+    push(node, "docker-archive:app.tar", "other");
+    let digest = push(node, "oci-archive:app.tar", "1");
     node.succeed("cd && for key in ours theirs; do openssl ecparam -name prime256v1 -genkey -out $key; done && openssl ec -in ours -pubout -out ours.pub");
 
     // Nothing listens at the image's own registry.
@@ -34,13 +96,13 @@ fn only_a_signed_image_is_pulled() {
         );
     };
     refused("unsigned");
-    sign(&node, &digest, "theirs", &digest);
+    sign(node, &digest, "theirs", &digest);
     refused("other-key");
-    sign(&node, &digest, "ours", &format!("sha256:{}", "0".repeat(64)));
+    sign(node, &digest, "ours", &format!("sha256:{}", "0".repeat(64)));
     refused("other-image");
-    sign(&node, &digest, "ours", &digest);
-    node.kubectl(&format!("run signed --image={image} --restart=Never -- echo hello"));
-    await_log(&node, "signed", "hello\n");
+    sign(node, &digest, "ours", &digest);
+    node.kubectl(&format!("run signed --image={image} --restart=Never -- sh -c 'echo hello; sleep 1000'"));
+    await_log(node, "signed", "hello\n");
 }
 
 /// Returns the digest.
