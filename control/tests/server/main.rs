@@ -8,6 +8,7 @@ mod controllers;
 mod credentials;
 mod custom_resources;
 mod kubectl;
+mod services;
 mod support;
 mod trust;
 mod webhooks;

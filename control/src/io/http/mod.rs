@@ -33,6 +33,7 @@ mod reviews;
 mod route;
 mod scale;
 mod seats;
+mod services;
 mod storage_access;
 mod subresources;
 mod usage;

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use super::proxy::{Backend, trust_all};
+use super::proxy::trust_all;
+use super::services::Server;
 use super::{HttpServer, Inner};
 use crate::io::api::{ObjectKey, Webhooks, core_kind};
 use crate::limits;
@@ -46,7 +47,7 @@ pub(super) struct Destination {
 #[derive(Debug)]
 enum Place {
     Url { host: String, port: u16 },
-    Service { namespace: String, name: String, port: String },
+    Service { namespace: String, name: String, port: u16 },
 }
 
 impl Destination {
@@ -68,7 +69,7 @@ impl Destination {
             let place = Place::Service {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
-                port: service["port"].as_u64().unwrap_or(443).to_string(),
+                port: service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443),
             };
             let path = text(service, "/path").to_owned();
             let host = format!("{name}.{namespace}.svc");
@@ -102,22 +103,7 @@ impl HttpServer {
         destination: &Destination,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, String> {
-        let stream: Box<dyn Stream> = match &destination.place {
-            Place::Url { host, port } => {
-                let connecting = tokio::net::TcpStream::connect((host.as_str(), *port));
-                let connected = connecting.await.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-                Box::new(connected.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?)
-            }
-            Place::Service { namespace, name, port } => {
-                let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };
-                let backend = self.service(key, port, true).await.map_err(|error| error.message)?;
-                let Backend::Pod { node, namespace, name, port, .. } = backend else {
-                    return Err(format!("service {namespace}/{name} has no pods"));
-                };
-                let opened = self.pod_stream(&node, &namespace, &name, port).await;
-                Box::new(opened.map_err(|error| error.message)?)
-            }
-        };
+        let stream = self.open(&destination.place).await?;
         let mut tls = match destination.is_verified {
             true => ClientConfig::builder().with_root_certificates(destination.roots()?).with_no_client_auth(),
             false => trust_all().map_err(|error| error.to_string())?,
@@ -141,6 +127,23 @@ impl HttpServer {
         sender.send_request(request).await.map_err(|error| error.to_string())
     }
 
+    async fn open(&self, place: &Place) -> Result<Box<dyn Stream>, String> {
+        let (namespace, name, port) = match place {
+            Place::Url { host, port } => return dial(host, *port).await,
+            Place::Service { namespace, name, port } => (namespace, name, *port),
+        };
+        let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };
+        match self.server_of_service(key, port).await.map_err(|error| error.message)? {
+            (Server::Host(host), port) => dial(&host, port).await,
+            (Server::Pod(name), port) => {
+                let key = ObjectKey { kind: core_kind("pods"), name: &name, ..key };
+                let pod = self.inner.api.get(key, false).await.map_err(|error| error.message)?;
+                let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, &name, port).await;
+                Ok(Box::new(opened.map_err(|error| error.message)?))
+            }
+        }
+    }
+
     /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's authorities.
     pub(super) async fn get_json(&self, url: &str, authority: &str, size_max: usize) -> Result<Value, String> {
         let destination = Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))?;
@@ -160,6 +163,12 @@ impl HttpServer {
             .map_err(|error| error.to_string())?;
         json_of(self.send_out(&destination, request).await?, answer_size_max).await
     }
+}
+
+async fn dial(host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
+    let connecting = tokio::net::TcpStream::connect((host, port));
+    let connected = connecting.await.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+    Ok(Box::new(connected.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?))
 }
 
 async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, String> {

@@ -19,19 +19,16 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::catalog;
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use location::{Links, Target};
-
-use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 pub(super) use tls::trust_all;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connect::is_upgrade;
 use super::{Call, HandlerResult, HttpServer, agents};
-use crate::io::api::{ObjectKey, core_kind};
+use crate::io::api::ObjectKey;
 use crate::limits;
 
 /// Headers that concern only one connection.
@@ -46,7 +43,7 @@ static HOP_HEADERS: [HeaderName; 7] = [
 ];
 
 /// A server in the cluster.
-pub(super) enum Backend {
+enum Backend {
     /// The agent of a node itself.
     Agent {
         node: String,
@@ -142,7 +139,10 @@ impl HttpServer {
                     }
                 }
             }
-            "services" => self.service(named, target.port, target.is_https).await,
+            "services" => {
+                let (pod, port) = self.pod_of_service(named, target.port).await?;
+                pod_backend(&pod, port, target.is_https)
+            }
             _ => {
                 let pod = self.inner.api.get(named, false).await?;
                 let port = match target.port {
@@ -153,54 +153,6 @@ impl HttpServer {
             }
         }
     }
-
-    /// A random ready endpoint of a Service.
-    pub(super) async fn service(&self, key: ObjectKey<'_>, port: &str, is_https: bool) -> Result<Backend, ApiError> {
-        let unavailable = |why: String| ApiError::new(503, "ServiceUnavailable", why);
-        let (namespace, name) = (key.namespace.unwrap_or_default(), key.name);
-        let service = self.inner.api.get(key, false).await?;
-        let port_name = match port.parse::<u64>() {
-            Err(_) => port.to_owned(),
-            Ok(number) => {
-                let ports = service["spec"]["ports"].as_array().map_or(&[][..], Vec::as_slice);
-                let port = ports.iter().find(|port| port["port"].as_u64() == Some(number));
-                let why = || unavailable(format!("no service port {number} found for service {name:?}"));
-                port.ok_or_else(why)?["name"].as_str().unwrap_or_default().to_owned()
-            }
-        };
-        let cache = self.inner.api.cache(catalog::kind("discovery.k8s.io", "endpointslices"));
-        cache.wait_ready().await?;
-        let slices: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
-        let found = endpoints(&slices, namespace, name, &port_name);
-        let chosen = found.choose(&mut rand::rng());
-        let (pod, port) = chosen.ok_or_else(|| unavailable(format!("no endpoints available for service {name:?}")))?;
-        let pod = ObjectKey { kind: core_kind("pods"), namespace: key.namespace, name: pod };
-        pod_backend(&self.inner.api.get(pod, false).await?, *port, is_https)
-    }
-}
-
-/// Pods and ports behind a port of a Service. Only pods, because an endpoint may be any address.
-fn endpoints(slices: &[Value], namespace: &str, service: &str, port_name: &str) -> Vec<(String, u16)> {
-    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let is_own = |slice: &&Value| {
-        meta(slice, "namespace") == namespace && slice["metadata"]["labels"]["kubernetes.io/service-name"] == service
-    };
-    let mut found = Vec::new();
-    for slice in slices.iter().filter(is_own) {
-        let port =
-            items(&slice["ports"]).into_iter().find(|port| port["name"].as_str().unwrap_or_default() == port_name);
-        let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else { continue };
-        for endpoint in items(&slice["endpoints"]) {
-            let pod = &endpoint["targetRef"];
-            if endpoint["conditions"]["ready"] != false
-                && pod["kind"] == "Pod"
-                && let Some(pod) = pod["name"].as_str()
-            {
-                found.push((pod.to_owned(), port));
-            }
-        }
-    }
-    found
 }
 
 fn first_port(pod: &Value) -> Option<u16> {

@@ -1,5 +1,6 @@
 //! An HTTPS server with its own certificate, for what the control plane calls.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use http_body_util::{BodyExt as _, Full};
@@ -13,6 +14,7 @@ use serde_json::Value;
 /// Knows its URL before it answers.
 pub struct Server {
     pub url: String,
+    pub port: u16,
     /// As PEM.
     pub certificate: String,
     listener: std::net::TcpListener,
@@ -21,18 +23,34 @@ pub struct Server {
 
 impl Server {
     pub fn start() -> Self {
-        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("create a certificate");
+        Self::start_as("localhost", Ipv4Addr::LOCALHOST.into())
+    }
+
+    /// `name` is that of the certificate.
+    pub fn start_as(name: &str, address: IpAddr) -> Self {
+        let certified = rcgen::generate_simple_self_signed([name.to_owned()]).expect("create a certificate");
         let certificate = certified.cert.pem();
         let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("a certificate")];
         let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes()).expect("a key");
         let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("find a free port");
-        let url = format!("https://localhost:{}", listener.local_addr().expect("a bound socket").port());
-        Self { url, certificate, listener, tls: tls.expect("the key fits the certificate") }
+        let listener = std::net::TcpListener::bind((address, 0)).expect("find a free port");
+        let port = listener.local_addr().expect("a bound socket").port();
+        Self {
+            url: format!("https://{name}:{port}"),
+            port,
+            certificate,
+            listener,
+            tls: tls.expect("the key fits the certificate"),
+        }
     }
 
     /// Answers each request by its path and body, until the test ends.
     pub fn answer(self, answer: impl Fn(&str, &[u8]) -> Value + Send + Sync + 'static) {
+        self.answer_by_head(move |head, body| answer(head.uri.path(), body));
+    }
+
+    /// Answers each request by its head and body, until the test ends.
+    pub fn answer_by_head(self, answer: impl Fn(&http::request::Parts, &[u8]) -> Value + Send + Sync + 'static) {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(self.tls));
         let answer = Arc::new(answer);
         self.listener.set_nonblocking(true).expect("configure the socket");
@@ -45,10 +63,10 @@ impl Server {
                     tokio::spawn(async move {
                         let Ok(stream) = acceptor.accept(stream).await else { return };
                         let respond = |request: Request<Incoming>| async {
-                            let path = request.uri().path().to_owned();
-                            let body = request.into_body().collect().await?.to_bytes();
+                            let (head, body) = request.into_parts();
+                            let body = body.collect().await?.to_bytes();
                             hyper::Result::Ok(Response::new(Full::<bytes::Bytes>::from(
-                                answer(&path, &body).to_string(),
+                                answer(&head, &body).to_string(),
                             )))
                         };
                         let service = hyper::service::service_fn(respond);

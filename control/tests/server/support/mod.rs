@@ -1,5 +1,6 @@
 //! Test fixtures: etcd, a control plane, and all installed versions of kubectl.
 
+pub mod client;
 pub mod https;
 #[path = "../../../../tests/support/kubectls.rs"]
 mod kubectls;
