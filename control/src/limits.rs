@@ -99,10 +99,12 @@ pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Cached verdicts per authorization webhook. When the cache is full, it is emptied.
 pub const CACHED_VERDICTS_MAX: usize = 8192;
 
-/// How long an aggregated API server may take to list its resources. Then they are missing in discovery.
+/// How long an aggregated API server may take to list its resources. Then it is unavailable.
 pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between checks of aggregated API servers.
 pub const AVAILABILITY_INTERVAL: Duration = Duration::from_secs(10);
+/// Pause after the first failed check. It doubles up to [`AVAILABILITY_INTERVAL`].
+pub const AVAILABILITY_RETRY_MIN: Duration = Duration::from_millis(250);
 /// How long a conversion webhook may take. Then the request fails.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Objects in one request to a conversion webhook. Further ones go into another.

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod admission;
+mod aggregation;
 mod controllers;
 mod credentials;
 mod custom_resources;

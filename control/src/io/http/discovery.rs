@@ -1,85 +1,94 @@
 //! API discovery: the served groups, versions and resources, in the legacy and the aggregated format.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kontiki_kinds::catalog::apiregistration::priority::Priority;
+use kontiki_kinds::catalog::custom::version::by_preference;
+use kontiki_kinds::catalog::json_fields::{first_set, flag, items, text};
 use kontiki_kinds::catalog::{Catalog, Kind, Subresource};
 use kontiki_kinds::verbs::group_version;
 use serde_json::{Map, Value, json};
 
-use super::aggregation::Remote;
+use super::aggregation::{ApiService, ApiServices};
 
-/// All pairs of group and version. The core group comes first, the others in order of registration.
-fn group_versions(catalog: &Catalog) -> Vec<(&str, &str)> {
-    unique(catalog.kinds().iter().map(|kind| (kind.group.as_str(), kind.version.as_str())))
+/// A group, with its preferred version first.
+pub(super) struct Group<'a> {
+    name: &'a str,
+    versions: Vec<Version<'a>>,
 }
 
-fn unique<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
-    let mut unique = Vec::new();
-    for item in items {
-        if !unique.contains(&item) {
-            unique.push(item);
+struct Version<'a> {
+    name: &'a str,
+    priority: Priority,
+    /// Replaces our own kinds, such as those of `metrics.k8s.io`.
+    remote: Option<&'a ApiService>,
+}
+
+/// All groups but the core group, in the order of their priorities.
+pub(super) fn groups<'a>(catalog: &'a Catalog, services: &'a ApiServices) -> Vec<Group<'a>> {
+    let mut all: BTreeMap<&str, BTreeMap<&str, Version<'_>>> = BTreeMap::new();
+    for kind in catalog.kinds() {
+        let (name, priority) = (kind.version.as_str(), Priority::of_local(&kind.group, &kind.version));
+        all.entry(&kind.group).or_default().insert(name, Version { name, priority, remote: None });
+    }
+    for service in services.values().map(Arc::as_ref) {
+        let (group, name) = (service.group(), service.version());
+        let remote = service.is_remote().then_some(service);
+        if remote.is_some() || all.get(group).is_some_and(|versions| versions.contains_key(name)) {
+            let priority = Priority::of_spec(&service.spec);
+            all.entry(group).or_default().insert(name, Version { name, priority, remote });
         }
     }
-    unique
+    all.remove("");
+    let mut groups = Vec::new();
+    for (name, versions) in all {
+        let mut versions: Vec<Version<'_>> = versions.into_values().collect();
+        versions
+            .sort_by(|a, b| b.priority.version.cmp(&a.priority.version).then_with(|| by_preference(a.name, b.name)));
+        groups.push(Group { name, versions });
+    }
+    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|version| version.priority.group).max()));
+    groups
 }
 
-fn groups(catalog: &Catalog) -> Vec<&str> {
-    unique(group_versions(catalog).into_iter().map(|(group, _)| group))
-}
-
-fn versions<'a>(catalog: &'a Catalog, group: &str) -> Vec<&'a str> {
-    group_versions(catalog).into_iter().filter(|(g, _)| *g == group).map(|(_, version)| version).collect()
+/// The group of `/api`.
+pub(super) fn core_group() -> Group<'static> {
+    Group { name: "", versions: vec![Version { name: "v1", priority: Priority::of_local("", "v1"), remote: None }] }
 }
 
 /// `/api`.
-#[must_use]
-pub fn core_versions(catalog: &Catalog, address: &str) -> Value {
+pub(super) fn core_versions(address: &str) -> Value {
     json!({
         "kind": "APIVersions",
-        "versions": versions(catalog, ""),
+        "versions": ["v1"],
         "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": address}],
     })
 }
 
 /// `/apis`.
-#[must_use]
-pub fn group_list(catalog: &Catalog, remote: &[Remote]) -> Value {
-    let groups: Vec<Value> =
-        groups(catalog).into_iter().filter(|g| !g.is_empty()).filter_map(|name| group(catalog, name)).collect();
-    let mut groups = groups;
-    for Remote { group, version, .. } in remote {
-        let version = json!({"groupVersion": group_version(group, version), "version": version});
-        match groups.iter_mut().find(|known| known["name"] == group.as_str()) {
-            Some(known) => set_version(known, version),
-            None => groups.push(json!({"name": group, "versions": [version], "preferredVersion": version})),
-        }
-    }
-    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
-}
-
-/// Adds a version that another server serves. It replaces our own, such as that of `metrics.k8s.io`.
-fn set_version(group: &mut Value, version: Value) {
-    let versions = group["versions"].as_array_mut().expect("groups have versions");
-    match versions.iter_mut().find(|known| known["version"] == version["version"]) {
-        Some(known) => *known = version,
-        None => versions.push(version),
-    }
+pub(super) fn group_list(groups: &[Group<'_>]) -> Value {
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.iter().map(legacy_group).collect::<Value>()})
 }
 
 /// `/apis/<group>`.
-#[must_use]
-pub fn group(catalog: &Catalog, name: &str) -> Option<Value> {
-    let versions: Vec<Value> = versions(catalog, name)
-        .into_iter()
-        .map(|version| json!({"groupVersion": group_version(name, version), "version": version}))
-        .collect();
-    let preferred = versions.first()?.clone();
-    Some(json!({
-        "kind": "APIGroup", "apiVersion": "v1", "name": name, "versions": versions, "preferredVersion": preferred,
-    }))
+pub(super) fn group(groups: &[Group<'_>], name: &str) -> Option<Value> {
+    let mut group = legacy_group(groups.iter().find(|group| group.name == name)?);
+    group["kind"] = "APIGroup".into();
+    group["apiVersion"] = "v1".into();
+    Some(group)
+}
+
+fn legacy_group(group: &Group<'_>) -> Value {
+    let names = group.versions.iter().map(|version| version.name);
+    let versions: Value =
+        names.map(|name| json!({"groupVersion": group_version(group.name, name), "version": name})).collect();
+    json!({"name": group.name, "versions": versions, "preferredVersion": versions[0]})
 }
 
 /// `/api/v1`, `/apis/<group>/<version>`.
-#[must_use]
-pub fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
+pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
     for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
         resources.push(legacy(kind));
@@ -126,33 +135,24 @@ fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
     Value::Object(resource)
 }
 
-/// Aggregated discovery of `/api` (`core`) or `/apis`.
-#[must_use]
-pub fn aggregated(catalog: &Catalog, version: &str, core: bool, remote: &[Remote]) -> Value {
-    let mut items: Vec<Value> = groups(catalog)
-        .into_iter()
-        .filter(|group| group.is_empty() == core)
-        .map(|group| {
-            let versions: Vec<Value> = versions(catalog, group)
-                .into_iter()
-                .map(|version| {
-                    let resources = aggregated_resources(catalog, group, version);
-                    json!({"version": version, "resources": resources, "freshness": "Current"})
-                })
-                .collect();
-            let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
-            json!({"metadata": metadata, "versions": versions})
-        })
-        .collect();
-    for each in remote {
-        match items.iter_mut().find(|known| known["metadata"]["name"] == each.group.as_str()) {
-            Some(known) => set_version(known, each.aggregated()),
-            None => items.push(json!({"metadata": {"name": each.group}, "versions": [each.aggregated()]})),
-        }
-    }
+/// Aggregated discovery of `/api` or `/apis`.
+pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &str) -> Value {
+    let version = |group: &str, version: &Version<'_>| {
+        let (resources, freshness) = match version.remote.map(ApiService::published) {
+            None => (aggregated_resources(catalog, group, version.name), "Current"),
+            Some(Some(published)) => (remote_resources(&published.resources, group, version.name), "Current"),
+            Some(None) => (Vec::new(), "Stale"),
+        };
+        json!({"version": version.name, "resources": resources, "freshness": freshness})
+    };
+    let item = |group: &Group<'_>| {
+        let metadata = if group.name.is_empty() { json!({}) } else { json!({"name": group.name}) };
+        let versions: Value = group.versions.iter().map(|each| version(group.name, each)).collect();
+        json!({"metadata": metadata, "versions": versions})
+    };
     json!({
-        "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {},
-        "items": items,
+        "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{api_version}"), "metadata": {},
+        "items": groups.iter().map(item).collect::<Value>(),
     })
 }
 
@@ -188,4 +188,53 @@ fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Va
 
 fn response_kind(group: &str, version: &str, kind: &str) -> Value {
     json!({"group": group, "version": version, "kind": kind})
+}
+
+/// Converts another server's `APIResourceList`. Values of the wrong type are dropped, or they would make the discovery of
+/// all groups unreadable.
+fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
+    let all = items(list, "/resources");
+    let strings = |resource: &Value, field: &str| -> Value {
+        items(resource, field).iter().filter(|item| item.is_string()).cloned().collect()
+    };
+    let kind_of = |resource: &Value| {
+        let (group, version) =
+            (first_set(text(resource, "/group"), group), first_set(text(resource, "/version"), version));
+        response_kind(group, version, text(resource, "/kind"))
+    };
+    let convert = |resource: &Value| {
+        let prefix = format!("{}/", text(resource, "/name"));
+        let subresources = all.iter().filter_map(|sub| {
+            let name = text(sub, "/name").strip_prefix(&prefix)?;
+            Some(json!({"subresource": name, "responseKind": kind_of(sub), "verbs": strings(sub, "/verbs")}))
+        });
+        json!({
+            "resource": text(resource, "/name"),
+            "responseKind": kind_of(resource),
+            "scope": if flag(resource, "/namespaced") { "Namespaced" } else { "Cluster" },
+            "singularResource": text(resource, "/singularName"),
+            "verbs": strings(resource, "/verbs"),
+            "shortNames": strings(resource, "/shortNames"),
+            "categories": strings(resource, "/categories"),
+            "subresources": subresources.collect::<Value>(),
+        })
+    };
+    all.iter().filter(|resource| !text(resource, "/name").contains('/')).map(convert).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remote_resources_are_listed_with_their_subresources() {
+        let list = json!({"resources": [
+            {"name": "pods", "singularName": 7, "namespaced": true, "kind": "PodMetrics", "verbs": ["get", 7]},
+            {"name": "pods/log", "kind": "Log", "verbs": ["get"]},
+        ]});
+        let found = remote_resources(&list, "m.io", "v1");
+        assert_eq!(found[0]["responseKind"], json!({"group": "m.io", "version": "v1", "kind": "PodMetrics"}));
+        assert_eq!((&found[0]["singularResource"], &found[0]["verbs"]), (&json!(""), &json!(["get"])));
+        assert_eq!(found[0]["subresources"][0]["subresource"], "log");
+    }
 }

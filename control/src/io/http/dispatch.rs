@@ -143,13 +143,7 @@ impl HttpServer {
         let authorized = self.authorize(&call.user, request).await;
         call.audit.set("authorization.k8s.io/decision", if authorized.is_ok() { "allow" } else { "forbid" });
         authorized?;
-        let service = match found {
-            Route::Resource(ResourcePath { group, version, .. }) | Route::Resources { group, version } => {
-                self.aggregated(group, version)
-            }
-            _ => None,
-        };
-        let response = match (service, found) {
+        let response = match (self.aggregated(found), found) {
             (Some(service), _) => self.forward(&service, call, body).await?,
             (None, Route::Resource(path)) => self.resource(call, path, request.verb(), body).await?,
             (None, _) => return self.document(&call, found).await,

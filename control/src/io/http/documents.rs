@@ -9,9 +9,9 @@ use http::{Response, StatusCode};
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::aggregation::Remote;
+use super::discovery::Group;
 use super::route::Route;
 use super::{Call, HandlerResult, HttpServer, discovery, gzip, metrics, negotiate, respond};
 use crate::authentication::token;
@@ -34,18 +34,22 @@ impl HttpServer {
                 "paths": ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz",
                     "/version"],
             })),
-            Route::CoreVersions => Ok(match negotiate::aggregated(&call.headers) {
-                Some(version) => aggregated(&catalog, version, true, &[]),
-                None => respond::json(
-                    StatusCode::OK,
-                    &discovery::core_versions(&catalog, call.uri.authority().map_or("", |a| a.as_str())),
-                ),
-            }),
-            Route::Groups => Ok(match negotiate::aggregated(&call.headers) {
-                Some(version) => aggregated(&catalog, version, false, &self.remote_groups().await),
-                None => respond::json(StatusCode::OK, &discovery::group_list(&catalog, &self.remote_groups().await)),
-            }),
-            Route::Group(group) => plain(discovery::group(&catalog, group).ok_or_else(ApiError::unknown_resource)?),
+            Route::CoreVersions => match negotiate::aggregated(&call.headers) {
+                Some(version) => Ok(aggregated(&catalog, &[discovery::core_group()], version)),
+                None => plain(discovery::core_versions(call.uri.authority().map_or("", |a| a.as_str()))),
+            },
+            Route::Groups => {
+                let services = self.api_services();
+                let groups = discovery::groups(&catalog, &services);
+                match negotiate::aggregated(&call.headers) {
+                    Some(version) => Ok(aggregated(&catalog, &groups, version)),
+                    None => plain(discovery::group_list(&groups)),
+                }
+            }
+            Route::Group(name) => {
+                let group = discovery::group(&discovery::groups(&catalog, &self.api_services()), name);
+                plain(group.ok_or_else(ApiError::unknown_resource)?)
+            }
             Route::Resources { group, version } => {
                 plain(discovery::resource_list(&catalog, group, version).ok_or_else(ApiError::unknown_resource)?)
             }
@@ -58,7 +62,7 @@ impl HttpServer {
                 };
                 self.openapi(call, DocumentId::V2(encoding), content_type).await
             }
-            Route::OpenApiIndex => plain(self.open_api().index()),
+            Route::OpenApiIndex => plain(self.openapi_index()),
             Route::OpenApi(path) => self.openapi(call, DocumentId::V3(path.clone()), "application/json").await,
             Route::Unknown | Route::Resource(_) => Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n")),
         }
@@ -71,6 +75,20 @@ impl HttpServer {
         metrics::write_process(&mut text);
         let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
         respond::bytes(StatusCode::OK, content_type, text.into())
+    }
+
+    /// Lists our own documents and those of aggregated servers, to which requests for them are forwarded.
+    fn openapi_index(&self) -> Value {
+        let mut index = self.open_api().index();
+        let paths = index["paths"].as_object_mut().expect("the index has paths");
+        for service in self.api_services().values().filter(|service| service.is_remote()) {
+            let path = format!("apis/{}/{}", service.group(), service.version());
+            match service.published().and_then(|published| published.openapi_url.as_ref()) {
+                Some(url) => paths.insert(path, json!({"serverRelativeURL": url})),
+                None => paths.shift_remove(&path),
+            };
+        }
+        index
     }
 
     fn open_api(&self) -> Arc<OpenApi> {
@@ -120,18 +138,14 @@ impl HttpServer {
     }
 }
 
-fn aggregated(catalog: &Catalog, version: &str, core: bool, remote: &[Remote]) -> Response<Body> {
+fn aggregated(catalog: &Catalog, groups: &[Group<'_>], version: &str) -> Response<Body> {
     let content_type = format!("application/json;g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList");
     let content_type = HeaderValue::from_str(&content_type).expect("a valid header");
-    respond::bytes(
-        StatusCode::OK,
-        content_type,
-        respond::encoded(&discovery::aggregated(catalog, version, core, remote)),
-    )
+    respond::bytes(StatusCode::OK, content_type, respond::encoded(&discovery::aggregated(catalog, groups, version)))
 }
 
 /// The Kubernetes version of the API, with the implementation after the `+`.
-fn version() -> serde_json::Value {
+fn version() -> Value {
     json!({
         "major": "1",
         "minor": "37",

@@ -47,7 +47,7 @@ use http::{HeaderMap, Method, Request, Response, Uri};
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::{Catalog, User};
 use kontiki_schema::status::ApiError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
@@ -131,6 +131,7 @@ struct Inner {
     access: Access,
     /// Documents of the current catalog.
     openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
+    api_services: RwLock<aggregation::ApiServices>,
     /// The pods of each node, which determine what its agent may read.
     bound_pods: BoundPodsView,
     seats: Arc<seats::SeatQueue>,
@@ -167,8 +168,8 @@ impl HttpServer {
     #[must_use]
     pub fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
         let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
-        let (openapi, requests) = (Mutex::default(), Arc::default());
-        let inner = Arc::new(Inner { api, access, openapi, bound_pods, seats, requests, shutdown });
+        let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
+        let inner = Arc::new(Inner { api, access, openapi, api_services, bound_pods, seats, requests, shutdown });
         inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
         Self { inner }
     }

@@ -1,3 +1,4 @@
 //! Kinds of `apiregistration.k8s.io`.
 
 pub mod api_service;
+pub mod priority;

@@ -9,7 +9,7 @@ mod definition;
 pub mod names;
 mod registry;
 mod resource;
-mod version;
+pub mod version;
 
 pub use conversion::ConversionWebhook;
 pub use registry::Registry;

@@ -3,7 +3,8 @@
 use std::cmp::{Ordering, Reverse};
 
 /// The preferred version comes first.
-pub(super) fn by_preference(a: &str, b: &str) -> Ordering {
+#[must_use]
+pub fn by_preference(a: &str, b: &str) -> Ordering {
     match (parse(a), parse(b)) {
         (Some(a), Some(b)) => Reverse(a).cmp(&Reverse(b)),
         (Some(_), None) => Ordering::Less,
