@@ -8,6 +8,7 @@ mod aggregation;
 mod controllers;
 mod credentials;
 mod custom_resources;
+mod health;
 mod kubectl;
 mod services;
 mod support;

@@ -29,6 +29,7 @@ pub fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
 /// Kinds without an entry have Kubernetes' common behaviour only.
 fn strategy(group: &str, version: &str, resource: &str) -> Arc<dyn Strategy> {
     match (group, resource) {
+        ("", "componentstatuses") => Arc::new(core::component_status::ComponentStatus),
         ("", "configmaps") => Arc::new(core::config_map::ConfigMap),
         ("", "endpoints") => Arc::new(core::endpoints::Endpoints),
         ("", "events") => Arc::new(core::event_object::EventObject),

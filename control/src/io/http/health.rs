@@ -1,16 +1,29 @@
 //! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz` package.
+//! ComponentStatuses are an older view of the same.
+
+use std::sync::Arc;
 
 use axum::body::Body;
 use http::header::X_CONTENT_TYPE_OPTIONS;
 use http::{HeaderValue, Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::core::component_status;
+use kontiki_kinds::verbs::list::ListOptions;
+use kontiki_schema::status::ApiError;
 
-use super::{Call, HttpServer, respond};
+use super::objects::response_format;
+use super::{Call, HandlerResult, HttpServer, respond};
+use crate::io::api::List;
+use crate::io::watch_cache::{Entry, Filter};
 use crate::limits;
 
 const ETCD: &str = "etcd";
 const INFORMER_SYNC: &str = "informer-sync";
 const ROLES: &str = "poststarthook/rbac/bootstrap-roles";
 const SHUTDOWN: &str = "shutdown";
+
+/// Upstream's names. Controllers and scheduler run in the server that leads the store, so they share its health.
+const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 
 /// The checks of an endpoint.
 fn checks(endpoint: &str) -> &'static [&'static str] {
@@ -46,6 +59,21 @@ impl HttpServer {
         let mut response = respond::text(code, text);
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         response
+    }
+
+    pub(super) async fn component_statuses(&self, call: &Call, kind: &Kind, name: Option<&str>) -> HandlerResult {
+        let (format, options) = (response_format(call)?, ListOptions::parse(kind, &call.query)?);
+        let health = self.check(ETCD).await;
+        match name {
+            Some(name) if !COMPONENTS.contains(&name) => Err(ApiError::not_found("", "componentstatus", name)),
+            Some(name) => Ok(respond::object(StatusCode::OK, kind, &component_status::of(name, &health), format)),
+            None => {
+                let filter = Filter { namespace: None, labels: &options.labels, fields: &options.fields };
+                let all = COMPONENTS.iter().map(|name| Entry::new(kind, &component_status::of(name, &health), 0));
+                let items = all.filter(|entry| filter.accepts(entry)).map(Arc::new).collect();
+                Ok(respond::list(kind, &List { revision: 0, items, continue_token: None, remaining: None }, format))
+            }
+        }
     }
 
     async fn check(&self, name: &str) -> Result<(), String> {

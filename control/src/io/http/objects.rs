@@ -41,6 +41,9 @@ impl HttpServer {
         if kind.group == metrics::GROUP && path.subresource.is_none() {
             return self.usage(&call, kind, path).await;
         }
+        if kind.group.is_empty() && kind.resource == "componentstatuses" && path.subresource.is_none() {
+            return self.component_statuses(&call, kind, path.name.as_deref()).await;
+        }
         if kind.group.is_empty() && kind.resource == "bindings" && path.namespace.is_some() && path.name.is_none() {
             return self.bind(&call, path.namespace.as_deref(), None, body).await;
         }
