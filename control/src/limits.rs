@@ -63,6 +63,8 @@ pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 /// still does not fit is dropped. Upstream's values, because clients reject responses with too many headers.
 pub const WARNINGS_SIZE_MAX: usize = 4 << 10;
 pub const WARNING_SIZE_MAX: usize = 256;
+/// How long a request may take, unless it is a watch or a stream, or asks for less. Then 504. Upstream's value.
+pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a client may take to send a body. Then 504.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Larger bodies are decoded off the async threads.

@@ -1,4 +1,4 @@
-//! What the API server reaches through Services that have no pods.
+//! Calls of the API server to other servers: through Services that have no pods, and to one that hangs.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
@@ -73,4 +73,29 @@ fn webhooks_reach_external_names_and_addresses_but_proxies_do_not() {
         let (code, answer) = client.get(&format!("{SERVICES}/https:{service}:{port}/proxy/"));
         assert!(code == 503 && answer.contains("no endpoints available"), "{code} {answer}");
     }
+}
+
+#[test]
+fn a_request_that_waits_for_a_hanging_webhook_ends_at_its_timeout() {
+    let cluster = Cluster::start(false);
+    let client = Client::of(&cluster);
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let webhook = json!({
+        "name": "test.example.com",
+        "clientConfig": {
+            "url": format!("https://{}", hanging.local_addr().unwrap()),
+            "caBundle": STANDARD.encode(Server::start().certificate),
+        },
+        "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]}],
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+    });
+    let configuration = json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]});
+    client.create("/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations", &configuration);
+    let create = |timeout: &str| {
+        let path = format!("/api/v1/namespaces/default/secrets?dryRun=All&timeout={timeout}");
+        client.send("POST", &path, r#"{"metadata": {"name": "a"}}"#).0
+    };
+    cluster.wait("the webhook to be called", || create("200ms") != 201);
+    assert_eq!((create("200ms"), create("soon")), (504, 400));
 }

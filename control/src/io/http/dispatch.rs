@@ -2,11 +2,13 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderValue, Request, Response};
+use k8s_openapi::jiff::SignedDuration;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::verbs::list::{Query as _, flag};
@@ -108,7 +110,7 @@ impl HttpServer {
         let Parts { method, uri, headers, .. } = parts;
         let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
         let call = Call { method, uri, headers, query, user, credentials, warnings, audit };
-        running.answered(self.run(call, &found, &attributes, body).await)
+        running.answered(self.run_in_time(call, &found, &attributes, body).await)
     }
 
     /// Returns the effective user and the credentials. Starts the audit trail, also if authentication fails.
@@ -137,6 +139,15 @@ impl HttpServer {
         Ok((impersonated.unwrap_or(caller), credentials))
     }
 
+    /// Gives up on a request whose response has not started by its timeout. A write may still take effect.
+    async fn run_in_time(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
+        // The query of a proxied request is not ours to read.
+        let timeout =
+            if seats::is_long_running(request) { Duration::MAX } else { timeout(call.query.param("timeout"))? };
+        let answer = tokio::time::timeout(timeout, self.run(call, found, request, body)).await;
+        answer.unwrap_or_else(|_| Err(ApiError::timeout()))
+    }
+
     /// Waits for a seat, authorizes the request and passes it to its handler.
     async fn run(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
         let seat = self.inner.seats.take(&call.user, request).await?;
@@ -160,6 +171,18 @@ impl HttpServer {
     }
 }
 
+/// The timeout of a request, from its parameter, such as `32s`.
+fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
+    let Some(text) = parameter.filter(|text| !matches!(*text, "" | "0")) else {
+        return Ok(limits::REQUEST_TIMEOUT_MAX);
+    };
+    let wanted: SignedDuration = text.parse().map_err(|_| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL - time: invalid duration {text:?}"))
+    })?;
+    let wanted = if wanted.is_positive() { wanted.unsigned_abs() } else { Duration::MAX };
+    Ok(wanted.min(limits::REQUEST_TIMEOUT_MAX))
+}
+
 fn resource_request<'a>(
     path: &'a ResourcePath,
     verb: &'a str,
@@ -178,5 +201,20 @@ fn resource_request<'a>(
         namespace: path.namespace.as_deref().or(own).unwrap_or_default(),
         name: path.name.as_deref().or(selected).unwrap_or_default(),
         fields,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_as_go_writes_them_and_limited() {
+        let table =
+            [("32s", 32_000), ("1.5s", 1_500), ("250ms", 250), ("1m0s", 60_000), ("1h", 60_000), ("0s", 60_000)];
+        for (text, ms) in table {
+            assert_eq!(timeout(Some(text)).unwrap().as_millis(), ms, "{text}");
+        }
+        assert_eq!(timeout(Some("5")).unwrap_err().code, 400);
     }
 }
