@@ -7,8 +7,12 @@ use std::process::{Child, Command, Output, Stdio};
 
 use crate::support::dev::{Dev, Kubectl};
 use crate::support::text;
+use http::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use kube::client::Body;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[test]
 fn every_kubectl_reaches_running_containers() {
@@ -26,6 +30,9 @@ fn every_kubectl_reaches_running_containers() {
         attach(&kubectl, &pod);
         port_forward(&kubectl, &pod);
         proxies(&kubectl, &pod);
+        if n == 0 {
+            without_kubectl(&dev, &kubectl, &pod);
+        }
         run_interactively(&kubectl, n);
         // Older ones use an API that Kubernetes has removed.
         if kubectl.minor() >= 25 {
@@ -41,7 +48,7 @@ fn server(name: &str) -> String {
     format!(
         r#"apiVersion: v1
 kind: Pod
-metadata: {{name: {name}}}
+metadata: {{name: {name}, labels: {{app: {name}}}}}
 spec:
   terminationGracePeriodSeconds: 0
   containers:
@@ -185,6 +192,58 @@ fn proxies(kubectl: &Kubectl, pod: &str) {
     let nodes = kubectl.run(&["get", "nodes", "-o", "name"]);
     let node = nodes.lines().next().unwrap().strip_prefix("node/").unwrap();
     assert_eq!(kubectl.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/healthz")]), "ok");
+}
+
+/// Requests that kubectl does not send.
+fn without_kubectl(dev: &Dev, kubectl: &Kubectl, pod: &str) {
+    kubectl.run(&["expose", "pod", pod, "--port=80", "--target-port=8080"]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = dev.client(None).await;
+        service_proxy(&client, pod).await;
+        port_forward_over_channels(&client, pod).await;
+    });
+}
+
+async fn service_proxy(client: &kube::Client, service: &str) {
+    let proxy = format!("/api/v1/namespaces/default/services/{service}:80/proxy");
+    let request = |method: &str| Request::builder().method(method).uri(format!("{proxy}/index.html"));
+    // The client retries while the Service has no endpoints.
+    let page = client.request_text(request("GET").body(Vec::new()).unwrap()).await.unwrap();
+    assert_eq!(page, format!("<a href=\"{proxy}/x\">hello</a>\n"));
+    let answer = client.send(request("OPTIONS").body(Body::empty()).unwrap()).await.unwrap();
+    assert_eq!(answer.status(), StatusCode::NOT_IMPLEMENTED, "what the pod's web server says");
+}
+
+/// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for errors.
+async fn port_forward_over_channels(client: &kube::Client, pod: &str) {
+    let request = Request::get(format!("/api/v1/namespaces/default/pods/{pod}/portforward?ports=8080"))
+        .header("connection", "Upgrade")
+        .header("upgrade", "websocket")
+        .header("sec-websocket-version", "13")
+        .header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==")
+        .header("sec-websocket-protocol", "v4.channel.k8s.io");
+    let response = client.send(request.body(Body::empty()).unwrap()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
+    let mut socket = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    // A binary frame with a mask of zeros, for channel 0.
+    let message = b"\0GET / HTTP/1.0\r\n\r\n";
+    let head = [0x82, 0x80 | message.len() as u8, 0, 0, 0, 0];
+    socket.write_all(&[&head[..], &message[..]].concat()).await.unwrap();
+    socket.flush().await.unwrap();
+    let mut channels = [Vec::new(), Vec::new()];
+    while socket.read_u8().await.unwrap() == 0x82 {
+        let length = match socket.read_u8().await.unwrap() {
+            126 => socket.read_u16().await.unwrap(),
+            length => length.into(),
+        };
+        let mut message = vec![0; length.into()];
+        socket.read_exact(&mut message).await.unwrap();
+        channels[usize::from(message[0])].extend_from_slice(&message[1..]);
+    }
+    let [data, errors] = channels;
+    assert!(data.starts_with(&8080_u16.to_le_bytes()) && data.ends_with(b"hello</a>\n"), "{}", text(&data));
+    assert_eq!(errors, 8080_u16.to_le_bytes());
 }
 
 fn run_interactively(kubectl: &Kubectl, n: usize) {

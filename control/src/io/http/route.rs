@@ -117,6 +117,8 @@ pub fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'stati
         Method::PATCH => "patch",
         Method::DELETE if collection => "deletecollection",
         Method::DELETE => "delete",
+        // As upstream, it has no verb, so only a rule for all verbs allows it.
+        Method::OPTIONS if path.subresource.as_deref() == Some("proxy") => "",
         _ => return None,
     })
 }

@@ -27,7 +27,7 @@ impl HttpServer {
     ) -> HandlerResult {
         let kind = key.kind;
         let served = kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
-        if !served.verbs.iter().any(|served| served == verb) {
+        if subresource != "proxy" && !served.verbs.iter().any(|served| served == verb) {
             return Err(ApiError::method_not_allowed());
         }
         if let Some(target) = Target::of_subresource(subresource) {
