@@ -12,8 +12,11 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
     ("flowcontrol.apiserver.k8s.io", "flowschemas", "requests are limited by fixed levels"),
     ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations", "requests are limited by fixed levels"),
     ("networking.k8s.io", "servicecidrs", "the range of Service addresses is fixed"),
+    ("resource.k8s.io", "deviceclasses", "no device is allocated from it"),
+    ("resource.k8s.io", "devicetaintrules", "no pod is evicted or kept away"),
     ("resource.k8s.io", "resourceclaims", "no device is allocated to it"),
     ("resource.k8s.io", "resourceclaimtemplates", "no claim is created from it"),
+    ("resource.k8s.io", "resourceslices", "its devices are not allocated"),
     ("storage.k8s.io", "csistoragecapacities", "the scheduler does not read it"),
     ("storagemigration.k8s.io", "storageversionmigrations", "nothing is migrated"),
 ];
@@ -64,6 +67,13 @@ mod tests {
     use crate::catalog::kind;
 
     const DOCUMENT: &str = include_str!("../../../docs/kubernetes.md");
+
+    #[test]
+    fn no_kind_of_dynamic_resource_allocation_is_silent() {
+        for known in crate::catalog::kinds().iter().filter(|kind| kind.group == "resource.k8s.io") {
+            assert!(UNSERVED.iter().any(|(_, resource, _)| *resource == known.resource), "{}", known.kind);
+        }
+    }
 
     #[test]
     fn the_documentation_lists_every_kind_and_what_is_missing() {
