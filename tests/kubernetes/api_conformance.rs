@@ -8,6 +8,7 @@
 
 mod answer;
 mod differences;
+mod discovery;
 mod session;
 mod transcript;
 

@@ -5,6 +5,7 @@ use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::answer::is_age;
+use super::discovery;
 use super::transcript::Transcript;
 
 pub struct Difference {
@@ -18,9 +19,10 @@ pub struct Difference {
 pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
     // Cases that upstream was never asked cannot differ.
     let recorded = transcript.cases.iter().zip(answers).filter(|(case, _)| !case.answer.is_empty());
-    let comparable = |answer: &str| match transcript.name.starts_with("apiregistration") {
-        true => comparable(&without_availability(answer)),
-        false => comparable(answer),
+    let comparable = |answer: &str| match transcript.name.as_str() {
+        "apiregistration.k8s.io_v1_apiservices" => comparable(&without_availability(answer)),
+        "custom_resources" | "discovery" => comparable(&discovery::comparable(answer)),
+        _ => comparable(answer),
     };
     let pairs = recorded.filter(|(case, answer)| comparable(&case.answer) != comparable(answer.trim_end()));
     pairs

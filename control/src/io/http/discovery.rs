@@ -4,12 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_kinds::catalog::apiregistration::priority::Priority;
 use kontiki_kinds::catalog::custom::version::by_preference;
 use kontiki_kinds::catalog::json_fields::{first_set, flag, items, text};
 use kontiki_kinds::catalog::{Catalog, Kind, Subresource};
 use kontiki_kinds::verbs::group_version;
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::aggregation::{ApiService, ApiServices};
 
@@ -72,6 +75,16 @@ pub(super) fn group_list(groups: &[Group<'_>]) -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups.iter().map(legacy_group).collect::<Value>()})
 }
 
+/// The paths of all groups and their versions.
+pub(super) fn paths(groups: &[Group<'_>]) -> Vec<String> {
+    let mut paths = Vec::new();
+    for Group { name, versions } in groups {
+        paths.push(format!("/apis/{name}"));
+        paths.extend(versions.iter().map(|version| format!("/apis/{name}/{}", version.name)));
+    }
+    paths
+}
+
 /// `/apis/<group>`.
 pub(super) fn group(groups: &[Group<'_>], name: &str) -> Option<Value> {
     let mut group = legacy_group(groups.iter().find(|group| group.name == name)?);
@@ -91,25 +104,45 @@ fn legacy_group(group: &Group<'_>) -> Value {
 pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
     for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
-        resources.push(legacy(kind));
+        resources.push(legacy(catalog, kind));
         resources.extend(kind.subresources.iter().map(|sub| legacy_subresource(kind, sub)));
     }
     if resources.is_empty() {
         return None;
     }
-    Some(json!({
-        "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version(group, version),
-        "resources": resources,
-    }))
+    let mut list = json!({"kind": "APIResourceList"});
+    if !group.is_empty() {
+        list["apiVersion"] = "v1".into();
+    }
+    list["groupVersion"] = group_version(group, version).into();
+    list["resources"] = resources.into();
+    Some(list)
 }
 
-fn legacy(kind: &Kind) -> Value {
+fn legacy(catalog: &Catalog, kind: &Kind) -> Value {
     let mut resource = json!({
         "name": &kind.resource, "singularName": &kind.singular, "namespaced": kind.namespaced, "kind": &kind.kind,
         "verbs": kind.verbs,
     });
     names(&mut resource, kind);
+    if kind.is_stored() {
+        resource["storageVersionHash"] = storage_version_hash(catalog, kind).into();
+    }
     resource
+}
+
+/// Changes with the version in which objects are stored, which tells a migrator to rewrite them.
+fn storage_version_hash(catalog: &Catalog, kind: &Kind) -> String {
+    let stored = match kind.strategy.custom() {
+        Some(custom) => custom.stored_api_version().to_owned(),
+        None => {
+            // Built-in kinds that share their objects store them as the first of them.
+            let first = catalog.kinds().iter().find(|other| other.storage_prefix == kind.storage_prefix);
+            let first = first.map_or(kind, Arc::as_ref);
+            format!("{}/{}", first.group, first.version)
+        }
+    };
+    STANDARD.encode(&Sha256::digest(format!("{stored}/{}", kind.kind))[..8])
 }
 
 fn names(resource: &mut Value, kind: &Kind) {
@@ -159,9 +192,14 @@ pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &
 fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Value> {
     let mut resources = Vec::new();
     for kind in catalog.kinds().iter().filter(|k| k.group == group && k.version == version) {
+        // Built-in kinds leave out their own group and version.
+        let kind_of = |group: &str, version: &str, name: &str| {
+            let is_implied = kind.strategy.custom().is_none() && kind.group == group && kind.version == version;
+            if is_implied { response_kind("", "", name) } else { response_kind(group, version, name) }
+        };
         let mut resource = json!({
             "resource": &kind.resource,
-            "responseKind": response_kind(&kind.group, &kind.version, &kind.kind),
+            "responseKind": kind_of(&kind.group, &kind.version, &kind.kind),
             "scope": if kind.namespaced { "Namespaced" } else { "Cluster" },
             "singularResource": &kind.singular,
             "verbs": kind.verbs,
@@ -174,7 +212,7 @@ fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Va
                 .map(|sub| {
                     json!({
                         "subresource": &sub.name,
-                        "responseKind": response_kind(&sub.group, &sub.version, &sub.kind),
+                        "responseKind": kind_of(&sub.group, &sub.version, &sub.kind),
                         "verbs": sub.verbs,
                     })
                 })

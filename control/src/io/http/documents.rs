@@ -17,6 +17,22 @@ use super::{Call, HandlerResult, HttpServer, discovery, gzip, metrics, negotiate
 use crate::authentication::token;
 use crate::openapi::{DocumentId, Encoding, OpenApi};
 
+/// What `/` lists besides the API groups.
+const FIXED_PATHS: [&str; 12] = [
+    "/.well-known/openid-configuration",
+    "/api",
+    "/api/v1",
+    "/apis",
+    "/healthz",
+    "/livez",
+    "/metrics",
+    "/openapi/v2",
+    "/openapi/v3",
+    "/openid/v1/jwks",
+    "/readyz",
+    "/version",
+];
+
 impl HttpServer {
     pub(super) async fn document(&self, call: &Call, found: &Route) -> HandlerResult {
         let plain = |value| Ok(respond::json(StatusCode::OK, &value));
@@ -30,13 +46,15 @@ impl HttpServer {
                 Ok(respond::bytes(StatusCode::OK, HeaderValue::from_static("application/jwk-set+json"), keys))
             }
             Route::Version => plain(version()),
-            Route::Root => plain(json!({
-                "paths": ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz",
-                    "/version"],
-            })),
+            Route::Root => {
+                let mut paths = discovery::paths(&discovery::groups(&catalog, &self.api_services()));
+                paths.extend(FIXED_PATHS.map(str::to_owned));
+                paths.sort_unstable();
+                plain(json!({"paths": paths}))
+            }
             Route::CoreVersions => match negotiate::aggregated(&call.headers) {
                 Some(version) => Ok(aggregated(&catalog, &[discovery::core_group()], version)),
-                None => plain(discovery::core_versions(call.uri.authority().map_or("", |a| a.as_str()))),
+                None => plain(discovery::core_versions(call.host())),
             },
             Route::Groups => {
                 let services = self.api_services();
@@ -48,7 +66,7 @@ impl HttpServer {
             }
             Route::Group(name) => {
                 let group = discovery::group(&discovery::groups(&catalog, &self.api_services()), name);
-                plain(group.ok_or_else(ApiError::unknown_resource)?)
+                group.map_or_else(|| Ok(page_not_found()), plain)
             }
             Route::Resources { group, version } => {
                 plain(discovery::resource_list(&catalog, group, version).ok_or_else(ApiError::unknown_resource)?)
@@ -64,7 +82,7 @@ impl HttpServer {
             }
             Route::OpenApiIndex => plain(self.openapi_index()),
             Route::OpenApi(path) => self.openapi(call, DocumentId::V3(path.clone()), "application/json").await,
-            Route::Unknown | Route::Resource(_) => Ok(respond::text(StatusCode::NOT_FOUND, "404 page not found\n")),
+            Route::Unknown | Route::Resource(_) => Ok(page_not_found()),
         }
     }
 
@@ -136,6 +154,10 @@ impl HttpServer {
         }
         Ok(response)
     }
+}
+
+fn page_not_found() -> Response<Body> {
+    respond::text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
 fn aggregated(catalog: &Catalog, groups: &[Group<'_>], version: &str) -> Response<Body> {

@@ -157,6 +157,12 @@ struct Call {
 }
 
 impl Call {
+    /// The name or address by which the client has reached this server, with the port.
+    fn host(&self) -> &str {
+        let header = self.headers.get(http::header::HOST).and_then(|host| host.to_str().ok());
+        header.or_else(|| self.uri.authority().map(http::uri::Authority::as_str)).unwrap_or_default()
+    }
+
     /// Options for writes by the caller, without those in the query.
     fn write_options(&self, subresource: &str) -> WriteOptions {
         let (warnings, audit) = (self.warnings.clone(), self.audit.clone());

@@ -74,8 +74,7 @@ impl HttpServer {
         let path = options["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
         let uri = call.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let uri: PathAndQuery = uri.parse().map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
-        let host = call.headers.get(HOST).and_then(|host| host.to_str().ok());
-        let host = host.or_else(|| call.uri.authority().map(http::uri::Authority::as_str)).unwrap_or_default();
+        let host = call.host();
         let mut request = Request::builder().method(&call.method).uri(uri).body(body).map_err(ApiError::internal)?;
         *request.headers_mut() = forwarded(&call.headers, host, &format!("{prefix}{path}"), is_upgrade);
         let (response, address) = self.send(backend, request).await?;
