@@ -130,6 +130,12 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         0
     }
 
+    /// Whether a delete can orphan dependents or wait for them. The garbage collector does not watch Event objects, so it
+    /// would never remove their finalizer.
+    fn propagates_deletion(&self) -> bool {
+        true
+    }
+
     /// How dependents are treated by default: `Background` for most kinds, `Orphan` for ReplicationController and Job.
     fn default_propagation(&self) -> &'static str {
         "Background"

@@ -91,7 +91,9 @@ pub fn delete(kind: &Kind, old: &Value, options: &DeleteOptions, ctx: &Context) 
     let requested = options.grace_period_s.map(|s| if s < 0 { 1 } else { s });
     let mut grace_s = kind.strategy.grace_period_s(old, requested).max(0);
     let mut new = old.clone();
-    apply_propagation(kind, &mut new, options);
+    if kind.strategy.propagates_deletion() {
+        apply_propagation(kind, &mut new, options);
+    }
     let marked = !meta(old, "deletionTimestamp").is_empty();
     if marked {
         // A repeated deletion can only shorten the grace period.

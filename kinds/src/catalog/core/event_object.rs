@@ -43,6 +43,10 @@ impl Strategy for EventObject {
         true
     }
 
+    fn propagates_deletion(&self) -> bool {
+        false
+    }
+
     fn storage_ttl_s(&self) -> Option<i64> {
         Some(EVENT_TTL_S)
     }

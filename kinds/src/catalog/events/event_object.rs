@@ -60,6 +60,10 @@ impl Strategy for EventObject {
         true
     }
 
+    fn propagates_deletion(&self) -> bool {
+        false
+    }
+
     fn storage_ttl_s(&self) -> Option<i64> {
         core::event_object::EventObject.storage_ttl_s()
     }
