@@ -66,7 +66,8 @@ impl Strategy for StorageClass {
 }
 
 fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
-    let mut seen = HashSet::new();
+    // Upstream refuses an empty term as a duplicate, even the first.
+    let mut seen = HashSet::from([&[][..]]);
     for (index, term) in terms.iter().enumerate() {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");
         let requirements = items(term, "/matchLabelExpressions");
@@ -84,7 +85,7 @@ fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
         for (index, key) in duplicates(&keys) {
             errors.push(FieldError::duplicate(format!("{path}[{index}].key"), &key.into()));
         }
-        if !seen.insert(term) {
+        if !seen.insert(requirements) {
             errors.push(FieldError::duplicate(path, &"".into()));
         }
     }
@@ -119,6 +120,7 @@ mod tests {
             volumeBindingMode: Unsupported value: "Late": supported values: "Immediate", "WaitForFirstConsumer"
             allowedTopologies[0].matchLabelExpressions[1].values: Required value
             allowedTopologies[0].matchLabelExpressions[1].key: Duplicate value: "zone"
+            allowedTopologies[1].matchLabelExpressions: Duplicate value: ""
             allowedTopologies[2].matchLabelExpressions: Duplicate value: """#]]
         .assert_eq(&invalid(
             kind(GROUP, "storageclasses"),
