@@ -19,6 +19,11 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         None
     }
 
+    /// Whether an object that is created without a name gets its uid as one.
+    fn is_named_by_uid(&self) -> bool {
+        false
+    }
+
     /// Sets default values; runs after decoding, on create and update.
     fn default(&self, _object: &mut Value) {}
 

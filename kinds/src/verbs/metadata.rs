@@ -30,6 +30,8 @@ pub(super) fn for_create(
         if !base.is_empty() {
             let cut: String = base.chars().take(GENERATE_NAME_BASE_MAX).collect();
             set_meta(object, "name", Some(format!("{cut}{}", ctx.name_suffix).into()));
+        } else if kind.strategy.is_named_by_uid() {
+            set_meta(object, "name", Some(ctx.uid.clone().into()));
         }
     }
     drop_server_fields(object);

@@ -45,7 +45,10 @@ fn comparable(answer: &str) -> String {
     let mut is_diff = false;
     // Lines with a bar show where an expression is wrong.
     for line in answer.lines().filter(|line| !line.starts_with(" | ")) {
-        if let Some(item) = line.strip_prefix("item: ") {
+        if line.starts_with("item: ") && line.ends_with(" <uid>") {
+            // A random name has a random place in its list.
+            lines.insert(1, "<uid>".to_owned());
+        } else if let Some(item) = line.strip_prefix("item: ") {
             lines.push(item.rsplit(' ').next().unwrap_or_default().to_owned());
         } else if let Some(column) = line.strip_prefix("column: ") {
             let mut column: serde_json::Value = serde_json::from_str(column).unwrap_or_default();

@@ -34,6 +34,10 @@ impl Strategy for LimitRange {
 
     fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}
 
+    fn is_named_by_uid(&self) -> bool {
+        true
+    }
+
     fn has_generation(&self) -> bool {
         false
     }
