@@ -1,6 +1,7 @@
 //! Denial-of-service attacks: the server rejects them, limits its memory use, and keeps serving other clients.
 
 mod api;
+mod kinds;
 mod store;
 
 use std::process::Command;
@@ -117,6 +118,7 @@ async fn hostile_bodies_are_rejected_quickly_and_cheaply() {
         assert_eq!(answer.json()["kind"], "Status", "{name}");
         assert!(grown < GROWTH_BYTES, "{name}: {grown} bytes more");
     }
+    kinds::refusals_name_the_field(&admin).await;
 }
 
 /// A pod with 900,000 empty containers, each of which would get a dozen defaults.

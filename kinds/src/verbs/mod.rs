@@ -77,6 +77,12 @@ pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value)
         return Err(ApiError::bad_request(why));
     }
     for (field, wanted) in [("apiVersion", wanted_version.as_str()), ("kind", kind)] {
+        if map.get(field).is_some_and(|value| !value.is_string() && !value.is_null()) {
+            let why = format!(
+                "couldn't get version/kind; json parse error: cannot unmarshal into field .{field} of type string"
+            );
+            return Err(ApiError::bad_request(why));
+        }
         match map.get(field).and_then(Value::as_str) {
             Some(found) if found == wanted => {}
             None | Some("") => {

@@ -4,6 +4,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::HeaderMap;
 use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::check_type_of;
 use kontiki_kinds::verbs::list::Query;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::strict::Decoded;
@@ -12,6 +13,7 @@ use serde_json::Value;
 use tokio::runtime::RuntimeFlavor;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::Call;
 use super::negotiate::{Encoding, encoding};
 use crate::limits;
 
@@ -137,6 +139,18 @@ pub fn object(
     fit(kind, decoded, raw.len(), validation)
 }
 
+/// Reads and decodes an object that is posted, but not stored: a review or a Binding.
+///
+/// # Errors
+/// As [`read`] and [`object`].
+pub(super) async fn created(call: &Call, kind: &Kind, body: Body) -> Result<Value, ApiError> {
+    let validation = FieldValidation::parse(&call.query, "CreateOptions")?;
+    let (mut object, warnings) = object(&call.headers, kind, &read(body).await?, validation)?;
+    check_type_of(&kind.group, &kind.version, &kind.kind, &mut object)?;
+    call.warnings.extend(warnings);
+    Ok(object)
+}
+
 /// Brings a decoded object into the form of its kind. Returns it with warnings.
 ///
 /// # Errors
@@ -157,7 +171,7 @@ fn fit(
     Ok((decoded.value, warnings))
 }
 
-/// Decodes a document without validating its fields, such as options or a review. An empty body is an empty object.
+/// Decodes a document without validating its fields, such as options. An empty body is an empty object.
 ///
 /// # Errors
 /// 400 for an invalid body.

@@ -48,7 +48,7 @@ impl HttpServer {
             return self.bind(&call, path.namespace.as_deref(), None, body).await;
         }
         if !kind.is_stored() {
-            return self.review(&call, path, body).await;
+            return self.review(&call, kind, path, body).await;
         }
         let namespace = path.namespace.as_deref();
         let Some(name) = path.name.as_deref() else {

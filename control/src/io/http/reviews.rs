@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
@@ -15,8 +15,8 @@ use crate::io::clock;
 
 impl HttpServer {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
-    pub(super) async fn review(&self, call: &Call, path: &ResourcePath, body: Body) -> HandlerResult {
-        let review = body::plain(&call.headers, &body::read(body).await?)?;
+    pub(super) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
+        let review = body::created(call, kind, body).await?;
         let spec = &review["spec"];
         let (kind, status) = match (path.group.as_str(), path.resource.as_str(), path.namespace.as_deref()) {
             ("authentication.k8s.io", "selfsubjectreviews", None) => {

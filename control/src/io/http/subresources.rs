@@ -5,7 +5,7 @@ use http::StatusCode;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::Context;
 use kontiki_kinds::catalog::core::{namespace, pod};
-use kontiki_kinds::verbs::{Target, check_type_of, group_version, meta};
+use kontiki_kinds::verbs::{Target, group_version, meta};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
@@ -92,8 +92,7 @@ impl HttpServer {
         name: Option<&str>,
         body: Body,
     ) -> HandlerResult {
-        let mut binding = body::plain(&call.headers, &body::read(body).await?)?;
-        check_type_of("", "v1", "Binding", &mut binding)?;
+        let mut binding = body::created(call, core_kind("bindings"), body).await?;
         let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
         let key = ObjectKey { kind: core_kind("pods"), namespace, name };
         let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
