@@ -139,6 +139,7 @@ impl ControlPlane {
         tasks.spawn(definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
         let first = advertised.first().copied().unwrap_or(address);
         tasks.spawn(bootstrap::create_roles(api.clone(), shutdown.clone()));
+        tasks.spawn(bootstrap::create_api_services(api.clone(), shutdown.clone()));
         if config.run_controllers {
             // Without controllers, nothing would act on their objects.
             tasks.spawn(bootstrap::create_classes(api.clone(), shutdown.clone()));

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Kind, Ranges, User, kind};
@@ -253,6 +254,19 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
     };
     futures::stream::iter(defaults::objects()).map(create).buffered(ROLES_AT_ONCE).try_collect::<()>().await?;
     api.wait_for_policy().await
+}
+
+/// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does not wait.
+pub async fn create_api_services(api: Api, shutdown: CancellationToken) {
+    let kind = kind("apiregistration.k8s.io", "apiservices");
+    let create = |service| create_if_absent(&api, kind, None, service);
+    let work = async {
+        while let Err(error) = futures::future::try_join_all(api_service::built_in().into_iter().map(create)).await {
+            tracing::debug!(%error, "cannot create the built-in APIServices yet, retrying");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
 }
 
 async fn create_if_absent(api: &Api, kind: &Arc<Kind>, namespace: Option<&str>, object: Value) -> Result<(), ApiError> {

@@ -78,6 +78,9 @@ fn group_names(client: &Client) -> Vec<String> {
 fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
     let client = Client::of(&cluster);
+    for local in ["v1.", "v2.autoscaling"] {
+        cluster.wait(local, || client.get(&format!("{API_SERVICES}/{local}")).1.contains("Local"));
+    }
     let (port, certificate, discoveries) = extension_server();
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
     register(&client, "v1.hung.example.com", (100, 10), hanging.local_addr().unwrap().port(), &certificate);

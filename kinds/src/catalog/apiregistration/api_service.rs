@@ -1,14 +1,18 @@
 //! APIService: a version of an API group, and the Service in the cluster that serves it, if not this server.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
+use super::priority::Priority;
 use crate::catalog::json_fields::{flag, integer, is_set, items, set_default, text};
 use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, name_cell};
+use crate::catalog::{
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds, name_cell,
+};
 
 static COLUMNS: [Column; 4] = [
     NAME_COLUMN,
@@ -16,6 +20,26 @@ static COLUMNS: [Column; 4] = [
     Column::text("Available", "Whether this service is available."),
     AGE_COLUMN,
 ];
+
+/// The APIServices that list the built-in groups as `Local`. `metrics.k8s.io` has none, because the chart of
+/// metrics-server refuses to replace one.
+#[must_use]
+pub fn built_in() -> Vec<Value> {
+    let group_versions: BTreeSet<_> = kinds().iter().map(|kind| (&kind.group, &kind.version)).collect();
+    let service = |(group, version): (&String, &String)| {
+        let priority = Priority::of_local(group, version);
+        json!({
+            "metadata": {
+                "name": format!("{version}.{group}"), "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"},
+            },
+            "spec": {
+                "group": group, "version": version, "groupPriorityMinimum": priority.group,
+                "versionPriority": priority.version,
+            },
+        })
+    };
+    group_versions.into_iter().map(service).collect()
+}
 
 #[derive(Debug)]
 pub struct ApiService;
