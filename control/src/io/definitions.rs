@@ -39,7 +39,7 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
         api.register();
         if *leadership.borrow_and_update() {
             settle_names(&api).await;
-            for name in api.with_registry(|registry| registry.deleted()) {
+            for name in api.with_definitions(|known| known.deleted()) {
                 if cleaned.insert(name.clone()) {
                     cleanups.push(clean_up(&api, name));
                 }
@@ -69,10 +69,10 @@ fn system() -> WriteOptions {
 
 /// Accepts the names of new definitions, one after the other, so that each sees the names that others have got.
 async fn settle_names(api: &Api) {
-    for name in api.with_registry(|registry| registry.unsettled()) {
+    for name in api.with_definitions(|known| known.unsettled()) {
         let accept = |definition: &mut Value, now: &str| {
             let group = definition["spec"]["group"].as_str().unwrap_or_default();
-            let used = api.with_registry(|registry| registry.used_names(group));
+            let used = api.with_definitions(|known| known.used_names(group));
             names::accept(definition, &used, now);
         };
         match edit(api, &name, accept).await {
@@ -134,7 +134,7 @@ fn finish(definition: &mut Value, now: &str) {
 
 /// Deletes all objects. Returns whether there are none left.
 async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
-    let Some(kind) = api.with_registry(|registry| registry.stored_kind(name)) else { return Ok(true) };
+    let Some(kind) = api.with_definitions(|known| known.stored_kind(name)) else { return Ok(true) };
     if Catalog::overlaps(&kind) {
         return Ok(true);
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kontiki_kinds::catalog::custom::Registry;
+use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, kind};
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
@@ -52,39 +52,39 @@ impl Api {
 
     /// Registers the definitions in the watch cache.
     pub fn register(&self) {
-        let mut registry = self.inner.registry.lock();
+        let mut known = self.inner.known_definitions.lock();
         let definitions = self.definitions().all();
         let mut has_changed = false;
         for entry in &definitions {
-            if registry.revision(&entry.name).is_none_or(|known| known < entry.revision) {
-                has_changed |= registry.insert(&entry.name, entry.revision, &entry.json);
+            if known.revision(&entry.name).is_none_or(|seen| seen < entry.revision) {
+                has_changed |= known.insert(&entry.name, entry.revision, &entry.json);
             }
         }
         let names: BTreeSet<&str> = definitions.iter().map(|entry| &*entry.name).collect();
-        has_changed |= registry.retain(|name| names.contains(name));
-        self.serve(&registry, has_changed);
+        has_changed |= known.retain(|name| names.contains(name));
+        self.serve(&known, has_changed);
     }
 
     /// Registers a definition that has just been written, before the watch cache has it.
     pub fn register_written(&self, definition: &Value) {
         let Ok(revision) = meta(definition, "resourceVersion").parse() else { return };
-        let mut registry = self.inner.registry.lock();
+        let mut known = self.inner.known_definitions.lock();
         let name = meta(definition, "name");
-        if registry.revision(name).is_some_and(|known| known < revision) {
-            let has_changed = registry.insert(name, revision, &definition.to_string().into());
-            self.serve(&registry, has_changed);
+        if known.revision(name).is_some_and(|seen| seen < revision) {
+            let has_changed = known.insert(name, revision, &definition.to_string().into());
+            self.serve(&known, has_changed);
         }
     }
 
-    /// Reads the registry of definitions.
-    pub fn with_registry<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
-        read(&self.inner.registry.lock())
+    /// Reads the known definitions.
+    pub fn with_definitions<T>(&self, read: impl FnOnce(&KnownDefinitions) -> T) -> T {
+        read(&self.inner.known_definitions.lock())
     }
 
-    /// Under the lock of the registry, so that no older catalog replaces a newer one.
-    fn serve(&self, registry: &Registry, has_changed: bool) {
+    /// Under the lock of the known definitions, so that no older catalog replaces a newer one.
+    fn serve(&self, known: &KnownDefinitions, has_changed: bool) {
         if has_changed {
-            self.set_catalog(Catalog::new(registry.kinds()));
+            self.set_catalog(Catalog::new(known.kinds()));
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::io::conversion::Converter;
 use crate::io::etcd::{Precondition, Storage, Stored};
 use crate::io::watch_cache::WatchCache;
 use defaults::WithDefaults;
-use kontiki_kinds::catalog::custom::Registry;
+use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 
@@ -46,7 +46,7 @@ struct Inner {
     storage: Storage,
     catalog: RwLock<Arc<Catalog>>,
     /// The definitions behind the custom kinds of the catalog.
-    registry: Mutex<Registry>,
+    known_definitions: Mutex<KnownDefinitions>,
     caches: RwLock<HashMap<CacheKey, OpenCache>>,
     /// The watch caches feed themselves until `shutdown`.
     tasks: TaskTracker,
@@ -125,7 +125,7 @@ impl Api {
             inner: Arc::new(Inner {
                 storage,
                 catalog: RwLock::new(Arc::new(Catalog::new([]))),
-                registry: Mutex::default(),
+                known_definitions: Mutex::default(),
                 caches: RwLock::default(),
                 tasks: tasks.clone(),
                 shutdown: shutdown.clone(),

@@ -1,18 +1,19 @@
 //! Kinds that CustomResourceDefinitions describe.
 //!
-//! [`Registry`] follows the definitions and knows the kinds that are served. [`CustomResource`] is their behaviour, from
-//! the schema of one version. [`names`] decides which names a definition gets, and [`conditions`] writes down the outcome.
+//! [`KnownDefinitions`] follows the definitions and knows the kinds that are served. [`CustomResource`] is their
+//! behaviour, from the schema of one version. [`names`] decides which names a definition gets, and [`conditions`] writes
+//! down the outcome.
 
 pub mod conditions;
 mod conversion;
 mod definition;
+mod known_definitions;
 pub mod names;
-mod registry;
 mod resource;
 pub mod version;
 
 pub use conversion::ConversionWebhook;
-pub use registry::Registry;
+pub use known_definitions::KnownDefinitions;
 pub use resource::CustomResource;
 
 /// Finalizer of deleted definitions, until all their objects are gone.

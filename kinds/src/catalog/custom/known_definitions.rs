@@ -13,11 +13,11 @@ use crate::catalog::Kind;
 
 /// Follows the definitions. Kinds keep their identity while nothing changes them.
 #[derive(Debug, Default)]
-pub struct Registry {
+pub struct KnownDefinitions {
     definitions: BTreeMap<String, Definition>,
 }
 
-impl Registry {
+impl KnownDefinitions {
     /// The revision at which a definition was last seen.
     #[must_use]
     pub fn revision(&self, name: &str) -> Option<i64> {
@@ -124,48 +124,48 @@ mod tests {
         definition
     }
 
-    fn insert(registry: &mut Registry, revision: i64, definition: &Value) -> bool {
+    fn insert(known: &mut KnownDefinitions, revision: i64, definition: &Value) -> bool {
         let name = definition["metadata"]["name"].as_str().unwrap();
-        registry.insert(name, revision, &definition.to_string().into())
+        known.insert(name, revision, &definition.to_string().into())
     }
 
-    fn accepted(registry: &Registry, mut definition: Value) -> Value {
-        names::accept(&mut definition, &registry.used_names("test.io"), "2026-01-01T00:00:00Z");
+    fn accepted(known: &KnownDefinitions, mut definition: Value) -> Value {
+        names::accept(&mut definition, &known.used_names("test.io"), "2026-01-01T00:00:00Z");
         definition
     }
 
     #[test]
     fn a_definition_is_served_once_its_names_are_accepted() {
-        let mut registry = Registry::default();
+        let mut known = KnownDefinitions::default();
         let fresh = definition("widgets", "Widget");
-        assert!(!insert(&mut registry, 1, &fresh));
-        assert_eq!(registry.unsettled(), ["widgets.test.io"]);
-        let mut established = accepted(&registry, fresh);
-        assert!(insert(&mut registry, 2, &established));
-        assert!(registry.unsettled().is_empty());
-        let kinds = registry.kinds();
+        assert!(!insert(&mut known, 1, &fresh));
+        assert_eq!(known.unsettled(), ["widgets.test.io"]);
+        let mut established = accepted(&known, fresh);
+        assert!(insert(&mut known, 2, &established));
+        assert!(known.unsettled().is_empty());
+        let kinds = known.kinds();
         assert_eq!(kinds.iter().map(|kind| kind.version.as_str()).collect::<Vec<_>>(), ["v1", "v1beta1"]);
         // A change of the status alone must not end watches.
         established["status"]["storedVersions"] = json!(["v1"]);
-        assert!(!insert(&mut registry, 3, &established));
-        assert!(Arc::ptr_eq(&kinds[0], &registry.kinds()[0]));
-        assert!(registry.retain(|_| false));
-        assert!(registry.kinds().is_empty());
+        assert!(!insert(&mut known, 3, &established));
+        assert!(Arc::ptr_eq(&kinds[0], &known.kinds()[0]));
+        assert!(known.retain(|_| false));
+        assert!(known.kinds().is_empty());
     }
 
     #[test]
     fn the_second_definition_of_a_kind_is_refused_until_the_first_is_gone() {
-        let mut registry = Registry::default();
-        let first = accepted(&registry, definition("widgets", "Widget"));
-        insert(&mut registry, 1, &first);
+        let mut known = KnownDefinitions::default();
+        let first = accepted(&known, definition("widgets", "Widget"));
+        insert(&mut known, 1, &first);
         let second = definition("gadgets", "Widget");
-        insert(&mut registry, 2, &second);
-        let refused = accepted(&registry, second);
+        insert(&mut known, 2, &second);
+        let refused = accepted(&known, second);
         assert_eq!(refused["status"]["conditions"][0]["message"], "\"WidgetList\" is already in use");
         assert_eq!(refused["status"]["conditions"][1]["reason"], "NotAccepted");
-        insert(&mut registry, 3, &refused);
-        assert!(registry.unsettled().is_empty());
-        registry.retain(|name| name != "widgets.test.io");
-        assert_eq!(registry.unsettled(), ["gadgets.test.io"]);
+        insert(&mut known, 3, &refused);
+        assert!(known.unsettled().is_empty());
+        known.retain(|name| name != "widgets.test.io");
+        assert_eq!(known.unsettled(), ["gadgets.test.io"]);
     }
 }
