@@ -35,6 +35,8 @@ impl<'a> Session<'a> {
     pub async fn run(mut self, transcript: &Transcript) -> Vec<String> {
         let namespace = format!(r#"{{"metadata": {{"name": "{}"}}}}"#, self.id);
         self.send("POST", "/api/v1/namespaces", &[], Some(namespace)).await;
+        // A page that ends with the very last namespace has no continuation, which must not depend on the random id.
+        self.send("POST", "/api/v1/namespaces", &[], Some(r#"{"metadata": {"name": "z"}}"#.to_owned())).await;
         // Pods need it, and no controller creates it.
         let accounts = format!("/api/v1/namespaces/{}/serviceaccounts", self.id);
         self.send("POST", &accounts, &[], Some(r#"{"metadata": {"name": "default"}}"#.to_owned())).await;
