@@ -57,8 +57,11 @@ func lists(ctx context.Context, config *rest.Config, clients *kubernetes.Clients
 
 	protobuf := rest.CopyConfig(config)
 	protobuf.AcceptContentTypes, protobuf.ContentType = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf
-	list := must(must(kubernetes.NewForConfig(protobuf)).CoreV1().Secrets(namespace).List(ctx, all))
-	expect(bytes.Equal(list.Items[9].Data["k"], secret.Data["k"]), "protobuf has the data")
+	binary := must(kubernetes.NewForConfig(protobuf)).CoreV1().Secrets(namespace)
+	expect(bytes.Equal(must(binary.List(ctx, all)).Items[9].Data["k"], secret.Data["k"]), "protobuf has the data")
+	watch := must(binary.Watch(ctx, all))
+	expect(bytes.Equal((<-watch.ResultChan()).Object.(*corev1.Secret).Data["k"], secret.Data["k"]), "so has its watch")
+	watch.Stop()
 
 	names := must(metadata.NewForConfig(config)).Resource(corev1.SchemeGroupVersion.WithResource("secrets"))
 	expect(len(must(names.Namespace(namespace).List(ctx, all)).Items) == 10, "metadata lists everything")
