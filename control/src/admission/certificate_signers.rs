@@ -1,4 +1,5 @@
 //! CertificateApproval and CertificateSigning: only those who may `approve` or `sign` for a signer decide on its requests.
+//! ClusterTrustBundleAttest: only those who may `attest` for a signer publish its trust anchors.
 
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::json_fields::{items, text};
@@ -47,6 +48,29 @@ impl Plugin for CertificateSigning {
     }
 }
 
+#[derive(Debug)]
+pub struct ClusterTrustBundleAttest;
+
+impl Plugin for ClusterTrustBundleAttest {
+    fn name(&self) -> &'static str {
+        "ClusterTrustBundleAttest"
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let signer = text(object, "/spec/signerName");
+        if !write.is(GROUP, "clustertrustbundles") || write.operation == Operation::Delete || signer.is_empty() {
+            return Ok(());
+        }
+        // The garbage collector may still change owners and finalizers. Labels count, because pods select bundles by them.
+        let parts = ["/spec", "/metadata/labels", "/metadata/annotations"];
+        let is_same = write.old.is_some_and(|old| parts.iter().all(|part| old.pointer(part) == object.pointer(part)));
+        if is_same || is_allowed(write, "attest", signer, view) {
+            return Ok(());
+        }
+        Err(write.forbidden(&format!("user not permitted to attest for signerName {signer:?}")))
+    }
+}
+
 /// The request that is updated through this subresource.
 fn updated<'a>(write: &Attributes<'a>, subresource: &str) -> Option<&'a Value> {
     let Attributes { kind, operation, .. } = *write;
@@ -54,9 +78,16 @@ fn updated<'a>(write: &Attributes<'a>, subresource: &str) -> Option<&'a Value> {
     write.old.filter(|_| is_request && operation == Operation::Update && write.subresource == subresource)
 }
 
-/// Requires a right on the signer, or on all signers of its domain.
 fn require(write: &Attributes<'_>, request: &Value, verb: &str, view: &dyn View) -> Result<(), ApiError> {
     let signer = text(request, "/spec/signerName");
+    if is_allowed(write, verb, signer, view) {
+        return Ok(());
+    }
+    Err(write.forbidden(&format!("user not permitted to {verb} requests with signerName {signer:?}")))
+}
+
+/// Whether the user has a right on the signer, or on all signers of its domain.
+fn is_allowed(write: &Attributes<'_>, verb: &str, signer: &str, view: &dyn View) -> bool {
     let policy = Policy::of(view);
     let may = |name: &str| {
         let request = ResourceRequest { verb, group: GROUP, resource: "signers", name, ..ResourceRequest::default() };
@@ -64,10 +95,7 @@ fn require(write: &Attributes<'_>, request: &Value, verb: &str, view: &dyn View)
         authorize(write.user, &request, &policy, &BoundPods::default()) == Decision::Allowed
     };
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
-    if may(signer) || may(&format!("{domain}/*")) {
-        return Ok(());
-    }
-    Err(write.forbidden(&format!("user not permitted to {verb} requests with signerName {signer:?}")))
+    may(signer) || may(&format!("{domain}/*"))
 }
 
 #[cfg(test)]

@@ -296,3 +296,47 @@ async fn users_grant_only_rights_that_they_hold_unless_they_may_escalate_or_bind
     }
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_trust_bundle_needs_the_right_to_attest_for_its_signer() {
+    const RBAC: &str = "rbac.authorization.k8s.io";
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let rule = |verb: &str, resource: &str, names: &[&str]| json!({"verbs": [verb], "apiGroups": ["certificates.k8s.io"], "resources": [resource], "resourceNames": names});
+    let rules = [rule("create", "clustertrustbundles", &[]), rule("attest", "signers", &["own.io/*"])];
+    let binding = json!({
+        "subjects": [{"kind": "User", "name": "ann"}], "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": "ann"},
+    });
+    for (resource, content) in [("clusterroles", json!({"rules": rules})), ("clusterrolebindings", binding)] {
+        configure(admin, &format!("/apis/{RBAC}/v1/{resource}"), merged(named("ann"), &content)).await;
+    }
+    let mut parameters = rcgen::CertificateParams::default();
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let anchor = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    let publish = async |domain: &str| {
+        let spec = json!({"spec": {"signerName": format!("{domain}/a"), "trustBundle": anchor}});
+        let bundle = merged(named(&format!("{domain}:a:b")), &spec).to_string();
+        let request = http::Request::post("/apis/certificates.k8s.io/v1/clustertrustbundles");
+        let request = request.header("Impersonate-User", "ann").header("Content-Type", "application/json");
+        send(admin, request.body(bundle.into_bytes()).unwrap()).await
+    };
+    assert_eq!(publish("own.io").await.0, 201);
+    assert_refused(&publish("other.io").await, 403, "not permitted to attest");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pods_get_the_zone_of_their_node() {
+    const ZONE: &str = "topology.kubernetes.io/zone";
+    let world = World::single().await;
+    let (admin, pods) = (&world.admin(0).await, format!("{NAMESPACES}/default/pods"));
+    configure(admin, "/api/v1/nodes", json!({"metadata": {"name": "n", "labels": {ZONE: "a", "disk": "ssd"}}})).await;
+    create(admin, &pods, pod("placed", &json!({"nodeName": "n"}))).await;
+    create(admin, &pods, pod("bound", &json!({}))).await;
+    create(admin, &format!("{pods}/bound/binding"), merged(named("bound"), &json!({"target": {"name": "n"}}))).await;
+    for name in ["placed", "bound"] {
+        let (_, pod) = call(admin, "GET", &format!("{pods}/{name}"), Value::Null).await;
+        assert_eq!(pod["metadata"]["labels"], json!({ZONE: "a"}), "{name}");
+    }
+    world.stop().await;
+}

@@ -14,6 +14,7 @@ pub mod persistent_volume_claim_resize;
 pub mod pod_resize_validator;
 pub mod pod_resources;
 pub mod pod_security;
+pub mod pod_topology_labels;
 pub mod priority;
 pub mod resource_quota;
 pub mod runtime_class;

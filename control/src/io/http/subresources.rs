@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::admission::Operation;
+use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::Context;
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::verbs::{Target, group_version, meta};
@@ -96,6 +96,7 @@ impl HttpServer {
         let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
         let key = ObjectKey { kind: core_kind("pods"), namespace, name };
         let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
+        pod_topology_labels::copy_labels(&mut binding, "/target/name", &self.inner.api);
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
         self.inner.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
