@@ -9,7 +9,7 @@ mod shape;
 
 use std::collections::HashMap;
 
-pub use shape::occurrences_max;
+pub use shape::{Sizes, occurrences_max};
 
 use super::check::qualified;
 use super::syntax::{Expr, Literal, Macro, Node};

@@ -31,7 +31,7 @@ use std::collections::HashMap;
 
 pub use budget::{Budget, Error};
 pub use containers::{Key, List, Map};
-pub use cost::occurrences_max;
+pub use cost::{Sizes, occurrences_max};
 pub use functions::{Access, Decision, Question, is_semver};
 pub use issues::CompileError;
 pub use types::{Object, Type};

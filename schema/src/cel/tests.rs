@@ -94,3 +94,17 @@ fn policies_ask_the_authorizer() {
         assert_eq!(program.run(&[("authorizer", authorizer.clone())], &mut Budget::default()), expected, "{text}");
     }
 }
+
+/// Walking the schema for each term would stall the server.
+#[test]
+fn a_long_rule_on_a_large_schema_is_estimated_at_once() {
+    let names: Vec<String> = (0..10_000).map(|n| format!("p{n:04}")).collect();
+    let properties: serde_json::Map<_, _> =
+        names.iter().map(|name| (name.clone(), json!({"type": "integer"}))).collect();
+    let list = json!({"type": "array", "items": {"type": "object", "required": names, "properties": properties}});
+    let schema = crate::structural::Schema::parse(&list).unwrap();
+    let rule = vec!["self == self"; 5_000].join(" && ");
+    let compiled = Program::compile(&rule, &[("self", Type::of(&schema, false).unwrap())], Place::Validation).unwrap();
+    // 31 items fit into a request, so each term costs two reads and a comparison of four units.
+    assert_eq!(compiled.estimated_cost(Object { schema: &schema, is_resource: false }), 5_000 * 6);
+}

@@ -5,6 +5,8 @@
 
 use serde_json::{Map, Value};
 
+use crate::cel::Sizes;
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schema {
     pub type_: Type,
@@ -22,6 +24,8 @@ pub struct Schema {
     list_map_keys: Box<[Box<str>]>,
     pub rules: Box<[Rule]>,
     pub limits: Option<Box<Limits>>,
+    /// For estimating the cost of rules.
+    pub(crate) sizes: Sizes,
 }
 
 type Properties = Box<[(Box<str>, Schema)]>;
@@ -113,7 +117,7 @@ impl Schema {
             return Err("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
         }
         let limits = Limits::parse(&props)?;
-        Ok(Self {
+        let schema = Self {
             type_: Type::named(props.text("type")),
             is_nullable: props.flag("nullable"),
             preserves_unknown_fields: props.flag("x-kubernetes-preserve-unknown-fields"),
@@ -137,7 +141,9 @@ impl Schema {
             list_map_keys: props.texts("x-kubernetes-list-map-keys"),
             rules: props.list("x-kubernetes-validations").iter().map(Rule::parse).collect(),
             limits: (limits != Limits::default()).then(|| Box::new(limits)),
-        })
+            sizes: Sizes::default(),
+        };
+        Ok(Self { sizes: Sizes::of(&schema), ..schema })
     }
 
     /// The schema of a property, or of any value if only `additionalProperties` has one.

@@ -1,5 +1,7 @@
 //! How large a value can be. Where its schema sets no limit, the size of a request does.
 
+use std::collections::HashSet;
+
 use crate::cel::types::{Object, Type};
 use crate::cel::value::unescaped;
 use crate::structural::{Schema, Type as SchemaType};
@@ -9,6 +11,27 @@ const REQUEST_SIZE_MAX: u64 = 3 << 20;
 const CONTENT_SIZE_MAX: u64 = REQUEST_SIZE_MAX - 2;
 const CHARACTER_SIZE_MAX: u64 = 4;
 const NAME_LENGTH_MAX: u64 = 253;
+
+/// The sizes that take long to compute. Each schema keeps its own, because every term of a rule may ask for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sizes {
+    /// Of the smallest valid value, as JSON.
+    json_min: u32,
+    /// Of the longest string in `enum`.
+    choice_max: u32,
+}
+
+impl Sizes {
+    /// The schema's parts must already have theirs.
+    #[must_use]
+    pub fn of(schema: &Schema) -> Self {
+        let choices = schema.limits.iter().flat_map(|limits| &limits.enumeration);
+        let choice_max = choices.map(|choice| choice.as_str().map_or(0, str::len)).max().unwrap_or(0);
+        let [json_min, choice_max] =
+            [json_size_min(schema), choice_max].map(|size| size.try_into().unwrap_or(u32::MAX));
+        Self { json_min, choice_max }
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape<'s> {
@@ -67,10 +90,10 @@ impl<'s> Shape<'s> {
         let limits = schema.limits.as_deref();
         if let Some(item) = schema.item() {
             let declared = limits.and_then(|limits| count(limits.max_items));
-            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (json_size_min(item) + ",".len() as u64))
+            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (u64::from(item.sizes.json_min) + ",".len() as u64))
         } else if let Some(value) = schema.additional_schema() {
             let declared = limits.and_then(|limits| count(limits.max_properties));
-            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (json_size_min(value) + r#""ab":,"#.len() as u64))
+            declared.unwrap_or_else(|| CONTENT_SIZE_MAX / (u64::from(value.sizes.json_min) + r#""ab":,"#.len() as u64))
         } else if schema.type_ == SchemaType::String || schema.is_int_or_string {
             text_size_max(schema)
         } else {
@@ -82,7 +105,7 @@ impl<'s> Shape<'s> {
 /// How often a value of this schema fits into a request.
 #[must_use]
 pub fn occurrences_max(schema: &Schema) -> u64 {
-    REQUEST_SIZE_MAX / (json_size_min(schema) + 1)
+    REQUEST_SIZE_MAX / (u64::from(schema.sizes.json_min) + 1)
 }
 
 /// Whether `apiVersion`, `kind` and `metadata` are those of any resource, because the schema does not declare them all.
@@ -96,17 +119,17 @@ fn has_implied_head(object: Object<'_>) -> bool {
 
 fn text_size_max(schema: &Schema) -> u64 {
     let Some(limits) = &schema.limits else { return CONTENT_SIZE_MAX };
-    let longest_choice = limits.enumeration.iter().map(|choice| choice.as_str().map_or(0, str::len) as u64).max();
     match (&*limits.format, count(limits.max_length)) {
         ("date", _) => 12,
         ("date-time" | "duration", _) => 32,
         ("byte", length) => length.unwrap_or(CONTENT_SIZE_MAX),
         (_, Some(length)) => length.saturating_mul(CHARACTER_SIZE_MAX),
-        (_, None) => longest_choice.filter(|_| !schema.is_int_or_string).unwrap_or(CONTENT_SIZE_MAX),
+        (_, None) if limits.enumeration.is_empty() || schema.is_int_or_string => CONTENT_SIZE_MAX,
+        (_, None) => schema.sizes.choice_max.into(),
     }
 }
 
-fn json_size_min(schema: &Schema) -> u64 {
+fn json_size_min(schema: &Schema) -> usize {
     let limits = schema.limits.as_deref();
     match (schema.type_, limits.map_or("", |limits| &*limits.format)) {
         (SchemaType::Any | SchemaType::Integer | SchemaType::Number, _) => 1,
@@ -116,13 +139,13 @@ fn json_size_min(schema: &Schema) -> u64 {
         (SchemaType::String, "date-time") => 21,
         (SchemaType::String | SchemaType::Array, _) => 2,
         (SchemaType::Object, _) => {
-            let is_required = |name: &str| limits.is_some_and(|limits| limits.required.iter().any(|n| **n == *name));
+            let required: HashSet<&str> =
+                limits.iter().flat_map(|limits| &limits.required).map(AsRef::as_ref).collect();
             let sent = schema.properties().filter(|(name, property)| {
-                is_required(name) && property.default.is_none() && Type::of(property, false).is_some()
+                required.contains(name) && property.default.is_none() && Type::of(property, false).is_some()
             });
-            2 + sent
-                .map(|(name, property)| (name.len() + r#""":,"#.len()) as u64 + json_size_min(property))
-                .sum::<u64>()
+            let sizes = sent.map(|(name, property)| name.len() + r#""":,"#.len() + property.sizes.json_min as usize);
+            2 + sizes.sum::<usize>()
         }
     }
 }
