@@ -1,4 +1,4 @@
-// Prints schema/src/table.txt from the Go types of Kubernetes.
+// Prints control/schema/src/table.txt from the Go types of Kubernetes.
 //
 // The sources are parsed, not compiled, so this takes a second and needs only the standard library. Go's struct tags hold the
 // JSON names, the protobuf tags and the patch strategies; markers such as +listType hold what server-side apply needs. For the

@@ -73,7 +73,7 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
     let man = tree.join("share/man/man1");
     create_dir(&man)?;
     run(Command::new(&installed).arg("man-pages").arg(&man))?;
-    let packaging = workspace().join("packaging");
+    let packaging = workspace().join("xtask/packaging");
     for (from, to, mode) in [("systemd", "lib/systemd/system", 0o644), ("default", "etc/default", 0o600)] {
         for file in entries(&packaging.join(from))? {
             place(&tree.join(to).join(file.file_name().unwrap_or_default()), &read(&file)?, mode)?;
@@ -136,7 +136,7 @@ fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
         &settings.map(|name| format!("/etc/default/{name}\n")).collect::<String>(),
         0o644,
     )?;
-    for script in entries(&workspace().join("packaging/deb"))? {
+    for script in entries(&workspace().join("xtask/packaging/deb"))? {
         place(&root.join("DEBIAN").join(script.file_name().unwrap_or_default()), &read(&script)?, 0o755)?;
     }
     let package = dist.join(format!("kontiki_{VERSION}_{}.deb", architecture.trim()));
@@ -168,7 +168,7 @@ pub fn test() -> Result<(), Failure> {
     let packages = pack_program(&programs::build()?)?;
     let deb = packages.deb.ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
     let image = rootfs::debian()?;
-    for unit in entries(&workspace().join("packaging/systemd"))? {
+    for unit in entries(&workspace().join("xtask/packaging/systemd"))? {
         check_unit(&unit)?;
     }
     in_debian(

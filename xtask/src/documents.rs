@@ -17,7 +17,7 @@ fn read(file: &str) -> String {
 /// The workspace's Rust code.
 fn code() -> String {
     let mut folders: Vec<PathBuf> =
-        ["connections", "control", "node-agent", "store", "tests"].map(|folder| workspace().join(folder)).to_vec();
+        ["common", "control", "node-agent", "store", "tests"].map(|folder| workspace().join(folder)).to_vec();
     let mut code = String::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {

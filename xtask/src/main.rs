@@ -40,7 +40,7 @@ cargo xtask <command>
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig
-  schema-table  rewrite schema/src/table.txt from Kubernetes' Go types (needs Go)
+  schema-table  rewrite control/schema/src/table.txt from Kubernetes' Go types (needs Go)
   setup    only install what the build and the tests need
 ";
 

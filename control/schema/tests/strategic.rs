@@ -1,4 +1,4 @@
-//! Strategic merge patch answers as Kubernetes does. `schema/oracle` recorded its answers in `strategic.jsonl`.
+//! Strategic merge patch answers as Kubernetes does. `control/schema/oracle` recorded its answers in `strategic.jsonl`.
 
 use kontiki_schema::Gvk;
 use kontiki_schema::patch::strategic;

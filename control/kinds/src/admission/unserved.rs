@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::catalog::kind;
 
-    const DOCUMENT: &str = include_str!("../../../docs/kubernetes.md");
+    const DOCUMENT: &str = include_str!("../../../../docs/kubernetes.md");
 
     #[test]
     fn no_kind_of_dynamic_resource_allocation_is_silent() {

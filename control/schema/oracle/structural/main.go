@@ -1,6 +1,6 @@
 // Answers the cases of cases.yaml with the code of the Kubernetes API server.
 //
-//	cd schema/oracle/structural && go run . cases.yaml > answers.json
+//	cd control/schema/oracle/structural && go run . cases.yaml > answers.json
 //
 // The Rust tests replay the answers, so they need neither Go nor Kubernetes.
 package main

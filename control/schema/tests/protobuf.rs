@@ -1,4 +1,4 @@
-//! Both protobuf directions agree with Go, for upstream's example of each kind. `schema/oracle` collects them.
+//! Both protobuf directions agree with Go, for upstream's example of each kind. `control/schema/oracle` collects them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

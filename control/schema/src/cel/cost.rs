@@ -2,7 +2,7 @@
 //!
 //! The figures are those of Kubernetes, to the unit. Projects tune their definitions to just below its limits, so a higher
 //! estimate would reject them, and a lower one would accept definitions that no other cluster does. That is why the
-//! oddities of its estimator are kept. `schema/oracle/structural` records its figures.
+//! oddities of its estimator are kept. `control/schema/oracle/structural` records its figures.
 
 mod calls;
 mod shape;

@@ -1,4 +1,4 @@
-//! Compares with the answers of Kubernetes' own code, which `schema/oracle/structural` recorded, and tests the limits.
+//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural` recorded, and tests the limits.
 
 use serde_json::{Value as Json, json};
 

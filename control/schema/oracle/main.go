@@ -1,6 +1,6 @@
 // Records how upstream's server-side apply and strategic merge patch answer, so that tests can compare without Go.
 //
-//	cd schema/oracle && go run .
+//	cd control/schema/oracle && go run .
 //
 // rewrites apply.jsonl, protobuf.jsonl and strategic.jsonl. cases.yaml has the hand-picked cases; the others are generated from
 // manifests.yaml with a fixed seed.

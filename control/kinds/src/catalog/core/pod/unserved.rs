@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    const DOCUMENT: &str = include_str!("../../../../../docs/pods.md");
+    const DOCUMENT: &str = include_str!("../../../../../../docs/pods.md");
 
     /// The rows below each heading that names a message in backticks: field and text.
     fn rows() -> BTreeMap<&'static str, Vec<(&'static str, &'static str)>> {

@@ -1,4 +1,4 @@
-//! Server-side apply answers as Kubernetes does. `schema/oracle` recorded its answers in `apply.jsonl`.
+//! Server-side apply answers as Kubernetes does. `control/schema/oracle` recorded its answers in `apply.jsonl`.
 
 use kontiki_schema::Gvk;
 use kontiki_schema::apply::{Writer, apply, track_update};

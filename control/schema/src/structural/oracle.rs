@@ -1,4 +1,4 @@
-//! Compares with the answers of Kubernetes' own code, which `schema/oracle/structural` recorded.
+//! Compares with the answers of Kubernetes' own code, which `control/schema/oracle/structural` recorded.
 
 use std::collections::HashMap;
 

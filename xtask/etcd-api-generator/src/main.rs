@@ -1,6 +1,6 @@
-//! Generates `api/src/generated` from `api/proto`. With `--check`, only compares them.
+//! Generates `common/etcd-api/src/generated` from `common/etcd-api/proto`. With `--check`, only compares them.
 //!
-//! The code is committed, so that building Kontiki needs no Protocol Buffers compiler. After a change to `api/proto`, run
+//! The code is committed, so that building Kontiki needs no Protocol Buffers compiler. After a change to `common/etcd-api/proto`, run
 //! `cargo run -p kontiki-api-generator` in the root of the repository.
 
 #![allow(clippy::disallowed_methods, reason = "a generator does I/O")]
@@ -14,11 +14,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use prost::Message;
 
 fn main() -> Result<()> {
-    let committed = Path::new("api/src/generated");
-    let fresh = generate(Path::new("api/proto")).context("cannot compile api/proto")?;
+    let committed = Path::new("common/etcd-api/src/generated");
+    let fresh = generate(Path::new("common/etcd-api/proto")).context("cannot compile common/etcd-api/proto")?;
     match env::args().nth(1).as_deref() {
         Some("--check") => {
-            ensure!(fresh == files(committed)?, "api/src/generated is stale: run `cargo run -p kontiki-api-generator`");
+            ensure!(
+                fresh == files(committed)?,
+                "common/etcd-api/src/generated is stale: run `cargo run -p kontiki-api-generator`"
+            );
         }
         Some(other) => bail!("unknown argument {other:?}; expected --check"),
         None => {
