@@ -44,6 +44,10 @@ use self::load::{Kind, Load, Loads};
 use self::measure::Sample;
 use self::servers::{Server, Servers};
 
+/// Only the debug profile has debug assertions, and it optimises neither Kontiki nor RocksDB.
+const IS_OPTIMISED: bool = !cfg!(debug_assertions);
+const NOT_OPTIMISED: &str = "this is an unoptimised build, several times slower than a release: build with --release";
+
 /// `kontiki bench`.
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -130,6 +134,8 @@ fn duration(text: &str) -> Result<Duration, String> {
 /// All results, as printed by `--output json`.
 #[derive(Serialize)]
 struct Results {
+    /// Whether this program, and with it every member that it starts, is a release build.
+    optimised: bool,
     servers: Vec<servers::Description>,
     runs: Vec<Sample>,
     comparisons: Vec<Comparison>,
@@ -138,6 +144,7 @@ struct Results {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(benchmark) = &arguments.kubernetes {
+        label_build(Output::Table);
         return until_interrupted(benchmark.run());
     }
     if arguments.list {
@@ -152,7 +159,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     })?;
     // Fail before the first load rather than in the middle.
     loads.faults().try_for_each(|fault| fault.ensure_possible(owned))?;
+    label_build(arguments.output);
     until_interrupted(measure(arguments, &loads))
+}
+
+/// The label goes where the table goes, so that it stays with figures that are saved to a file.
+fn label_build(output: Output) {
+    match output {
+        _ if IS_OPTIMISED => {}
+        Output::Table => println!("warning: {NOT_OPTIMISED}\n"),
+        Output::Json => eprintln!("warning: {NOT_OPTIMISED}"),
+    }
 }
 
 fn until_interrupted(benchmark: impl Future<Output = Result<()>>) -> Result<()> {
@@ -174,8 +191,13 @@ fn until_interrupted(benchmark: impl Future<Output = Result<()>>) -> Result<()> 
 async fn measure(arguments: &Arguments, loads: &Loads) -> Result<()> {
     let shared = loads.iter().any(|load| !load.kind.needs_isolation());
     let mut servers = if shared { servers(arguments).await? } else { Servers::running(Vec::new()) };
-    let mut results =
-        Results { servers: servers.describe(), runs: Vec::new(), comparisons: Vec::new(), failovers: Vec::new() };
+    let mut results = Results {
+        optimised: IS_OPTIMISED,
+        servers: servers.describe(),
+        runs: Vec::new(),
+        comparisons: Vec::new(),
+        failovers: Vec::new(),
+    };
     let table = arguments.output == Output::Table;
     if table && shared {
         table::print_servers(&results.servers);

@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::Results;
 use crate::compare::{Comparison, Verdict};
 use crate::failover::Trial;
 use crate::measure::Sample;
+use crate::{NOT_OPTIMISED, Results};
 
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 260.0;
@@ -29,6 +29,9 @@ pub fn write(dir: &Path, results: &Results) -> io::Result<PathBuf> {
 
 fn html(results: &Results) -> String {
     let mut page = String::from(HEAD);
+    if !results.optimised {
+        let _ = writeln!(page, "<p class=\"worse\">Warning: {NOT_OPTIMISED}</p>");
+    }
     for server in &results.servers {
         let _ = write!(page, "<p><b>{}</b>, version {}", escaped(&server.name), escaped(&server.version));
         if let Some(fault) = server.only_for {
