@@ -36,11 +36,11 @@ const SHORT: &[&str] = &[
 pub fn run_all(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::BUILD)?;
     let begin = SystemTime::now();
-    run(optimised("bench").arg("--package=kontiki-microbench").args(rest))?;
+    run(cargo("bench").arg("--package=kontiki-microbench").args(rest))?;
     let target = target_dir()?;
     let mut measured = criterion_since(&target.join("criterion"), begin);
     if rest.is_empty() {
-        run(optimised("build").args(["--release", "--bin", "kontiki"]))?;
+        run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
         step("running a short kontiki bench");
         let results = output(Command::new(target.join("release/kontiki")).args(SHORT))?;
         measured.extend(from_kontiki_bench(&results));
@@ -52,13 +52,6 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("cannot write {}: {error}", history.display())))?;
     step(&format!("noted in {}", history.display()));
     Ok(())
-}
-
-/// A cargo command that builds RocksDB as a release does.
-fn optimised(subcommand: &str) -> Command {
-    let mut command = cargo(subcommand);
-    command.env("ROCKSDB_COMPILE", "1");
-    command
 }
 
 /// Criterion's results since `begin`.

@@ -29,9 +29,9 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         [option] if option == "--test" => return test(),
         _ => return Err(Failure::new("usage: cargo xtask dist [--test]")),
     }
-    step("building the release (RocksDB is compiled again, with full optimisation: about half an hour on two cores)");
+    step("building the release (about twenty minutes on two cores the first time)");
     let mut command = cargo("build");
-    command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]).env("ROCKSDB_COMPILE", "1");
+    command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
     let packages = pack_program(&programs::built(&mut command)?)?;
     println!("{}", packages.tarball.display());
     match packages.deb {

@@ -15,7 +15,6 @@ mod first_build;
 mod oracle;
 mod process;
 mod programs;
-mod rocksdb;
 mod rootfs;
 mod runner;
 mod schema_table;
@@ -78,7 +77,7 @@ fn demo(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::DEMO)?;
     // Mostly waits for the network.
     let image = std::thread::spawn(rootfs::debian);
-    process::step("building kontiki (six minutes on two cores the first time)");
+    process::step("building kontiki (eight minutes on two cores the first time)");
     run(cargo("build").args(["--package", "kontiki", "--bin", "kontiki", "--example", "demo"]))?;
     let image = image.join().expect("building the image does not panic")?;
     run(cargo("run")

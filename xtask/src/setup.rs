@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::process::{Failure, cache, on_path, run, step, tools};
-use crate::rocksdb;
 
 /// A requirement, how to detect it, and the Debian package that provides it.
 pub struct Need {
@@ -152,13 +151,8 @@ pub const ALL: &[&[Need]] = &[
 /// Needed for `vm-test`.
 pub const VM: &[&[Need]] = &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]];
 
-/// Installs what is missing, and builds RocksDB.
+/// Installs what is missing.
 pub fn ensure(needs: &[&[Need]]) -> Result<(), Failure> {
-    install(needs)?;
-    rocksdb::ensure()
-}
-
-fn install(needs: &[&[Need]]) -> Result<(), Failure> {
     let missing: Vec<&Need> = needs.iter().copied().flatten().filter(|need| !(need.present)()).collect();
     if missing.is_empty() {
         return Ok(());
