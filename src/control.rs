@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use kontiki_control::authentication::provider::{self, Provider};
-use kontiki_control::authorization::chain::{self, Authorizer};
-use kontiki_control::io::etcd::Storage;
-use kontiki_control::io::join::API_PORT;
-use kontiki_control::io::pki;
+use kontiki_control::apiserver::etcd::Storage;
+use kontiki_control::auth::authentication::provider::{self, Provider};
+use kontiki_control::auth::authorization::chain::{self, Authorizer};
+use kontiki_control::join::client::API_PORT;
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
+use kontiki_control::pki;
 use kontiki_control::scheduler::profile::Profiles;
 use kontiki_control::server::PodNetwork;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};

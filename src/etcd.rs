@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use kontiki_control::io::pki::store::StoreFiles;
-use kontiki_control::io::pki::write_private;
+use kontiki_control::pki::store::StoreFiles;
+use kontiki_control::pki::write_private;
 
 pub use kontiki_bench::access::{Access, Connection, tls};
 

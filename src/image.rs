@@ -7,13 +7,13 @@ use anyhow::{Context, Result};
 use kontiki_node_agent::image::export::export;
 use kontiki_node_agent::image::import::import;
 use kontiki_node_agent::image::mirror::Mirror;
+use kontiki_node_agent::image::pinned_images;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::signature::TrustedKey;
 use kontiki_node_agent::image::store::ImageStore;
 use kontiki_node_agent::image::{Image, Origin, pull_with_progress};
 use kontiki_node_agent::io::directory::make_private;
-use kontiki_node_agent::io::pinned_images;
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 

@@ -7,8 +7,8 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use kontiki_control::io::join::JoinError;
 use kontiki_control::join::JoinToken;
+use kontiki_control::join::client::JoinError;
 
 /// Time to retry while the cluster is unavailable: machines that are set up together start at the same time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
-use kontiki_control::io::pki::{ClusterPki, write_private};
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
+use kontiki_control::pki::{ClusterPki, write_private};
 use kube::api::{Api, ListParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 

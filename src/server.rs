@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kontiki_control::io::etcd::Storage;
-use kontiki_control::io::join::API_PORT;
+use kontiki_control::apiserver::etcd::Storage;
+use kontiki_control::join::client::API_PORT;
 use kontiki_control::server::{ControlConfig, Running};
 use kontiki_store::config::logs::LogSettings;
 use kontiki_store::config::notice::Notice;

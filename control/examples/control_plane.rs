@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use kontiki_control::io::etcd::Storage;
+use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane};
 
 #[tokio::main(flavor = "current_thread")]

@@ -1,20 +1,19 @@
 //! The control plane: a Kubernetes API server, controllers and a scheduler over any etcd v3.
 //!
-//! The `kinds` crate has the served kinds and what each API verb does with them. Here, start with [`server`] (how the
-//! parts run together) and [`io::api`] (reads and writes of objects). [`controllers`] and [`scheduler`] are ordinary
-//! Kubernetes clients in the same process. All I/O is under [`io`].
+//! Start with [`server`] (how the parts run together) and [`apiserver`]. The `kinds` crate has the served kinds and what
+//! each API verb does with them. [`controllers`] and [`scheduler`] are ordinary Kubernetes clients in the same process.
+//!
+//! A module that reads the clock, spawns tasks, draws random numbers or uses `std::fs` says so in an `allow` at its top.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
 
-pub mod admission;
-pub mod audit;
-pub mod authentication;
-pub mod authorization;
+pub mod apiserver;
+pub mod auth;
+pub mod clock;
 pub mod controllers;
-pub mod fairness;
-pub mod io;
+pub mod informers;
 pub mod join;
 pub mod limits;
-pub mod openapi;
+pub mod pki;
 pub mod scheduler;
 pub mod server;

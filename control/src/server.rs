@@ -13,16 +13,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::audit::AuditLog;
-use crate::authentication::provider::Provider;
-use crate::authentication::user::{self, AUTHENTICATED, MASTERS};
-use crate::authorization::chain::{self, Authorizer};
+use crate::apiserver::api::Api;
+use crate::apiserver::audit::AuditLog;
+use crate::apiserver::etcd::Storage;
+use crate::apiserver::http::{Access, HttpServer, JoinConfig};
+use crate::apiserver::{authorizers, bootstrap, definitions};
+use crate::auth::authentication::provider::Provider;
+use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
+use crate::auth::authorization::chain::{self, Authorizer};
 use crate::controllers::{ClientFactory, ControllersConfig};
-use crate::io::api::Api;
-use crate::io::etcd::Storage;
-use crate::io::http::{Access, HttpServer, JoinConfig};
-use crate::io::pki::{ClusterPki, PkiError};
-use crate::io::{authorizers, bootstrap, definitions};
+use crate::pki::{ClusterPki, PkiError};
 
 /// Configuration of a control plane.
 #[derive(Clone, Debug)]

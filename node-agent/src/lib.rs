@@ -1,27 +1,24 @@
 //! The node agent: runs the pods of one Linux machine.
 //!
-//! Reading order: [`pod`] (pure functions that decide the next steps), [`agent`] (the loop that runs them), [`image`]
-//! (from an image reference to layer directories), [`runtime`] (linux namespaces, cgroups, processes, the shim), [`streaming`] (the protocols of exec and port-forward), [`services`]
-//! and [`dns`] (how pods find each other), [`ingress`] (how others find them), [`policies`] (who may talk to whom),
-//! [`pod_network`] (how pods of other nodes are reached), [`eviction`] (who must go when the node runs short), [`csi`]
-//! (volumes of storage drivers). Only [`io`], [`csi`], [`image`] and [`runtime`] have side effects.
+//! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries out its steps), then
+//! [`image`], [`volume`] and [`runtime`] (linux namespaces, cgroups, the shim). [`node`] reports the machine,
+//! [`network`] connects pods, and [`kubelet_api`] serves logs, exec and metrics.
+//!
+//! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that reads the clock, spawns
+//! tasks or processes, or uses `std::fs` says so in an `allow` at its top.
 
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]
 
 pub mod agent;
-pub mod csi;
-pub mod dns;
-pub mod eviction;
+pub mod client;
 pub mod image;
-pub mod ingress;
 pub mod io;
 mod keyed_lock;
+pub mod kubelet_api;
 pub mod limits;
+pub mod network;
+pub mod node;
 pub mod pod;
-pub mod pod_network;
-pub mod policies;
 pub mod runtime;
-pub mod services;
-pub mod streaming;
-mod usage;
+pub mod volume;

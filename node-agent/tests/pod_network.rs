@@ -13,8 +13,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use kontiki_node_agent::io::echo::answers;
-use kontiki_node_agent::pod_network::routes::Mode;
+use kontiki_node_agent::network::routes::echo::answers;
+use kontiki_node_agent::network::routes::table::Mode;
 use kontiki_rules::network::octets;
 use machine::{Machine, PORT, Site};
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
-use kontiki_control::audit::{AuditLog, Policy, Sink};
+use kontiki_control::apiserver::audit::{AuditLog, Policy, Sink};
 use kontiki_store::config::logs::LogRotation;
 
 use crate::logging::LogFile;

@@ -7,9 +7,9 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_control::io::pki::store::{StoreFiles, StorePki};
-use kontiki_control::io::pki::{ClusterPki, ServerKeys, write_private};
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
+use kontiki_control::pki::store::{StoreFiles, StorePki};
+use kontiki_control::pki::{ClusterPki, ServerKeys, write_private};
 
 use super::Arguments;
 use crate::etcd;

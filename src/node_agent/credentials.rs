@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use kontiki_control::io::join::{Agent, JoinError, Joined, join_agent};
-use kontiki_control::io::pki::{Identity, agent_kubeconfig, expiry, renewal_time, write_private};
+use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_control::join::token::fingerprint_of_pem;
+use kontiki_control::pki::{Identity, agent_kubeconfig, expiry, renewal_time, write_private};
 use kontiki_node_agent::agent::ClusterAccess;
 use kube::config::Kubeconfig;
 use tokio::sync::watch;

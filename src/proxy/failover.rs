@@ -15,7 +15,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use http::{Request, Uri};
-use kontiki_control::io::pki::API_SERVER_NAME;
+use kontiki_control::pki::API_SERVER_NAME;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

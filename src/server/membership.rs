@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
-use kontiki_control::io::join::join_server;
-use kontiki_control::io::pki::store::{StoreFiles, StorePki};
-use kontiki_control::io::pki::{ServerKeys, private_folder, write_private};
+use kontiki_control::join::client::join_server;
+use kontiki_control::pki::store::{StoreFiles, StorePki};
+use kontiki_control::pki::{ServerKeys, private_folder, write_private};
 use kontiki_store::config::values::Values;
 
 use super::settings::{self, Uncertified};

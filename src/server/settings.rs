@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use kontiki_control::io::pki::store::{MEMBER_NAME, StoreFiles};
+use kontiki_control::pki::store::{MEMBER_NAME, StoreFiles};
 use kontiki_store::config::flags;
 use kontiki_store::config::url::{Address, Url};
 use kontiki_store::config::values::{Origin, Values};

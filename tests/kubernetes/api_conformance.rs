@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use crate::support::store::StoreCluster;
 use differences::{Difference, Known};
 use futures::StreamExt;
-use kontiki_control::io::etcd::Storage;
+use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use session::Session;

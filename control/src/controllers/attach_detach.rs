@@ -11,13 +11,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::csi::{attachment_name, unique_name};
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
-use super::resource::{Key, Resource};
 use super::{limits, pods, volumes};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 const NAME: &str = "attachdetach-controller";
 /// An administrator's word that the node is shut down.
@@ -148,7 +148,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::controllers::informers::fixture::{now, stamp};
+    use crate::controllers::cluster::fixture::{now, stamp};
 
     /// What happens to a volume that is attached to the node `old`, when its pod has moved to another one.
     fn after_a_move(mode: &str, old: Value) -> Vec<&'static str> {

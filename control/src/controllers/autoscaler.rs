@@ -16,12 +16,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::behavior::History;
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
 use super::limits::AUTOSCALING_PERIOD;
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
-use super::resource::{Key, Resource, Target};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource, Target};
 
 const KIND: Resource = Resource::HORIZONTAL_POD_AUTOSCALER;
 

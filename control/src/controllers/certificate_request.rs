@@ -10,13 +10,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::certificates::certificate_signing_request::subject_of;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
-use super::signer::CertificateOrder;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 use crate::limits::CERTIFICATE_LIFETIME;
+use crate::pki::signer::CertificateOrder;
 
 const KIND: Resource = Resource::CERTIFICATE_SIGNING_REQUEST;
 /// How long requests are kept once they have been decided.

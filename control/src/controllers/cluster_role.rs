@@ -5,11 +5,11 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::verbs::selector::LabelSelector;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct AggregatedRoles;
@@ -73,7 +73,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::authorization::defaults;
+    use crate::auth::authorization::defaults;
     use crate::controllers::simulation::Simulation;
 
     fn role(name: &str, labels: &Value, verbs: &[&str]) -> Value {

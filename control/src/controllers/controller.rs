@@ -2,9 +2,9 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::informers::{Changed, Cluster};
+use super::cluster::{Changed, Cluster};
 use super::plan::{Attempt, Plan};
-use super::resource::Key;
+use crate::informers::resource::Key;
 
 /// A controller maps changes to keys, and a key to a plan. Both functions are pure.
 pub trait Controller: Send + Sync {

@@ -14,12 +14,12 @@ use kontiki_kinds::catalog::batch::schedule;
 use serde_json::{Value, json};
 
 use self::times::Missed;
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, OutcomeEvents, Plan, Propagation, Step};
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct CronJobs;

@@ -17,14 +17,14 @@ use kontiki_kinds::verbs::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use self::nodes::Fit;
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::history::{self, History};
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, OutcomeEvents, Plan, Step};
 use super::pods::names::Suffixes;
-use super::resource::{Key, Resource};
 use super::{limits, pods};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct DaemonSets;

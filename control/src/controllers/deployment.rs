@@ -15,12 +15,12 @@ use serde_json::json;
 
 use self::revisions::Revisions;
 use self::rollout::{Goal, Set, Sizes};
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, Failure, OutcomeEvents, Plan, Propagation, Step};
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct Deployments;

@@ -15,12 +15,12 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::verbs::selector::LabelSelector;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct Budgets;

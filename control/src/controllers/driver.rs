@@ -10,14 +10,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::cluster::{Changed, Cluster, Watched};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster, Watched};
 use super::io::clock::Clock;
 use super::io::execute::{Executor, Outcome, Written};
 use super::limits;
 use super::plan::{Attempt, Failure, Plan};
 use super::queue::WorkQueue;
-use super::resource::Key;
+use crate::informers::resource::Key;
 
 /// Index of the controller, and a key of it.
 type WorkKey = (usize, Key);

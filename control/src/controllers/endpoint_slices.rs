@@ -13,15 +13,15 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::endpoints::{resolve, selector, services_of};
-use super::informers::cache::Change;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object, selects};
 use super::plan::{Action, Attempt, Plan, Step};
 use super::pods::names::Suffixes;
-use super::resource::{Key, Resource};
 use super::{limits, pods};
+use crate::informers::cache::Change;
+use crate::informers::object::{self, Object, selects};
+use crate::informers::resource::{Key, Resource};
 
 mod mirror;
 

@@ -9,14 +9,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Change;
-use super::informers::{Changed, Cluster};
 use super::limits;
-use super::object::{self, Object, selects};
 use super::plan::{Action, Attempt, Plan};
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::cache::Change;
+use crate::informers::object::{self, Object, selects};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug, Default)]
 pub struct ServiceEndpoints;
@@ -90,7 +90,7 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
     let target = object::target(&Resource::ENDPOINTS, endpoints.as_ref());
     // The cache may not have the Service yet.
     let mut plan = Plan::one(Action::RequireAbsent {
-        target: super::resource::Target { resource: Resource::SERVICE, key: key.clone() },
+        target: crate::informers::resource::Target { resource: Resource::SERVICE, key: key.clone() },
         uid: String::new(),
     });
     plan.then([Action::Delete {

@@ -6,13 +6,13 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaimTemplate, Pod};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, OutcomeEvents, Plan, Step};
-use super::resource::{Key, Resource};
 use super::{pods, volumes};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct EphemeralVolumes;
@@ -112,7 +112,7 @@ mod tests {
     fn a_claim_of_somebody_else_is_not_used() {
         let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "p-scratch", "namespace": "a"}});
         let cluster = Cluster::default().with([pod(), claim]);
-        let now = crate::controllers::informers::fixture::now();
+        let now = crate::controllers::cluster::fixture::now();
         let plan = EphemeralVolumes.reconcile(&cluster, &Key::new("a", "p"), &Attempt::default(), now);
         let [Action::Event(event)] = plan.actions().collect::<Vec<_>>()[..] else { panic!("unexpected {plan:?}") };
         let why = "ephemeral volume scratch: PVC a/p-scratch was not created for pod a/p (pod is not owner)";

@@ -9,12 +9,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::ownership::{OwnerGraph, Vertex};
-use super::informers::{Changed, Cluster};
 use super::limits;
 use super::plan::{Action, Attempt, EventRecord, Plan, Propagation, Step};
-use super::resource::{Key, Target};
+use crate::informers::ownership::{OwnerGraph, Vertex};
+use crate::informers::resource::{Key, Target};
 
 /// Keys are uids.
 #[derive(Debug, Default)]

@@ -13,13 +13,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::ObjectCache;
-use super::informers::{Changed, Cluster};
 use super::limits;
-use super::object::{self, Custom, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
+use crate::informers::cache::ObjectCache;
+use crate::informers::object::{self, Custom, Object};
+use crate::informers::resource::{Key, Resource};
 
 const GROUP: &str = "gateway.networking.k8s.io";
 const CONTROLLER: &str = "kontiki/gateway";

@@ -10,11 +10,11 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
-use super::informers::Cluster;
-use super::object::{self, Object};
+use super::cluster::Cluster;
 use super::plan::{Action, Attempt, Failure, Step};
 use super::pods::{is_same_template, names};
-use super::resource::Resource;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Resource;
 
 /// The label of pods with the name or hash of their revision.
 pub const HASH_LABEL: &str = "controller-revision-hash";

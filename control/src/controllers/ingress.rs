@@ -11,11 +11,11 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::ingress::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses, SOCKETS_ANNOTATION};
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object, node_condition};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object, node_condition};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct Ingresses;
@@ -89,7 +89,7 @@ fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::informers::fixture::now;
+    use crate::controllers::cluster::fixture::now;
 
     fn node(name: &str, ready: &str, sockets: &str) -> Value {
         let annotations = json!({SOCKETS_ANNOTATION: sockets});

@@ -7,6 +7,5 @@ mod discovery;
 pub mod events;
 pub mod execute;
 pub mod kinds;
-pub(crate) mod untyped;
 pub mod usage;
 pub mod watch;

@@ -17,13 +17,13 @@ use self::failure_policy::Consequence;
 use self::tracking::Tally;
 use self::workers::Backoff;
 use super::ControllersConfig;
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, EventRecord, OutcomeEvents, Plan, Step};
 use super::pods;
-use super::resource::{Key, Resource, Target};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource, Target};
 
 mod failure_policy;
 mod indexes;

@@ -2,12 +2,12 @@
 
 use k8s_openapi::jiff::Timestamp;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
 use super::limits;
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct TokenCleaner;
@@ -52,9 +52,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::controllers::informers::Watched;
-    use crate::controllers::informers::cache::WatchEvent;
-    use crate::controllers::informers::fixture::{at, now, stamp};
+    use crate::controllers::cluster::Watched;
+    use crate::controllers::cluster::fixture::{at, now, stamp};
+    use crate::informers::cache::WatchEvent;
 
     #[test]
     fn a_token_is_deleted_an_hour_after_it_expired() {

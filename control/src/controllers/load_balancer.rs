@@ -16,11 +16,11 @@ use kontiki_rules::load_balancer::{ANNOUNCED, announced_by};
 use kontiki_rules::network::Network;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object, node_condition};
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object, node_condition};
+use crate::informers::resource::{Key, Resource};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -172,7 +172,7 @@ fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::informers::fixture::now;
+    use crate::controllers::cluster::fixture::now;
 
     fn node(name: &str, ready: &str) -> Value {
         let addresses = json!([{"type": "InternalIP", "address": format!("192.0.2.{name}")}, {"type": "Hostname", "address": name}]);

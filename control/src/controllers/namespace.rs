@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Change;
-use super::informers::ownership::Vertex;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan, Step};
-use super::resource::{Key, Resource};
+use crate::informers::cache::Change;
+use crate::informers::object::{self, Object};
+use crate::informers::ownership::Vertex;
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct Namespaces;

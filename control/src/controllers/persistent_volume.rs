@@ -13,13 +13,13 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Attempt, EventRecord, Plan};
-use super::resource::{Key, Resource};
 use super::{pods, volumes};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct PersistentVolumes;

@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-use super::resource::{Key, Resource, Target};
-use super::signer::CertificateOrder;
+use crate::informers::resource::{Key, Resource, Target};
+use crate::pki::signer::CertificateOrder;
 
 /// How dependents of a deleted object are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

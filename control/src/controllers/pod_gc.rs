@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
 use super::limits;
-use super::object::Object;
 use super::plan::{Action, Attempt, Plan, Step};
 use super::pods;
-use super::resource::{Key, Resource, Target};
+use crate::informers::cache::Index;
+use crate::informers::object::Object;
+use crate::informers::resource::{Key, Resource, Target};
 
 #[derive(Debug)]
 pub struct PodGarbageCollector {

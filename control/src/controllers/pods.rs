@@ -11,11 +11,11 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog;
 use serde_json::{Value, json};
 
-use super::informers::Cluster;
+use super::cluster::Cluster;
 use super::limits;
-use super::object::{self, Object};
 use super::plan::{Action, OutcomeEvents, Step};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 pub mod claims;
 pub mod names;

@@ -14,13 +14,13 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::verbs::selector::LabelSelector;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object, selects};
 use super::plan::{Action, Attempt, Failure, OutcomeEvents, Plan, Step};
 use super::pods;
 use super::pods::names::Suffixes;
-use super::resource::Key;
+use crate::informers::object::{self, Object, selects};
+use crate::informers::resource::Key;
 
 pub use owner::Owner;
 

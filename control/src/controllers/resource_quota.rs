@@ -9,13 +9,13 @@ use kontiki_kinds::admission::resource_quota;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
 use super::limits::QUOTA_INTERVAL;
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug, Default)]
 pub struct Quotas {

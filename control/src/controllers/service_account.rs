@@ -4,11 +4,11 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::ControllersConfig;
+use super::cluster::{Changed, Cluster, ROOT_CA};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster, ROOT_CA};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 /// Creates the ServiceAccount `default`.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ fn is_active(cluster: &Cluster, namespace: &Key) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controllers::informers::fixture::now;
+    use crate::controllers::cluster::fixture::now;
 
     fn created(cluster: &Cluster, namespace: &str) -> Vec<String> {
         let controllers: [Box<dyn Controller>; 2] = [Box::new(ServiceAccounts), Box::new(RootCa { pem: "PEM".into() })];

@@ -8,11 +8,11 @@ mod tests;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::cluster::fixture::now;
+use super::cluster::{Cluster, with_kinds};
 use super::controller::Controller;
-use super::informers::fixture::now;
-use super::informers::{Cluster, with_kinds};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource, Target};
+use crate::informers::resource::{Key, Resource, Target};
 
 /// A cluster whose pods behave as told.
 #[derive(Clone)]

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::cache::Index;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan};
-use super::resource::{Key, Resource};
 use super::volumes;
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 /// Protects one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::controllers::informers::fixture::{NOW, now};
+    use crate::controllers::cluster::fixture::{NOW, now};
 
     fn check(protection: Protection, key: Key, objects: impl IntoIterator<Item = Value>) -> String {
         let now: Timestamp = now();

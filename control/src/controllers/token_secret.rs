@@ -8,11 +8,11 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::ControllersConfig;
+use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::informers::{Changed, Cluster};
-use super::object::{self, Object};
 use super::plan::{Action, Attempt, Plan, Propagation};
-use super::resource::{Key, Resource, Target};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource, Target};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -107,7 +107,7 @@ mod tests {
     use expect_test::expect;
 
     use super::*;
-    use crate::controllers::informers::fixture::now;
+    use crate::controllers::cluster::fixture::now;
 
     fn secret(annotations: &Value, data: &Value) -> Value {
         json!({

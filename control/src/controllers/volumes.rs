@@ -15,11 +15,11 @@ pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
-use super::informers::cache::{Index, ObjectCache};
-use super::object::{self, Object};
 use super::plan::Action;
 use super::pods;
-use super::resource::{Key, Resource};
+use crate::informers::cache::{Index, ObjectCache};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 /// Present on a claim once it is bound, also in `spec`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";

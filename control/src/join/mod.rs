@@ -1,7 +1,8 @@
 //! Joining a cluster: tokens that admit machines, and members for new servers.
 //!
-//! Pure functions. Client and server are in `io::join` and `io::http::join`.
+//! [`token`] and [`members`] are pure. [`client`] talks to the server in `apiserver::http::join`.
 
+pub mod client;
 pub mod members;
 pub mod token;
 

@@ -11,7 +11,7 @@ use super::limits;
 use super::profile::Profile;
 use super::score::scores;
 use super::view::{Candidate, ClusterView};
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {

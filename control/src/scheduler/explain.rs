@@ -11,8 +11,8 @@ use super::incoming::Incoming;
 use super::profile::scheduler_name;
 use super::score::scores;
 use super::view::{Candidate, ClusterView};
-use crate::controllers::object::Object;
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {

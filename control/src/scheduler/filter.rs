@@ -9,7 +9,7 @@ use super::selection::Selection;
 use super::view::node::{HostPort, NodeView, host_ports};
 use super::view::{Candidate, ClusterView};
 use crate::controllers::node::tolerates;
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 /// A pod with precomputed input of the filters and scores.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use super::neighbours::surroundings::Surroundings;
 use super::view::node::{NodeView, PlacedPod};
 use super::view::{Candidate, ClusterView, NodeId};
 use super::volumes::PodVolumes;
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 #[derive(Debug)]
 pub struct Incoming<'a> {

@@ -8,10 +8,10 @@ use kube::api::{Api, ListParams};
 use serde::de::DeserializeOwned;
 
 use super::view::ClusterView;
-use crate::controllers::informers::cache::{ObjectCache, WatchEvent};
-use crate::controllers::io::untyped::Untyped;
-use crate::controllers::object::Object;
-use crate::controllers::resource::Resource;
+use crate::informers::cache::{ObjectCache, WatchEvent};
+use crate::informers::object::Object;
+use crate::informers::resource::Resource;
+use crate::informers::untyped::Untyped;
 
 /// # Errors
 /// If the client may not list one of the kinds that matter.

@@ -8,7 +8,7 @@
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::controllers::informers::Watched;
+use crate::controllers::cluster::Watched;
 use crate::controllers::io::clock::Clock;
 use crate::controllers::io::events::EventRecorder;
 

@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAff
 use kontiki_kinds::verbs::selector::LabelSelector;
 
 use super::view::register::{Handle, Registered};
-use crate::controllers::informers::cache::ObjectCache;
-use crate::controllers::object::Object;
-use crate::controllers::resource::Key;
+use crate::informers::cache::ObjectCache;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
 
 pub mod spread;
 pub mod surroundings;

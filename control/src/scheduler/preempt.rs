@@ -17,8 +17,8 @@ use super::incoming::{Incoming, priority};
 use super::limits;
 use super::view::node::PlacedPod;
 use super::view::{Candidate, ClusterView};
-use crate::controllers::object::Object;
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 mod budgets;
 

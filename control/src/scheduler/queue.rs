@@ -9,7 +9,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 
 use super::limits;
-use crate::controllers::resource::Key;
+use crate::informers::resource::Key;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {

@@ -21,10 +21,10 @@ use super::profile::Profiles;
 use super::resources::Request;
 use super::volumes::Storage;
 use super::{limits, resources};
-use crate::controllers::informers::cache::ObjectCache;
-use crate::controllers::object::Object;
 use crate::controllers::pods;
-use crate::controllers::resource::Key;
+use crate::informers::cache::ObjectCache;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
 
 pub mod images;
 pub mod node;

@@ -12,11 +12,11 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 use serde_json::json;
 
-use crate::controllers::informers::cache::{Change, Index, ObjectCache};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::Action;
-use crate::controllers::resource::{Key, Resource};
 use crate::controllers::volumes;
+use crate::informers::cache::{Change, Index, ObjectCache};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 use crate::scheduler::filter::Refusal;
 
 /// Why a node cannot run a pod, in upstream's words.

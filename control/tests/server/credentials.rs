@@ -4,7 +4,7 @@
 use crate::support::{Cluster, kubectls};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kontiki_control::authentication::{jwks, provider};
+use kontiki_control::auth::authentication::{jwks, provider};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 

@@ -1,5 +1,7 @@
 //! Configuration of the node agent.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -12,11 +14,11 @@ use tokio::sync::watch;
 
 use super::AgentError;
 use super::flags::Reserved;
-use crate::eviction::images::Policy;
-use crate::eviction::threshold::Thresholds;
 use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
-use crate::pod_network::routes::Mode;
+use crate::network::routes::table::Mode;
+use crate::node::eviction::images::Policy;
+use crate::node::eviction::threshold::Thresholds;
 use crate::runtime::Cni;
 use crate::runtime::plan::LogLimits;
 

@@ -1,37 +1,10 @@
-//! The node agent's driver: carries out what [`crate::pod`] decides.
+//! Configures the agent's features and runs them together.
 //!
-//! [`run`] opens the runtime, adopts the pods of a previous agent, registers the Node and then runs a [`worker`] task
-//! per pod. Pods keep running when the agent stops.
+//! [`run`] opens the runtime, adopts the pods of a previous agent, registers the Node and then starts the driver of
+//! each feature. Pods keep running when the agent stops.
 
-#![allow(clippy::disallowed_methods, reason = "driver: reads the clock and performs I/O for `pod`")]
-
-mod api_backoff;
 mod config;
-pub mod context;
-pub mod eviction;
 pub mod flags;
-mod hooks;
-mod image_collection;
-mod image_pull;
-mod ingress;
-mod label_check;
-mod lease;
-mod node;
-mod pod_network;
-pub mod pod_rules;
-pub mod pod_table;
-mod pods;
-mod policies;
-mod probes;
-mod sandbox;
-pub mod services;
-mod start;
-mod static_pods;
-mod status_sync;
-#[cfg(test)]
-mod tests;
-mod volumes;
-pub mod worker;
 
 use std::collections::HashMap;
 use std::io;
@@ -45,29 +18,35 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::csi::Csi;
+use crate::client::{failover, recorder};
 use crate::image::Images;
-use crate::io::dns::DnsListener;
 use crate::io::files::Files;
-use crate::io::kubelet_api::KubeletApi;
-use crate::io::kubelet_api::access::Reviewer;
-use crate::io::usage::UsageMonitor;
-use crate::io::{api::KubeApi, failover, machine, recorder};
+use crate::io::machine;
+use crate::kubelet_api::KubeletApi;
+use crate::kubelet_api::access::Reviewer;
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
+use crate::network::dns::server::DnsListener;
+use crate::network::pod_rules::PodRules;
+use crate::network::routes::driver::Outcome;
+use crate::network::routes::table::Mode;
+use crate::network::routes::{Family, Networks};
+use crate::network::services::driver::{Router, Services};
+use crate::network::services::kernel::ServiceRules;
+use crate::network::services::routes::NodeView;
+use crate::network::{ingress, policies, routes, services};
+use crate::node::eviction::driver::Evictor;
+use crate::node::lease::NodeLease;
+use crate::node::reporter;
+use crate::node::reporter::NodeReporter;
+use crate::node::usage::driver::UsageMonitor;
+use crate::pod::driver::api::KubeApi;
+use crate::pod::driver::context::Context;
+use crate::pod::driver::pod_table::PodTable;
+use crate::pod::driver::{pods, start, static_pods};
 use crate::pod::machine::{Note, Restored, RestoredContainer, RestoredState};
 use crate::pod::name_resolution::NodeNames;
-use crate::pod_network::routes::Mode;
-use crate::pod_network::{Family, Networks};
-use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError, ServiceRules};
-use crate::services::routes::NodeView;
-use context::Context;
-use eviction::Evictor;
-use lease::NodeLease;
-use node::NodeReporter;
-use pod_network::Outcome;
-use pod_rules::PodRules;
-use pod_table::PodTable;
-use services::{Router, Services};
+use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
+use crate::volume::csi::Csi;
 
 pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
 
@@ -94,7 +73,7 @@ pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: Cancell
         .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
     let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
     let runtime = Runtime::open(runtime_config(&config)).await?;
-    runtime.limit_pids_of_pods(node::pids_of_pods(&config))?;
+    runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
     for warning in runtime.warnings() {
         tracing::warn!(warning, "this machine limits the runtime");
     }
@@ -198,7 +177,7 @@ impl Agent {
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
-                    policies::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
+                    policies::driver::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
                     Box::pin(self.serve_network(&node, range, &network, &services, host_ports)),
                 );
             };
@@ -235,7 +214,7 @@ impl Agent {
             files,
             names: self.names(),
             host_ips: vec![self.config.address.to_string()],
-            allocatable: node::allocatable(&self.config),
+            allocatable: reporter::allocatable(&self.config),
             pod_limits: self.config.pod_limits,
             pod_table,
             pod_rules,
@@ -266,21 +245,21 @@ impl Agent {
         ranges: Option<Networks>,
         outcome: &watch::Sender<Outcome>,
         services: &Arc<Services>,
-        host_ports: mpsc::Receiver<services::Routes>,
+        host_ports: mpsc::Receiver<services::driver::Routes>,
     ) {
         let (config, client) = (&self.config, || self.client.clone());
         let (dns, view) = self.listen_for_dns().await;
         let routed = ranges.filter(|_| config.network != Mode::Cni);
-        let gateways = |address| ingress::gateways::serve(client(), address, services.clone());
+        let gateways = |address| ingress::driver::gateways::serve(client(), address, services.clone());
         let resolve =
             |dns: DnsListener| dns.serve(services.clone(), &config.cluster_domain, config.resolv_conf.as_deref());
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
             services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
-            Box::pin(ingress::serve(client(), config, services.clone())),
+            Box::pin(ingress::driver::serve(client(), config, services.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
             OptionFuture::from(dns.map(resolve)),
-            OptionFuture::from(routed.map(|ranges| pod_network::follow(client(), config, node, ranges, outcome))),
+            OptionFuture::from(routed.map(|ranges| routes::driver::follow(client(), config, node, ranges, outcome))),
         );
     }
 
@@ -393,9 +372,4 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
         images,
     };
     (pod.plan.pod_uid, restored)
-}
-
-/// Runs blocking disk I/O on its own thread.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.to_string()))
 }

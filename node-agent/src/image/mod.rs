@@ -19,6 +19,7 @@ mod download;
 mod layer;
 mod limits;
 mod oci;
+pub mod pinned_images;
 mod registry;
 
 use std::collections::BTreeSet;

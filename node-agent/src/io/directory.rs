@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 /// Mode of a directory that belongs to a group, and whose new files do so too.
-pub(super) const SHARED_DIRECTORY: u32 = 0o2770;
+pub(crate) const SHARED_DIRECTORY: u32 = 0o2770;
 /// Buffer size for `getdents`.
 const ENTRIES_BYTES: usize = 32 * 1024;
 
@@ -61,7 +61,7 @@ impl Directory {
     }
 
     /// Like [`enter`](Self::enter), but fails on a mount point.
-    pub(super) fn enter_same_mount(&self, name: &OsStr) -> io::Result<Self> {
+    pub(crate) fn enter_same_mount(&self, name: &OsStr) -> io::Result<Self> {
         Ok(Self { fd: self.open_beneath(Path::new(name), DIRECTORY, ResolveFlags::NO_XDEV)? })
     }
 
@@ -178,7 +178,7 @@ impl Directory {
     }
 
     /// Visits the names one by one, because an attacker may have created millions.
-    pub(super) fn each_name(&self, mut visit: impl FnMut(&OsStr)) -> io::Result<()> {
+    pub(crate) fn each_name(&self, mut visit: impl FnMut(&OsStr)) -> io::Result<()> {
         // Reopened, because a descriptor keeps its read position.
         let listed = rustix::fs::openat(&self.fd, ".", DIRECTORY, Mode::empty())?;
         let mut buffer = vec![MaybeUninit::uninit(); ENTRIES_BYTES];

@@ -6,6 +6,8 @@
 //! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs, unless they are in `/var/log/pods`.
 //! - `<data>/kubelet/`: seccomp profiles, sockets and mounts of CSI drivers, unless they are in `/var/lib/kubelet`.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;

@@ -1,5 +1,7 @@
 //! Facts about this machine for the Node object.
 
+#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;

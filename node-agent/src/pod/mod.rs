@@ -13,8 +13,8 @@ pub mod termination;
 pub mod admission;
 pub mod allocation;
 pub mod argv;
-pub mod claim;
 pub mod downward_api;
+pub mod driver;
 pub mod environment;
 pub mod go_duration;
 pub mod mirror;
@@ -26,7 +26,6 @@ pub mod references;
 pub mod resources;
 pub mod security;
 pub mod timeline;
-pub mod volume;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt as _;

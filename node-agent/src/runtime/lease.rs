@@ -1,10 +1,12 @@
-//! The lease of this node, as far as pods are concerned that must never run twice, see [`crate::agent`].
+//! Fencing: stops single-writer pods when the node's Lease expires. `node::lease` renews it.
 //!
 //! It is a file, so that it ends such pods even without an agent. The agent extends the lease, and each shim watches it.
 //! If it expires, the cluster may have started the pods elsewhere before the agent could renew it. So a new period begins
 //! then, and a pod runs within one period only.
 //!
 //! Times are those of `CLOCK_BOOTTIME`, which nobody sets and which includes the time that the machine was suspended.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::io;
 use std::path::{Path, PathBuf};

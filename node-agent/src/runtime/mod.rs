@@ -5,8 +5,6 @@
 //! exits, so pods keep running while the agent restarts. A [`plan`] describes what to run, in terms of Linux and not of
 //! Kubernetes. `sys` is the only module with `unsafe`.
 
-#![allow(clippy::disallowed_methods, reason = "this is the edge to Linux")]
-
 mod capability;
 mod error;
 pub mod limits;
@@ -22,7 +20,7 @@ mod shim;
 
 mod cgroup;
 mod container;
-mod network;
+pub(crate) mod network;
 mod sys;
 
 pub use cgroup::Usage;
@@ -32,6 +30,6 @@ pub use client::{
 pub use container::{User, UserError, lookup_user};
 pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::{Cni, Links, Netlink, PodRoutes, PolicyRules, ServiceRules, announce};
+pub use network::{Cni, Netlink, announce};
 pub use shim::shim_main;
 pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};

@@ -5,6 +5,8 @@
 //! its streams closes the process's stdin, and its later output fails with `EPIPE`; a terminal hangs up. The process
 //! itself is killed only by [`SessionControl::kill`].
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use kontiki_node_agent::io::files::{Files, read_start, write_text};
 use kontiki_node_agent::io::removal::remove_tree;
-use kontiki_node_agent::io::volumes::{make_empty_dir, write_atomically};
-use kontiki_node_agent::pod::volume::{Contents, FileContent, Place, mounts};
 use kontiki_node_agent::runtime::Stage;
 use kontiki_node_agent::runtime::plan::{Mount, TerminationLog};
+use kontiki_node_agent::volume::disk::{make_empty_dir, write_atomically};
+use kontiki_node_agent::volume::plan::{Contents, FileContent, Place, mounts};
 use serde_json::{Value, json};
 
 use crate::fixture::{Pod, Pods, bind, from_both_pods};

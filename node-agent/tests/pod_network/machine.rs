@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kontiki_node_agent::pod_network::routes::{Mode, Node, OwnNode, routes};
-use kontiki_node_agent::pod_network::{Network, Networks};
+use kontiki_node_agent::network::routes::kernel::{Links, PodRoutes};
+use kontiki_node_agent::network::routes::table::{Mode, Node, OwnNode, routes};
+use kontiki_node_agent::network::routes::{Network, Networks};
 use kontiki_node_agent::runtime::plan::Sandbox;
-use kontiki_node_agent::runtime::{Links, Netlink, PodRoutes, Runtime, RuntimeConfig, unshare_network_of_thread};
+use kontiki_node_agent::runtime::{Netlink, Runtime, RuntimeConfig, unshare_network_of_thread};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::support::sandbox;

@@ -5,14 +5,15 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use kontiki_node_agent::pod_network::{Family, Network};
-use kontiki_node_agent::policies::objects::{Pod, Policy};
-use kontiki_node_agent::policies::table::Table;
+use kontiki_node_agent::network::policies::kernel::PolicyRules;
+use kontiki_node_agent::network::policies::objects::{Pod, Policy};
+use kontiki_node_agent::network::policies::table::Table;
+use kontiki_node_agent::network::routes::{Family, Network};
+use kontiki_node_agent::network::services::host_ports::host_ports;
+use kontiki_node_agent::network::services::kernel::ServiceRules;
+use kontiki_node_agent::network::services::routes::{NodeView, Route, routes};
+use kontiki_node_agent::network::services::{Frontend, ServiceName};
 use kontiki_node_agent::runtime::plan::Sandbox;
-use kontiki_node_agent::runtime::{PolicyRules, ServiceRules};
-use kontiki_node_agent::services::host_ports::host_ports;
-use kontiki_node_agent::services::routes::{NodeView, Route, routes};
-use kontiki_node_agent::services::{Frontend, ServiceName};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
@@ -122,7 +123,7 @@ impl Cluster {
     }
 
     fn route(&self, name: ServiceName, routes: BTreeMap<Frontend, Route>) {
-        let mut table = kontiki_node_agent::services::table::Table::default();
+        let mut table = kontiki_node_agent::network::services::table::Table::default();
         table.update([(name, routes)]);
         ServiceRules::new(&self.bridge, &Family::BOTH).replace(&table.elements()).unwrap();
     }

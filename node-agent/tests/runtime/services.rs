@@ -5,11 +5,12 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-use kontiki_node_agent::pod_network::Family;
-use kontiki_node_agent::runtime::{Netlink, ServiceRules, unshare_network_of_thread};
-use kontiki_node_agent::services::ServiceName;
-use kontiki_node_agent::services::routes::{NodeView, routes};
-use kontiki_node_agent::services::table::{Changes, Table};
+use kontiki_node_agent::network::routes::Family;
+use kontiki_node_agent::network::services::ServiceName;
+use kontiki_node_agent::network::services::kernel::ServiceRules;
+use kontiki_node_agent::network::services::routes::{NodeView, routes};
+use kontiki_node_agent::network::services::table::{Changes, Table};
+use kontiki_node_agent::runtime::{Netlink, unshare_network_of_thread};
 use serde_json::{Value, json};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 7);

@@ -11,9 +11,9 @@ use kontiki_rules::quantity::Quantity;
 use serde_json::{Value, json};
 
 use super::Workload;
-use crate::controllers::informers::{Cluster, PodUsage};
-use crate::controllers::object::Object;
+use crate::controllers::cluster::{Cluster, PodUsage};
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 /// Deviations from the target that cause no scaling.
 const TOLERANCE: f64 = 0.1;

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
 use super::*;
-use crate::controllers::informers::fixture::{at, now, stamp};
-use crate::controllers::informers::{PodUsage, Watched};
+use crate::controllers::cluster::fixture::{at, now, stamp};
+use crate::controllers::cluster::{PodUsage, Watched};
 use crate::controllers::simulation::Simulation;
 
 /// A Deployment with running pods that request half a CPU each, and use this many thousandths.

@@ -3,8 +3,8 @@
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
 use kontiki_kinds::catalog::certificates::certificate_signing_request::{AlternativeName, Subject};
 
-use crate::controllers::signer::Usage;
-use crate::io::pki::API_SERVER_NAME;
+use crate::pki::API_SERVER_NAME;
+use crate::pki::signer::Usage;
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";

@@ -2,7 +2,7 @@ use expect_test::expect;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
 use super::*;
-use crate::controllers::informers::fixture::{at, now, stamp};
+use crate::controllers::cluster::fixture::{at, now, stamp};
 use crate::controllers::plan::Failure;
 use crate::controllers::simulation::Simulation;
 

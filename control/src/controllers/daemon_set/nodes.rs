@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{
 use kontiki_rules::affinity;
 
 use super::{Changes, View, event};
-use crate::controllers::object::Object;
 use crate::controllers::{limits, pods};
+use crate::informers::object::Object;
 use crate::scheduler::filter::untolerated;
 
 /// Conditions of a node that daemons have to live with.

@@ -6,8 +6,8 @@ use k8s_openapi::api::apps::v1::RollingUpdateDaemonSet;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Changes, View};
-use crate::controllers::object::Object;
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 /// `None` for `OnDelete`.
 fn rolling<'a>(view: &View<'a>) -> Option<Option<&'a RollingUpdateDaemonSet>> {

@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
 use super::rollout::Goal;
-use crate::controllers::object::{self, Object};
 use crate::controllers::pods;
-use crate::controllers::resource::Resource;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Resource;
 
 pub const HASH_LABEL: &str = "pod-template-hash";
 pub const REVISION: &str = "deployment.kubernetes.io/revision";

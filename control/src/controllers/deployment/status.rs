@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::revisions::Revisions;
 use super::rollout::Goal;
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Attempt, Failure};
+use crate::informers::object::{self, Object};
 
 /// The wanted status, and when a rollout without progress times out.
 #[must_use]

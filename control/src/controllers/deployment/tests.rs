@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::informers::fixture::{now, stamp};
+use crate::controllers::cluster::fixture::{now, stamp};
 
 fn deployment(replicas: i64, image: &str) -> Value {
     json!({

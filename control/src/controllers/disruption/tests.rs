@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::informers::fixture::{at, stamp};
+use crate::controllers::cluster::fixture::{at, stamp};
 use crate::controllers::simulation::{Simulation, ready};
 
 fn objects(spec: &Value) -> Vec<Value> {

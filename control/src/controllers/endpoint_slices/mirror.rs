@@ -6,8 +6,8 @@ use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 
 use super::{Group, Pending, family, selector};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::Object;
+use crate::controllers::cluster::Cluster;
+use crate::informers::object::Object;
 
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 

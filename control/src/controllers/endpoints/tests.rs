@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::controllers::informers::fixture::{NOW, now};
+use crate::controllers::cluster::fixture::{NOW, now};
 
 fn service(spec: Value) -> Value {
     json!({"kind": "Service", "metadata": {"name": "web", "namespace": "a"}, "spec": spec})

@@ -1,10 +1,10 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::informers::Watched;
-use crate::controllers::informers::cache::WatchEvent;
-use crate::controllers::informers::fixture::{NOW, now};
-use crate::controllers::resource::{Resource, Served};
+use crate::controllers::cluster::Watched;
+use crate::controllers::cluster::fixture::{NOW, now};
+use crate::informers::cache::WatchEvent;
+use crate::informers::resource::{Resource, Served};
 
 fn owner(kind: &str, name: &str, blocks: bool) -> Value {
     let api_version = if kind == "Job" { "batch/v1" } else { "v1" };

@@ -8,9 +8,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 
 use super::{GATEWAY, GROUP, Problem, ROUTES, Verdict, permit, referent};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{Custom, Object};
-use crate::controllers::resource::Key;
+use crate::controllers::cluster::Cluster;
+use crate::informers::object::{Custom, Object};
+use crate::informers::resource::Key;
 
 #[derive(Clone, Copy)]
 pub struct Listener<'a> {

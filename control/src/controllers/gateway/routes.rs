@@ -12,8 +12,8 @@ use super::listeners::{Listener, listeners};
 use super::{
     CONTROLLER, GATEWAY, GROUP, GRPC_ROUTE, Problem, ROUTES, Report, Verdict, all, get, is_ours, permit, referent,
 };
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{Custom, Object};
+use crate::controllers::cluster::Cluster;
+use crate::informers::object::{Custom, Object};
 
 const RULE_FIELDS: [&str; 5] = ["name", "matches", "filters", "backendRefs", "timeouts"];
 

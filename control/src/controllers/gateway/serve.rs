@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::listeners::listeners;
 use super::{GATEWAY, GROUP, Problem, Report, Verdict, all, cache, is_ours, routes};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{self, Custom, Object};
+use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::{Action, OutcomeEvents, Plan, Step};
-use crate::controllers::resource::{Key, Resource, Target};
+use crate::informers::object::{self, Custom, Object};
+use crate::informers::resource::{Key, Resource, Target};
 
 /// The Gateway API allows no more in a status.
 const ADDRESSES_MAX: usize = 16;

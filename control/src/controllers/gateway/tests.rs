@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::controllers::informers::cache::WatchEvent;
-use crate::controllers::informers::fixture::now;
+use crate::controllers::cluster::fixture::now;
+use crate::informers::cache::WatchEvent;
 
 /// The Gateway `a/g` for `*.shop.org`, the Service `web` in the namespaces `a` and `b`, and these objects, all named `g`.
 fn cluster(objects: &[(&'static str, &str, Value)]) -> Cluster {

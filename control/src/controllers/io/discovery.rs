@@ -4,7 +4,7 @@ use kube::Client;
 use kube::core::discovery::verbs;
 use kube::discovery::{Discovery, Scope};
 
-use crate::controllers::resource::{Resource, Served};
+use crate::informers::resource::{Resource, Served};
 
 /// Events are frequent, expire by themselves and own nothing, so they are not cached.
 fn is_events(plural: &str) -> bool {

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::clock::Clock;
 use super::execute::{JSON, MERGE_PATCH, request};
 use crate::controllers::limits;
-use crate::controllers::object;
 use crate::controllers::plan::{EventRecord, Failure};
-use crate::controllers::resource::{Resource, Target};
+use crate::informers::object;
+use crate::informers::resource::{Resource, Target};
 
 /// An event, and the client to write it with.
 pub type QueuedEvent = (Client, EventRecord, Instant);

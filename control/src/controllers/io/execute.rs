@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 
 use super::events::EventRecorder;
 use crate::controllers::limits;
-use crate::controllers::object::Object;
 use crate::controllers::plan::{Action, EventRecord, Failure, OutcomeEvents, Plan, Propagation, Step};
-use crate::controllers::resource::{Key, Resource, Target};
-use crate::controllers::signer::{CertificateOrder, Signer};
 use crate::controllers::volumes;
+use crate::informers::object::Object;
+use crate::informers::resource::{Key, Resource, Target};
 use crate::limits::TOKEN_EXPIRATION_S_MAX;
+use crate::pki::signer::{CertificateOrder, Signer};
 
 /// The state of an object after a write.
 #[derive(Clone, Debug)]

@@ -11,11 +11,11 @@ use kube::{Api, Client};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::discovery;
-use super::untyped::Untyped;
 use super::watch::{Subscribers, WatchBackoff, watch_discovered};
-use crate::controllers::informers::Watched;
+use crate::controllers::cluster::Watched;
 use crate::controllers::limits;
-use crate::controllers::resource::Resource;
+use crate::informers::resource::Resource;
+use crate::informers::untyped::Untyped;
 
 /// Tells the controllers which kinds there are, and watches the metadata of all that are not `cached` in full. Returns when
 /// the controllers have stopped.

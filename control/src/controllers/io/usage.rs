@@ -8,9 +8,9 @@ use kube::Client;
 use serde_json::Value;
 
 use super::watch::Subscribers;
-use crate::controllers::informers::{PodUsage, Watched};
+use crate::controllers::cluster::{PodUsage, Watched};
 use crate::controllers::limits::AUTOSCALING_PERIOD;
-use crate::controllers::resource::{Key, Resource};
+use crate::informers::resource::{Key, Resource};
 
 /// Returns when the controllers have stopped.
 pub async fn follow(client: Client, subscribers: Subscribers) {

@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::untyped::Untyped;
-use crate::controllers::informers::cache::WatchEvent;
-use crate::controllers::informers::{ROOT_CA, TOKEN_SECRET, Watched, with_kinds};
-use crate::controllers::resource::Resource;
+use crate::controllers::cluster::{ROOT_CA, TOKEN_SECRET, Watched, with_kinds};
 use crate::controllers::{gateway, limits};
+use crate::informers::cache::WatchEvent;
+use crate::informers::resource::Resource;
+use crate::informers::untyped::Untyped;
 use crate::join::token;
 
 /// Receivers of the watch events.

@@ -3,8 +3,8 @@
 use k8s_openapi::api::batch::v1::{JobSpec, PodFailurePolicyRule};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use crate::controllers::object::Object;
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Consequence {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 /// Annotation and label with the completion index of a pod.
 pub(super) const ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";

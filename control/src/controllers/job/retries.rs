@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::failure_policy::Consequence;
 use super::{FINALIZER, View, indexes};
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 const COUNTED: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED: &str = "batch.kubernetes.io/job-index-ignored-failure-count";

@@ -9,9 +9,9 @@ use super::failure_policy::Consequence;
 use super::indexes::{self, Indexes};
 use super::{FINALIZER, View, retries, verdict};
 use crate::controllers::limits;
-use crate::controllers::object::Object;
 use crate::controllers::plan::Step;
 use crate::controllers::pods;
+use crate::informers::object::Object;
 
 /// Totals, including pods that are yet to be moved to the counters.
 #[derive(Debug, Default)]

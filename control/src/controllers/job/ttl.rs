@@ -3,11 +3,11 @@
 use k8s_openapi::jiff::Timestamp;
 
 use super::{KIND, finished, spec};
+use crate::controllers::cluster::{Changed, Cluster};
 use crate::controllers::controller::Controller;
-use crate::controllers::informers::{Changed, Cluster};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Action, Attempt, Plan, Propagation};
-use crate::controllers::resource::Key;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Key;
 
 #[derive(Debug)]
 pub struct FinishedJobs;

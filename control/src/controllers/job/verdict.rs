@@ -10,8 +10,8 @@ use super::failure_policy::Consequence;
 use super::indexes::Indexes;
 use super::tracking::{self, Tally};
 use super::{View, condition, event, set_condition};
-use crate::controllers::object;
 use crate::controllers::plan::Step;
+use crate::informers::object;
 
 const FAILURES: [&str; 5] =
     ["PodFailurePolicy", "BackoffLimitExceeded", "DeadlineExceeded", "MaxFailedIndexesExceeded", "FailedIndexes"];

@@ -11,10 +11,10 @@ use super::indexes::{self, ANNOTATION, Indexes};
 use super::retries::{self, Failures};
 use super::tracking::Tally;
 use super::{FINALIZER, KIND, View, outcome_events};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Plan, Step};
 use crate::controllers::pods;
 use crate::controllers::pods::names::Suffixes;
+use crate::informers::object::{self, Object};
 
 /// The delay before a failed pod is replaced.
 #[derive(Clone, Copy, Debug)]

@@ -10,9 +10,9 @@ use kontiki_rules::network::Network;
 use sha2::{Digest as _, Sha256};
 
 use super::{age, ingress, is_ours, nodes, requested};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::Object;
-use crate::controllers::resource::Key;
+use crate::controllers::cluster::Cluster;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
 
 /// Assigns addresses to all Services, so that concurrent reconciles agree, and returns that of one.
 ///

@@ -16,13 +16,13 @@ use kontiki_rules::annotations::ENDS_PODS;
 use super::health::ready_status;
 use super::{NOT_READY, OUT_OF_SERVICE, UNREACHABLE};
 use crate::controllers::ControllersConfig;
+use crate::controllers::cluster::{Changed, Cluster, NODE_LEASES};
 use crate::controllers::controller::Controller;
-use crate::controllers::informers::cache::Index;
-use crate::controllers::informers::{Changed, Cluster, NODE_LEASES};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Attempt, EventRecord, Plan};
-use crate::controllers::resource::{Key, Resource};
 use crate::controllers::{limits, pods, volumes};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct Evictions {

@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::{COMPONENT, NOT_READY, UNREACHABLE};
 use crate::controllers::ControllersConfig;
+use crate::controllers::cluster::{Changed, Cluster};
 use crate::controllers::controller::Controller;
-use crate::controllers::informers::{Changed, Cluster};
-use crate::controllers::object::{self, Object, node_condition};
 use crate::controllers::plan::{Action, Attempt, EventRecord, Plan, Step};
-use crate::controllers::resource::{Key, Resource};
+use crate::informers::object::{self, Object, node_condition};
+use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
 pub struct NodeHealth {

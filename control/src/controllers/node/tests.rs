@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use super::eviction::tolerates;
 use super::*;
 use crate::controllers::ControllersConfig;
+use crate::controllers::cluster::Cluster;
+use crate::controllers::cluster::fixture::{at, now, stamp};
 use crate::controllers::controller::Controller;
-use crate::controllers::informers::Cluster;
-use crate::controllers::informers::fixture::{at, now, stamp};
 use crate::controllers::limits::POD_END_TIME;
 use crate::controllers::plan::{Action, Attempt, Plan};
-use crate::controllers::resource::Key;
+use crate::informers::resource::Key;
 
 fn config() -> ControllersConfig {
     ControllersConfig {

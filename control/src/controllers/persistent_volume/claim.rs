@@ -6,12 +6,12 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 use super::{CLAIM, VOLUME, claim_event, provision};
-use crate::controllers::informers::Cluster;
-use crate::controllers::informers::cache::Index;
-use crate::controllers::object::{self, Object};
+use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::{Action, EventRecord, Plan, Step};
-use crate::controllers::resource::{Key, Target};
 use crate::controllers::{pods, volumes};
+use crate::informers::cache::Index;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Target};
 
 pub fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let is_completed = claim.annotation(volumes::BIND_COMPLETED).is_some();

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::volume::DELETION_FINALIZER;
 use super::{CLAIM, COMPONENT, VOLUME, claim_event};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{self, Object};
+use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::{Action, OutcomeEvents, Plan, Step};
-use crate::controllers::resource::Key;
 use crate::controllers::volumes;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Key;
 
 /// Tell provisioners which claims are theirs.
 const PROVISIONER: [&str; 2] =

@@ -4,11 +4,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 use super::{CLAIM, VOLUME, claim_event, volume_event};
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{self, Object};
+use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::{Action, Attempt, Failure, OutcomeEvents, Plan, Step};
-use crate::controllers::resource::Target;
 use crate::controllers::volumes;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Target;
 
 /// Keeps a volume until its data is deleted.
 pub const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";

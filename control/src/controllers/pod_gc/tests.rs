@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::informers::fixture::{at, now, stamp};
+use crate::controllers::cluster::fixture::{at, now, stamp};
 
 fn pod(name: &str, node: Option<&str>, status: Value) -> Value {
     json!({

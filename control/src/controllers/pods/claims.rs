@@ -5,11 +5,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_kinds::verbs::selector::LabelSelector;
 
-use crate::controllers::informers::Cluster;
-use crate::controllers::object::{self, Object};
+use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::Step;
 use crate::controllers::pods;
-use crate::controllers::resource::Resource;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::Resource;
 
 #[derive(Debug, Default)]
 pub struct Claims {

@@ -5,10 +5,10 @@ use k8s_openapi::api::core::v1::{PodTemplateSpec, ReplicationController};
 use kontiki_kinds::verbs::selector::LabelSelector;
 use serde_json::{Value, json};
 
-use crate::controllers::informers::cache::{Change, ObjectCache};
-use crate::controllers::informers::{Changed, Cluster};
-use crate::controllers::object::Object;
-use crate::controllers::resource::Resource;
+use crate::controllers::cluster::{Changed, Cluster};
+use crate::informers::cache::{Change, ObjectCache};
+use crate::informers::object::Object;
+use crate::informers::resource::Resource;
 
 /// An object that keeps a number of pods running.
 pub trait Owner: Object + Send + Sync + 'static {

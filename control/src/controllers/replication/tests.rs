@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use k8s_openapi::api::core::v1::ReplicationController;
 
 use super::*;
-use crate::controllers::informers::fixture::{at, now, stamp};
+use crate::controllers::cluster::fixture::{at, now, stamp};
 
 fn controller(replicas: i64) -> Value {
     json!({

@@ -1,7 +1,7 @@
 //! Several controllers take turns on one application, each with the faults of [`Simulation::settle`].
 
 use super::*;
-use crate::controllers::informers::fixture::at;
+use crate::controllers::cluster::fixture::at;
 use crate::controllers::{ControllersConfig, controllers};
 
 /// Settles every key of every controller, until a whole round writes nothing.

@@ -9,9 +9,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde_json::json;
 
 use super::{COMPONENT, KIND, View, identity};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Action, OutcomeEvents, Step};
-use crate::controllers::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 
 #[must_use]
 pub fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume}
 
 use super::{KIND, View, claims};
 use crate::controllers::history;
-use crate::controllers::object::{self, Object};
 use crate::controllers::pods;
+use crate::informers::object::{self, Object};
 
 /// Splits a pod's name into that of its set and its ordinal.
 #[must_use]

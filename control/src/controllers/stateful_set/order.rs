@@ -8,9 +8,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{COMPONENT, KIND, View, claims, identity};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::{Action, EventRecord, OutcomeEvents, Step};
 use crate::controllers::pods;
+use crate::informers::object::{self, Object};
 
 /// An ordinal, and its pod if there is one.
 type Slot<'a> = (i64, Option<&'a Arc<Pod>>);

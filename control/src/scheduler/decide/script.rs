@@ -27,9 +27,9 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Map, Value, json};
 
 use super::{Decision, schedule};
-use crate::controllers::informers::cache::WatchEvent;
-use crate::controllers::object::Object;
-use crate::controllers::resource::Key;
+use crate::informers::cache::WatchEvent;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
 use crate::scheduler::explain::explain;
 use crate::scheduler::preempt::{Preemption, preempt};
 use crate::scheduler::profile::Profiles;

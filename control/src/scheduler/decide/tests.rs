@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 
 fn node(name: &str, change: Value) -> Arc<Node> {
     let mut node = json!({

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod};
 
 use super::{Driver, is_ours, nominated_node};
-use crate::controllers::informers::Watched;
-use crate::controllers::informers::cache::Change;
-use crate::controllers::object::Object;
+use crate::controllers::cluster::Watched;
 use crate::controllers::pods;
 use crate::controllers::volumes::claims_of;
+use crate::informers::cache::Change;
+use crate::informers::object::Object;
 use crate::scheduler::neighbours::{self, Look};
 use crate::scheduler::volumes;
 

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::{Done, Driver, NAME};
 use crate::controllers::io::execute::{JSON, MERGE_PATCH, request};
-use crate::controllers::object::{self, Object};
 use crate::controllers::plan::Failure;
 use crate::controllers::pods;
-use crate::controllers::resource::{Key, Resource};
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource};
 use crate::scheduler::incoming::priority;
 use crate::scheduler::preempt::REASON;
 

@@ -9,7 +9,7 @@ use kontiki_rules::affinity;
 
 use super::tally::Tally;
 use super::{Look, Term};
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 use crate::scheduler::filter::{PodInfo, Refusal, untolerated};
 use crate::scheduler::view::node::PlacedPod;
 use crate::scheduler::view::{Candidate, ClusterView, NodeId};

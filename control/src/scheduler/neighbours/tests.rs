@@ -3,7 +3,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
 use super::{Look, waits_for};
-use crate::controllers::informers::cache::ObjectCache;
+use crate::informers::cache::ObjectCache;
 use crate::scheduler::decide::script::check;
 
 #[test]

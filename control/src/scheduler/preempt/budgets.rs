@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_kinds::verbs::selector::LabelSelector;
 
-use crate::controllers::object::Object;
+use crate::informers::object::Object;
 use crate::scheduler::view::ClusterView;
 use crate::scheduler::view::node::PlacedPod;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::controllers::object::Object;
-use crate::controllers::resource::Key;
 use crate::controllers::volumes;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
 use crate::scheduler::neighbours::{Look, Rule, Terms};
 use crate::scheduler::resources::{Request, Resources};
 

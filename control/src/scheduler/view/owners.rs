@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as SelectorObject;
 use kontiki_kinds::verbs::selector::LabelSelector;
 
-use crate::controllers::informers::cache::ObjectCache;
-use crate::controllers::object::{Object, selects};
-use crate::controllers::resource::Resource;
+use crate::informers::cache::ObjectCache;
+use crate::informers::object::{Object, selects};
+use crate::informers::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
 pub struct Owners {

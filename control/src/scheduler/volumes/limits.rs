@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Storage;
-use crate::controllers::resource::Key;
 use crate::controllers::volumes;
+use crate::informers::resource::Key;
 use crate::scheduler::filter::Refusal;
 use crate::scheduler::view::node::NodeView;
 

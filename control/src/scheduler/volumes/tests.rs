@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::controllers::informers::cache::WatchEvent;
+use crate::informers::cache::WatchEvent;
 use crate::scheduler::decide::{Decision, schedule};
 use crate::scheduler::view::ClusterView;
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use kontiki_control::io::etcd::Storage;
+use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use tokio::sync::watch;
 

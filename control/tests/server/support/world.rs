@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use http::Request;
 use http::header::CONTENT_TYPE;
-use kontiki_control::io::etcd::Storage;
+use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};

@@ -24,8 +24,8 @@ use super::backoff::Retry;
 use super::restart::{ContainerKind, RestartPolicy};
 use super::spec_of;
 use super::termination::Termination;
-use crate::eviction::Eviction;
 use crate::limits::GRACE_DEFAULT_S;
+use crate::node::eviction::Eviction;
 
 pub use container::{Activity, ContainerRecord, ImageRef, PostStart, RunState, Stopping};
 pub use resize::Resizing;

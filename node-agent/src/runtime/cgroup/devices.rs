@@ -4,6 +4,8 @@
 //! file system a container can write to is mounted `nodev`. `mknod` itself is allowed, as in runc, because package
 //! installers use it.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,7 @@
 //! Finds the mounted cgroup hierarchies in `/proc/self/mountinfo`.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;

@@ -4,6 +4,8 @@
 //! unified tree of the hybrid layout, which has no controllers but supports `cgroup.kill`. A missing controller is a
 //! warning and not an error, because a pod without a memory limit is better than no pod.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+
 mod devices;
 mod hierarchy;
 mod usage;

@@ -1,5 +1,7 @@
 //! Resource usage, as the kernel accounts it.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::path::Path;
 
 use super::keyed_value;

@@ -3,6 +3,8 @@
 //! Without a unified tree, processes are killed one by one, if possible frozen first: a fork bomb could outrun the
 //! loop.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;

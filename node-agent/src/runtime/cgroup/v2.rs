@@ -5,6 +5,8 @@
 //! `cgroupfs` driver. systemd ignores cgroups that it did not create, and cannot disable a controller at the root while
 //! a child has it enabled. So it does not matter in which slice the agent runs.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};

@@ -27,7 +27,7 @@ use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
 use super::protocol::{Answer, Call, HAS_PROFILES, SHARES_PIDS};
 use crate::io::removal::remove_tree;
-use crate::pod_network::Networks;
+use crate::network::routes::Networks;
 use connection::{CallError, Connection};
 use empty_sandbox::EmptySandbox;
 pub use session::CommandResult;

@@ -1,5 +1,7 @@
 //! Creates, recovers and removes sandboxes on the agent's side.
 
+#![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
+
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;

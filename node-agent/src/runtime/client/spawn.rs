@@ -4,6 +4,8 @@
 //! memfd with write seals, as in runc. All shims share its pages, and the file on disk can be upgraded while they run.
 //! The copy is executed once, as the zygote that forks the shims.
 
+#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+
 use std::fs::File;
 use std::io::{self, IoSlice, Read as _, Seek as _};
 use std::mem::MaybeUninit;

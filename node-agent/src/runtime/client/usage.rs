@@ -1,5 +1,7 @@
 //! Resource usage of pods and node.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::path::Path;
 
 use super::{Inner, Runtime};

@@ -9,6 +9,8 @@
 //! `volatile` avoids syncing the whole disk when a container exits. The upper directory cannot be mounted again
 //! afterwards, which never happens: a restart gets a new one.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};

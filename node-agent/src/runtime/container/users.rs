@@ -4,6 +4,8 @@
 //! a process inside, so that they belong to the user namespace, and makes each container's first process there: only
 //! then the container can mount its own `/proc` and `/sys`. Files keep their ids on disk, and the mounts translate them.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::io::{self, Read as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 

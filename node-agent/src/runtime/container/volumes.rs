@@ -1,5 +1,7 @@
 //! Turns the volumes of a plan into detached mounts. Runs in the shim.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};

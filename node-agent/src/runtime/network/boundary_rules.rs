@@ -4,6 +4,8 @@
 //! VXLAN accepts packets from everyone who reaches the port. Pods could send some to another node, behind which they
 //! would have the address of any other pod, and so get past NetworkPolicies.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -15,9 +17,9 @@ use super::nftables::Side::{Destination, Source};
 use super::nftables::{
     ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict, interface,
 };
-use super::pod_routes::VXLAN_PORT;
-use super::service_rules::protocol_and_port;
 use super::table_name;
+use crate::network::routes::kernel::VXLAN_PORT;
+use crate::network::services::kernel::protocol_and_port;
 
 /// The ranges of all pods: mask and first address.
 const PODS: &str = "pods";
@@ -26,15 +28,15 @@ const MACHINES: &str = "machines";
 
 /// What is known about the pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Boundary {
+pub(crate) struct Boundary {
     /// The ranges of this node's pods.
-    pub(super) own: Networks,
-    pub(super) pods: BTreeSet<Network>,
-    pub(super) machines: BTreeSet<IpAddr>,
+    pub(crate) own: Networks,
+    pub(crate) pods: BTreeSet<Network>,
+    pub(crate) machines: BTreeSet<IpAddr>,
 }
 
 /// Creates the rules of a node that knows no other. Keeps those of an earlier agent, which may have known more.
-pub(super) fn create(bridge: &str, own: Networks) -> io::Result<()> {
+pub(crate) fn create(bridge: &str, own: Networks) -> io::Result<()> {
     let boundary = Boundary { own, pods: own.iter().collect(), machines: BTreeSet::new() };
     match write(bridge, &boundary, |transaction| transaction.create_new_table()) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
@@ -43,7 +45,7 @@ pub(super) fn create(bridge: &str, own: Networks) -> io::Result<()> {
 }
 
 /// Replaces all rules at once. Connections keep the addresses that they have.
-pub(super) fn replace(bridge: &str, boundary: &Boundary) -> io::Result<()> {
+pub(crate) fn replace(bridge: &str, boundary: &Boundary) -> io::Result<()> {
     write(bridge, boundary, |transaction| {
         transaction.delete_table();
         transaction.create_table();

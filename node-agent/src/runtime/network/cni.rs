@@ -3,6 +3,8 @@
 //! The configuration is read for each pod, because a DaemonSet usually installs it after the agent has started. A copy
 //! stays with the pod, so the same plugins disconnect it.
 
+#![allow(clippy::disallowed_methods, reason = "starts processes and uses the disk")]
+
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -14,7 +16,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::POD_INTERFACE;
-use crate::pod_network::Networks;
+use crate::network::routes::Networks;
 use crate::runtime::limits::CNI_TIMEOUT;
 use crate::runtime::plan::SandboxPlan;
 

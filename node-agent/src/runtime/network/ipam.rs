@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::pod_network::Network;
+use crate::network::routes::Network;
 use crate::runtime::limits::ADDRESS_REUSE_DELAY;
 
 #[derive(Debug, Clone)]

@@ -5,16 +5,14 @@
 //! so the node sees all answers, also those between its own pods, and can undo its changes to a connection. Traffic
 //! that leaves the pod network is masqueraded.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+
 mod arp;
-mod boundary_rules;
+pub(crate) mod boundary_rules;
 mod cni;
-mod conntrack;
 mod ipam;
-mod netlink;
-mod nftables;
-mod pod_routes;
-mod policy_rules;
-mod service_rules;
+pub(crate) mod netlink;
+pub(crate) mod nftables;
 
 use std::io;
 use std::net::IpAddr;
@@ -26,15 +24,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::RuntimeError;
 use super::protocol::Address;
-use crate::pod_network::{Family, Network, Networks};
+use crate::network::policies::kernel::PolicyRules;
+use crate::network::routes::kernel::PodRoutes;
+use crate::network::routes::{Family, Network, Networks};
+use crate::network::services;
 pub use arp::announce;
 pub use cni::Cni;
 use ipam::Ipam;
 pub use netlink::Netlink;
 use nftables::Socket;
-pub use pod_routes::{Links, PodRoutes};
-pub use policy_rules::PolicyRules;
-pub use service_rules::ServiceRules;
 
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";
@@ -160,7 +158,7 @@ impl NodeNetwork {
     /// Deletes the bridge, the nftables rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
-        for table in [table_name(&self.bridge), service_rules::table_name(&self.bridge)] {
+        for table in [table_name(&self.bridge), services::kernel::table_name(&self.bridge)] {
             let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &table));
         }
         let _ = PolicyRules::new(&self.bridge).remove();
@@ -228,14 +226,14 @@ fn forward_ipv6() -> io::Result<()> {
     std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
 }
 
-fn kernel_families() -> Vec<Family> {
+pub(crate) fn kernel_families() -> Vec<Family> {
     let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
     [Family::V4].into_iter().chain(has_ipv6.then_some(Family::V6)).collect()
 }
 
 /// Ignores router advertisements, with which a pod could become the node's gateway (CVE-2020-10749), and drops packets
 /// with a spoofed source address, as `filter` says: 1 if their answers would go elsewhere, 2 if nowhere.
-fn accept_from(interface: &str, filter: &str) -> io::Result<()> {
+pub(crate) fn accept_from(interface: &str, filter: &str) -> io::Result<()> {
     set("ipv6", interface, "accept_ra", "0")?;
     set("ipv4", interface, "rp_filter", filter)
 }
@@ -261,7 +259,7 @@ fn interface_name(bridge: &str, pod_uid: &str) -> String {
     format!("kp{hexadecimal}")
 }
 
-fn table_name(bridge: &str) -> String {
+pub(crate) fn table_name(bridge: &str) -> String {
     let plain = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
     format!("kontiki_{}", bridge.chars().map(plain).collect::<String>())
 }

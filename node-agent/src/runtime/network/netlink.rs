@@ -12,9 +12,9 @@ use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 
 use kontiki_rules::network::{Family, octets};
-pub(super) use routes::{Route, Tunnel, Via};
+pub(crate) use routes::{Route, Tunnel, Via};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
-pub(super) use wireguard::WireGuard;
+pub(crate) use wireguard::WireGuard;
 
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
@@ -91,7 +91,7 @@ impl Netlink {
     }
 
     /// Configures a pod's port of the bridge.
-    pub(super) fn set_up_port(&mut self, port: u32) -> io::Result<()> {
+    pub(crate) fn set_up_port(&mut self, port: u32) -> io::Result<()> {
         const IFLA_BRPORT_MODE: u16 = 4;
         const IFLA_BRPORT_MCAST_FLOOD: u16 = 27;
         const IFLA_BRPORT_BCAST_FLOOD: u16 = 30;
@@ -110,13 +110,13 @@ impl Netlink {
         self.exchange(request)
     }
 
-    pub(super) fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> io::Result<()> {
+    pub(crate) fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> io::Result<()> {
         let mut request = Encoder::link(libc::RTM_NEWLINK, 0, index, 0, 0);
         request.attribute(libc::IFLA_ADDRESS, &mac);
         self.exchange(request)
     }
 
-    pub(super) fn delete_link(&mut self, index: u32) -> io::Result<()> {
+    pub(crate) fn delete_link(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
     }
 
@@ -132,7 +132,7 @@ impl Netlink {
     }
 
     /// Sends everything through a gateway on the link of an interface, even if no address shares a network with it.
-    pub(super) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
+    pub(crate) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
         let octets = octets(gateway);
         let bits = u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
         let mut to_gateway = route(gateway, bits, libc::RT_SCOPE_LINK);
@@ -173,13 +173,13 @@ fn family(address: IpAddr) -> u8 {
 }
 
 /// `AF_INET` or `AF_INET6`.
-pub(super) fn code(family: Family) -> u8 {
+pub(crate) fn code(family: Family) -> u8 {
     let code = if family == Family::V4 { libc::AF_INET } else { libc::AF_INET6 };
     u8::try_from(code).expect("invariant: address families are small")
 }
 
 /// Asks for all objects of a kind, and passes on each without its header.
-pub(super) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+pub(crate) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     send(socket, request, SendFlags::empty())?;
     let mut buffer = vec![0; 1 << 15];
     loop {
@@ -200,10 +200,10 @@ pub(super) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])
 }
 
 /// Marks attributes that hold others.
-pub(super) const NESTED: u16 = 1 << 15;
+pub(crate) const NESTED: u16 = 1 << 15;
 
 /// Splits attributes into type and value.
-pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let field = |at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
         let (length, kind) = (usize::from(field(0)?), field(2)? & !NESTED);
@@ -214,12 +214,12 @@ pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 }
 
 /// The value of a nested attribute.
-pub(super) fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+pub(crate) fn find<'a>(bytes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(bytes, |bytes, wanted| Some(attributes(bytes).find(|(kind, _)| kind == wanted)?.1))
 }
 
 /// Parses an `NLMSG_ERROR` with this sequence number, in which error 0 is success.
-pub(super) fn acknowledgement(bytes: &[u8], sequence: u32) -> Option<io::Result<()>> {
+pub(crate) fn acknowledgement(bytes: &[u8], sequence: u32) -> Option<io::Result<()>> {
     let field = |at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let kind = u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?);
     if i32::from(kind) != libc::NLMSG_ERROR || field(8)? != sequence {
@@ -235,7 +235,7 @@ const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const CREATE_OR_REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
 
 /// Encodes a request: a header and attributes, each padded to four bytes.
-pub(super) struct Encoder {
+pub(crate) struct Encoder {
     bytes: Vec<u8>,
 }
 
@@ -245,7 +245,7 @@ impl Encoder {
     }
 
     /// A request that the kernel answers only if it fails.
-    pub(super) fn unacknowledged(kind: u16, flags: i32) -> Self {
+    pub(crate) fn unacknowledged(kind: u16, flags: i32) -> Self {
         let flags = u16::try_from(libc::NLM_F_REQUEST | flags).expect("invariant: flags are 16 bits");
         let mut bytes = vec![0; 16];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
@@ -263,21 +263,21 @@ impl Encoder {
         request
     }
 
-    pub(super) fn raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    pub(super) fn string(&mut self, kind: u16, value: &str) {
+    pub(crate) fn string(&mut self, kind: u16, value: &str) {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
         self.attribute(kind, &bytes);
     }
 
-    pub(super) fn attribute(&mut self, kind: u16, value: &[u8]) {
+    pub(crate) fn attribute(&mut self, kind: u16, value: &[u8]) {
         self.nested(kind, |inner| inner.raw(value));
     }
 
-    pub(super) fn nested(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
+    pub(crate) fn nested(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let start = self.bytes.len();
         self.raw(&[0; 2]);
         self.raw(&kind.to_ne_bytes());
@@ -287,7 +287,7 @@ impl Encoder {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
 
-    pub(super) fn finish(mut self, sequence: u32) -> Vec<u8> {
+    pub(crate) fn finish(mut self, sequence: u32) -> Vec<u8> {
         let length = u32::try_from(self.bytes.len()).expect("invariant: requests are small");
         self.bytes[..4].copy_from_slice(&length.to_ne_bytes());
         self.bytes[8..12].copy_from_slice(&sequence.to_ne_bytes());

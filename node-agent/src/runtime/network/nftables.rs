@@ -13,7 +13,7 @@ use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 
 use super::netlink::{self, Encoder, acknowledgement};
-pub(super) use expression::{Expression, Side, Verdict, interface};
+pub(crate) use expression::{Expression, Side, Verdict, interface};
 use expression::{encode_verdict, number};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
@@ -33,28 +33,28 @@ const DELETE_ELEMENT: i32 = 14;
 const ELEMENTS_PER_MESSAGE: usize = 300;
 
 /// Where a chain is called: `NF_INET_*` and `NF_IP_PRI_*`.
-pub(super) struct Hook {
-    pub(super) kind: &'static str,
-    pub(super) point: i32,
-    pub(super) priority: i32,
+pub(crate) struct Hook {
+    pub(crate) kind: &'static str,
+    pub(crate) point: i32,
+    pub(crate) priority: i32,
 }
 
 /// A type of `nft`, by which it prints the elements of a set: its number and its length in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Field(u32, u32);
+pub(crate) struct Field(u32, u32);
 
 /// Of the table's family.
-pub(super) const ADDRESS: Field = Field(7, 4);
+pub(crate) const ADDRESS: Field = Field(7, 4);
 const IPV6_ADDRESS: Field = Field(8, 16);
 /// Names of other things, shown like IPv6 addresses.
-pub(super) const ID: Field = IPV6_ADDRESS;
-pub(super) const PROTOCOL: Field = Field(12, 4);
-pub(super) const PORT: Field = Field(13, 4);
+pub(crate) const ID: Field = IPV6_ADDRESS;
+pub(crate) const PROTOCOL: Field = Field(12, 4);
+pub(crate) const PORT: Field = Field(13, 4);
 /// An integer in the machine's byte order.
-pub(super) const NUMBER: Field = Field(19, 4);
+pub(crate) const NUMBER: Field = Field(19, 4);
 
 /// What a map has for each key.
-pub(super) enum Value {
+pub(crate) enum Value {
     /// It is a set.
     Nothing,
     Verdict,
@@ -64,13 +64,13 @@ pub(super) enum Value {
 }
 
 /// An element of a set or map.
-pub(super) struct Element {
-    pub(super) set: &'static str,
-    pub(super) key: Vec<u8>,
-    pub(super) value: ElementValue,
+pub(crate) struct Element {
+    pub(crate) set: &'static str,
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: ElementValue,
 }
 
-pub(super) enum ElementValue {
+pub(crate) enum ElementValue {
     Nothing,
     Verdict(Verdict),
     Bytes(Vec<u8>),
@@ -78,30 +78,30 @@ pub(super) enum ElementValue {
 
 /// Closing it waits for the kernel to clean up after the last transaction, for about 10 ms.
 #[derive(Debug)]
-pub(super) struct Socket(OwnedFd);
+pub(crate) struct Socket(OwnedFd);
 
 impl Socket {
-    pub(super) fn open() -> io::Result<Self> {
+    pub(crate) fn open() -> io::Result<Self> {
         let (family, protocol) = (AddressFamily::NETLINK, Some(NETFILTER));
         Ok(Self(socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?))
     }
 }
 
 /// Messages about one table.
-pub(super) struct Transaction<'a> {
-    pub(super) family: Family,
+pub(crate) struct Transaction<'a> {
+    pub(crate) family: Family,
     table: &'a str,
     messages: Vec<Encoder>,
     sets: u32,
 }
 
 impl<'a> Transaction<'a> {
-    pub(super) fn new(family: Family, table: &'a str) -> Self {
+    pub(crate) fn new(family: Family, table: &'a str) -> Self {
         Self { family, table, messages: Vec::new(), sets: 0 }
     }
 
     /// The registers that an address takes.
-    pub(super) fn width(&self) -> u32 {
+    pub(crate) fn width(&self) -> u32 {
         expression::width(self.family)
     }
 
@@ -114,23 +114,23 @@ impl<'a> Transaction<'a> {
     }
 
     /// Deletes the table if it exists.
-    pub(super) fn delete_table(&mut self) {
+    pub(crate) fn delete_table(&mut self) {
         // Deleting fails without a table.
         self.create_table();
         self.message(DELETE_TABLE, 0, |_| {});
     }
 
-    pub(super) fn create_table(&mut self) {
+    pub(crate) fn create_table(&mut self) {
         self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, |_| {});
     }
 
     /// Lets the transaction fail if the table exists.
-    pub(super) fn create_new_table(&mut self) {
+    pub(crate) fn create_new_table(&mut self) {
         self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE | libc::NLM_F_EXCL, |_| {});
     }
 
     /// Without a hook, the chain is called only by others.
-    pub(super) fn create_chain(&mut self, name: &str, hook: Option<&Hook>) {
+    pub(crate) fn create_chain(&mut self, name: &str, hook: Option<&Hook>) {
         self.message(NEW_CHAIN, libc::NLM_F_CREATE, |chain| {
             chain.string(3, name);
             if let Some(hook) = hook {
@@ -144,11 +144,11 @@ impl<'a> Transaction<'a> {
     }
 
     /// Deletes a chain with its rules. Nothing may refer to it.
-    pub(super) fn delete_chain(&mut self, name: &str) {
+    pub(crate) fn delete_chain(&mut self, name: &str) {
         self.message(DELETE_CHAIN, 0, |chain| chain.string(3, name));
     }
 
-    pub(super) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
+    pub(crate) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
         let family = self.family;
         self.message(NEW_RULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |rule| {
             rule.string(2, chain);
@@ -156,7 +156,7 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    pub(super) fn create_set(&mut self, name: &str, key: &[Field], value: &Value) {
+    pub(crate) fn create_set(&mut self, name: &str, key: &[Field], value: &Value) {
         self.sets += 1;
         let id = self.sets;
         let is_ipv6 = self.family == Family::V6;
@@ -189,11 +189,11 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    pub(super) fn add_elements(&mut self, elements: &[Element]) {
+    pub(crate) fn add_elements(&mut self, elements: &[Element]) {
         self.elements(NEW_ELEMENT, libc::NLM_F_CREATE, elements);
     }
 
-    pub(super) fn delete_elements(&mut self, elements: &[Element]) {
+    pub(crate) fn delete_elements(&mut self, elements: &[Element]) {
         self.elements(DELETE_ELEMENT, 0, elements);
     }
 
@@ -209,7 +209,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Applies everything. Blocks for about a millisecond, unless there are thousands of elements.
-    pub(super) fn commit(self, socket: &Socket) -> io::Result<()> {
+    pub(crate) fn commit(self, socket: &Socket) -> io::Result<()> {
         // The kernel would not answer.
         if self.messages.is_empty() {
             return Ok(());
@@ -237,7 +237,7 @@ impl<'a> Transaction<'a> {
 }
 
 /// Deletes the tables of both families.
-pub(super) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
+pub(crate) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
     super::kernel_families().into_iter().try_for_each(|family| {
         let mut transaction = Transaction::new(family, name);
         transaction.delete_table();
@@ -246,7 +246,7 @@ pub(super) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
 }
 
 /// Sends messages and waits until the kernel has answered the `last` one.
-pub(super) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::Result<()> {
+pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::Result<()> {
     // The kernel takes a transaction in one piece.
     set_socket_send_buffer_size_force(socket, bytes.len() * 2 + 4096)?;
     send(socket, bytes, SendFlags::empty())?;
@@ -266,13 +266,13 @@ pub(super) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::
 }
 
 /// Asks for all objects of a kind, and passes on the attributes of each.
-pub(super) fn list(Socket(socket): &Socket, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+pub(crate) fn list(Socket(socket): &Socket, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
     // They follow a `struct nfgenmsg`.
     netlink::list(socket, request, |object| each(object.get(4..).unwrap_or_default()))
 }
 
 /// A message with a `struct nfgenmsg`.
-pub(super) fn netfilter_message(kind: i32, flags: i32, family: i32, resource: i32) -> Encoder {
+pub(crate) fn netfilter_message(kind: i32, flags: i32, family: i32, resource: i32) -> Encoder {
     let small = |value: i32| u16::try_from(value).expect("invariant: netfilter's constants have 16 bits");
     let mut message = Encoder::unacknowledged(small(kind), flags);
     message.raw(&[small(family).to_ne_bytes()[0], 0]);

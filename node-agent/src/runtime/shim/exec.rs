@@ -2,6 +2,8 @@
 //!
 //! The shim waits for their start and their exit in its event loop, because a container can delay both.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::time::{Instant, SystemTime};

@@ -6,6 +6,8 @@
 //! a separate one (`container::pod_mounts`). An epoll loop serves the agent's connection, a pidfd per container, which
 //! unlike SIGCHLD cannot be missed, and the containers' output.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 mod attach;
 mod exec;
 mod lease;

@@ -1,5 +1,7 @@
 //! A running container in its shim: pidfd, output pipes, log file and kill deadline.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::PathBuf;

@@ -1,5 +1,7 @@
 //! Creates, signals and reaps processes, and closes inherited descriptors.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::ffi::{CStr, CString, c_char, c_int, c_long};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};

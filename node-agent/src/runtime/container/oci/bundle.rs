@@ -2,6 +2,8 @@
 //!
 //! The shim resolves the sources, as for its own containers. The runtime gets no path that a pod could change.
 
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};

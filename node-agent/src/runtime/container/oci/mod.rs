@@ -6,6 +6,8 @@
 //!
 //! The bundle is a tmpfs in a temporary mount namespace, so secrets in the environment never reach a disk.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock, starts processes and uses the disk")]
+
 mod bundle;
 
 use std::fs::File;

@@ -29,14 +29,14 @@ const NEIGHBOUR_VNI: u16 = 7;
 
 /// An address of the machine.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::runtime::network) struct OwnAddress {
+pub(crate) struct OwnAddress {
     pub address: IpAddr,
     pub network: Network,
     pub interface: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::runtime::network) enum Via {
+pub(crate) enum Via {
     /// A neighbour on the link of this interface.
     Neighbour(IpAddr, u32),
     /// The other end of a tunnel, on this interface. Packets of the machine itself get the source address.
@@ -45,14 +45,14 @@ pub(in crate::runtime::network) enum Via {
 
 /// A route of one agent, which it recognizes by the metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::runtime::network) struct Route {
+pub(crate) struct Route {
     pub destination: Network,
     pub metric: u32,
 }
 
 /// One end of a tunnel, as the other one sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::runtime::network) struct Tunnel {
+pub(crate) struct Tunnel {
     pub mac: [u8; 6],
     /// VXLAN's network identifier, of 24 bits.
     pub vni: u32,
@@ -60,7 +60,7 @@ pub(in crate::runtime::network) struct Tunnel {
 
 impl Netlink {
     /// All IPv4 addresses of the machine.
-    pub(in crate::runtime::network) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
+    pub(crate) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
         let mut request = dump(libc::RTM_GETADDR);
         request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0]);
         let mut found = Vec::new();
@@ -77,15 +77,11 @@ impl Netlink {
     }
 
     /// The longest packet that an interface sends.
-    pub(in crate::runtime::network) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
+    pub(crate) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
         Ok(self.link_attribute(interface, libc::IFLA_MTU)?.as_deref().and_then(number))
     }
 
-    pub(in crate::runtime::network) fn link_attribute(
-        &mut self,
-        interface: u32,
-        kind: u16,
-    ) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn link_attribute(&mut self, interface: u32, kind: u16) -> io::Result<Option<Vec<u8>>> {
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
         let mut value = None;
@@ -99,7 +95,7 @@ impl Netlink {
     }
 
     /// The routes with this metric that agents have made.
-    pub(in crate::runtime::network) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
+    pub(crate) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
         let mut request = dump(libc::RTM_GETROUTE);
         request.raw(&[0; 12]);
         let mut found = Vec::new();
@@ -118,7 +114,7 @@ impl Netlink {
     }
 
     /// Replaces the route with the same destination and metric.
-    pub(in crate::runtime::network) fn set_route(&mut self, route: Route, via: Via) -> io::Result<()> {
+    pub(crate) fn set_route(&mut self, route: Route, via: Via) -> io::Result<()> {
         let mut request = encode(
             libc::RTM_NEWROUTE,
             CREATE_OR_REPLACE,
@@ -137,12 +133,12 @@ impl Netlink {
         self.exchange(request)
     }
 
-    pub(in crate::runtime::network) fn delete_route(&mut self, route: Route) -> io::Result<()> {
+    pub(crate) fn delete_route(&mut self, route: Route) -> io::Result<()> {
         self.exchange(encode(libc::RTM_DELROUTE, 0, route, false))
     }
 
     /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with this name or identifier.
-    pub(in crate::runtime::network) fn create_vxlan(
+    pub(crate) fn create_vxlan(
         &mut self,
         name: &str,
         own: Tunnel,
@@ -167,13 +163,7 @@ impl Netlink {
     }
 
     /// Whether the interface exists, and is as [`create_vxlan`](Self::create_vxlan) would make it.
-    pub(in crate::runtime::network) fn has_vxlan(
-        &mut self,
-        name: &str,
-        own: Tunnel,
-        source: Option<IpAddr>,
-        port: u16,
-    ) -> io::Result<bool> {
+    pub(crate) fn has_vxlan(&mut self, name: &str, own: Tunnel, source: Option<IpAddr>, port: u16) -> io::Result<bool> {
         let Some(interface) = self.index(name)? else { return Ok(false) };
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
@@ -192,19 +182,14 @@ impl Netlink {
         Ok(is_same)
     }
 
-    pub(in crate::runtime::network) fn set_mtu(&mut self, interface: u32, mtu: u32) -> io::Result<()> {
+    pub(crate) fn set_mtu(&mut self, interface: u32, mtu: u32) -> io::Result<()> {
         let mut request = Encoder::link(libc::RTM_NEWLINK, 0, interface, 0, 0);
         request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
         self.exchange(request)
     }
 
     /// Adds a permanent entry, which no packet can change.
-    pub(in crate::runtime::network) fn set_neighbour(
-        &mut self,
-        interface: u32,
-        address: IpAddr,
-        mac: [u8; 6],
-    ) -> io::Result<()> {
+    pub(crate) fn set_neighbour(&mut self, interface: u32, address: IpAddr, mac: [u8; 6]) -> io::Result<()> {
         let mut request = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, super::family(address).into(), interface);
         request.attribute(NEIGHBOUR_ADDRESS, &octets(address));
         request.attribute(NEIGHBOUR_MAC, &mac);
@@ -212,12 +197,7 @@ impl Netlink {
     }
 
     /// Sends the frames for the other end on a VXLAN interface to the machine with this address.
-    pub(in crate::runtime::network) fn set_tunnel(
-        &mut self,
-        interface: u32,
-        other: Tunnel,
-        machine: IpAddr,
-    ) -> io::Result<()> {
+    pub(crate) fn set_tunnel(&mut self, interface: u32, other: Tunnel, machine: IpAddr) -> io::Result<()> {
         let mut forwarding = neighbour(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         forwarding.attribute(NEIGHBOUR_ADDRESS, &octets(machine));
@@ -225,12 +205,7 @@ impl Netlink {
         self.exchange(forwarding)
     }
 
-    pub(in crate::runtime::network) fn delete_tunnel(
-        &mut self,
-        interface: u32,
-        end: IpAddr,
-        other: Tunnel,
-    ) -> io::Result<()> {
+    pub(crate) fn delete_tunnel(&mut self, interface: u32, end: IpAddr, other: Tunnel) -> io::Result<()> {
         let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         self.exchange(forwarding)?;
@@ -239,13 +214,13 @@ impl Netlink {
         self.exchange(neighbour)
     }
 
-    pub(super) fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
+    pub(crate) fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
         self.sequence += 1;
         list(&self.socket, &request.finish(self.sequence), each)
     }
 }
 
-pub(super) fn dump(kind: u16) -> Encoder {
+pub(crate) fn dump(kind: u16) -> Encoder {
     Encoder::unacknowledged(kind, libc::NLM_F_DUMP)
 }
 

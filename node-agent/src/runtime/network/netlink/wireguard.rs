@@ -1,5 +1,7 @@
 //! Configures a WireGuard interface by generic netlink. The private key exists only in the kernel.
 
+#![allow(clippy::disallowed_methods, reason = "draws random numbers")]
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
@@ -10,7 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::routes::dump;
 use super::{CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, attributes, code, family, find};
-use crate::pod_network::routes::PublicKey;
+use crate::network::routes::table::PublicKey;
 
 // From linux/genetlink.h and linux/wireguard.h. A command is followed by the protocol's version.
 const CONTROLLER: u16 = 16;
@@ -30,7 +32,7 @@ const PEER_ENDPOINT: u16 = 4;
 const PEER_RANGES: u16 = 9;
 const REMOVE_PEER: u32 = 1;
 
-pub(in crate::runtime::network) struct WireGuard {
+pub(crate) struct WireGuard {
     generic: Netlink,
     id: u16,
     pub interface: u32,

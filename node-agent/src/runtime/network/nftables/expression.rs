@@ -11,7 +11,7 @@ const DYNSET_DELETE: u32 = 2;
 
 /// What becomes of a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::runtime::network) enum Verdict {
+pub(crate) enum Verdict {
     /// Continues with the next hook.
     Accept,
     Drop,
@@ -21,14 +21,14 @@ pub(in crate::runtime::network) enum Verdict {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::runtime::network) enum Side {
+pub(crate) enum Side {
     Source,
     Destination,
 }
 
 /// An instruction. `to` is the first register that it writes, `from` the first one that it reads.
 #[derive(Debug, Clone)]
-pub(in crate::runtime::network) enum Expression<'a> {
+pub(crate) enum Expression<'a> {
     Verdict(Verdict),
     Constant {
         to: u32,
@@ -130,7 +130,7 @@ pub(in crate::runtime::network) enum Expression<'a> {
 
 impl Expression<'_> {
     /// The numbers are those of the attributes of each expression.
-    pub(super) fn encode(&self, out: &mut Encoder, family: Family) {
+    pub(crate) fn encode(&self, out: &mut Encoder, family: Family) {
         const ADDRESS_TYPE: u32 = 3;
         const OF_DESTINATION: u32 = 2;
         const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT.cast_unsigned();
@@ -231,7 +231,7 @@ fn encode_data(out: &mut Encoder, attribute: u16, value: &[u8]) {
 }
 
 /// Numbers have the network's byte order, unlike those in registers.
-pub(super) fn number(out: &mut Encoder, attribute: u16, value: u32) {
+pub(crate) fn number(out: &mut Encoder, attribute: u16, value: u32) {
     out.attribute(attribute, &value.to_be_bytes());
 }
 
@@ -239,7 +239,7 @@ fn register(index: u32) -> u32 {
     libc::NFT_REG32_00.cast_unsigned() + index
 }
 
-pub(super) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
+pub(crate) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
     let (code, chain) = match verdict {
         Verdict::Accept => (libc::NF_ACCEPT, None),
         Verdict::Drop => (libc::NF_DROP, None),
@@ -255,7 +255,7 @@ pub(super) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
 }
 
 /// The registers that an address takes.
-pub(super) fn width(family: Family) -> u32 {
+pub(crate) fn width(family: Family) -> u32 {
     u32::from(family.bits()) / 32
 }
 
@@ -291,7 +291,7 @@ fn compare_network(out: &mut Encoder, side: Side, operator: i32, network: Networ
 }
 
 /// The name of an interface, as it is in registers.
-pub(in crate::runtime::network) fn interface(name: &str) -> [u8; 16] {
+pub(crate) fn interface(name: &str) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes.iter_mut().zip(name.bytes().take(15)).for_each(|(to, from)| *to = from);
     bytes

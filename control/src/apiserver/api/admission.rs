@@ -1,0 +1,191 @@
+//! Runs the admission chain, with the watch caches as its view of the cluster.
+
+use std::sync::Arc;
+
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
+use kontiki_kinds::catalog::{self, Kind, User};
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::verbs::{NamespaceState, check_namespace};
+use kontiki_schema::cel::{Decision, Question};
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::dynamic::{GROUP, MUTATING, VALIDATING};
+use super::{Api, ObjectKey, WriteOptions, core_kind};
+use crate::apiserver::admission::PLUGINS;
+use crate::apiserver::watch_cache::{Filter, WatchCache};
+use crate::auth::authentication::user;
+use crate::auth::authorization::node::BoundPods;
+use crate::auth::authorization::{self, Attributes as Request, ResourceRequest, authorize};
+
+impl Api {
+    /// Lets admission complete an object: plugins first, then policies, then webhooks.
+    ///
+    /// # Errors
+    /// If one rejects the write.
+    pub(super) async fn mutate(
+        &self,
+        options: &WriteOptions,
+        write: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        self.wait_for_view().await?;
+        self.check_lifecycle(write).await?;
+        if write.operation != Operation::Delete {
+            self.mutate_by_plugins(write, object).await?;
+        }
+        if options.is_admitted { Ok(()) } else { self.run_mutating(write, object).await }
+    }
+
+    /// Lets admission check the final object, and collects the kind's own warnings about it. Follows [`Self::mutate`].
+    ///
+    /// # Errors
+    /// If one rejects the write.
+    pub(super) async fn validate(
+        &self,
+        options: &WriteOptions,
+        write: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        if write.operation != Operation::Delete && write.subresource.is_empty() {
+            let warnings = write.kind.strategy.warnings(object);
+            write.warnings.extend(warnings);
+        }
+        self.run_plugins(&mut |plugin| plugin.validate(write, object, self)).await?;
+        if options.is_admitted { Ok(()) } else { self.run_validating(write, object).await }
+    }
+
+    /// Runs policies and webhooks on a request that has its own kind, such as an Eviction or a Scale. Returns the options
+    /// for the writes that carry it out.
+    ///
+    /// # Errors
+    /// If one rejects the request.
+    pub async fn admit(
+        &self,
+        operation: Operation,
+        key: ObjectKey<'_>,
+        options: WriteOptions,
+        old: Option<&Value>,
+        request: &mut Value,
+    ) -> Result<WriteOptions, ApiError> {
+        self.wait_for_view().await?;
+        let write = options.attributes(operation, key, old);
+        self.check_lifecycle(&write).await?;
+        self.run_mutating(&write, request).await?;
+        self.run_validating(&write, request).await?;
+        Ok(WriteOptions { is_admitted: true, ..options })
+    }
+
+    pub(super) async fn mutate_by_plugins(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
+        self.run_plugins(&mut |plugin| plugin.mutate(write, object, self)).await
+    }
+
+    /// A plugin that refuses gets a second try with up-to-date caches: it may have missed an object that is only just created.
+    async fn run_plugins(
+        &self,
+        run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
+    ) -> Result<(), ApiError> {
+        for plugin in PLUGINS {
+            if run(*plugin).is_ok() {
+                continue;
+            }
+            for (group, resource) in plugin.reads() {
+                self.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+            }
+            run(*plugin)?;
+        }
+        Ok(())
+    }
+
+    /// Upstream's `NamespaceLifecycle`. It decides on the cache, not on the store: PodSecurity and namespace selectors read the
+    /// labels from there, and would let everything into a namespace that the cache does not have yet.
+    async fn check_lifecycle(&self, write: &Attributes<'_>) -> Result<(), ApiError> {
+        if write.operation == Operation::Delete && write.is("", "namespaces") {
+            return write.old.map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
+        }
+        let Some(namespace) = write.namespace else { return Ok(()) };
+        let cache = self.cache(core_kind("namespaces"));
+        let check = || match cache.get(namespace) {
+            None => check_namespace(write.kind, namespace, write.name, NamespaceState::Missing),
+            Some(entry) if write.operation == Operation::Create && write.subresource.is_empty() => {
+                check_namespace(write.kind, namespace, write.name, NamespaceState::of(&entry.object()))
+            }
+            Some(_) => Ok(()),
+        };
+        if check().is_ok() {
+            return Ok(());
+        }
+        cache.wait_for_latest().await?;
+        match write.operation {
+            Operation::Create | Operation::Connect => check(),
+            // Objects outlive a namespace whose finalizers were removed by hand.
+            Operation::Update | Operation::Delete => Ok(()),
+        }
+    }
+
+    /// Plugins never decide on an empty cache.
+    async fn wait_for_view(&self) -> Result<(), ApiError> {
+        let configuration = [MUTATING, VALIDATING].map(|phase| phase.map(|resource| (GROUP, resource))).concat();
+        let read = PLUGINS.iter().flat_map(|plugin| plugin.reads()).copied();
+        for (group, resource) in read.chain(configuration) {
+            self.cache(catalog::kind(group, resource)).wait_ready().await?;
+        }
+        Ok(())
+    }
+
+    /// Answers what expressions ask about the rights of a user.
+    pub(super) fn authorizer<'a>(&'a self, user: &'a User) -> impl Fn(&Question) -> Decision + 'a {
+        let policy = self.policy();
+        move |question| {
+            let account =
+                question.service_account.as_ref().map(|(namespace, name)| user::service_account(namespace, name));
+            let resource = ResourceRequest {
+                verb: &question.verb,
+                group: &question.group,
+                resource: &question.resource,
+                subresource: &question.subresource,
+                namespace: &question.namespace,
+                name: &question.name,
+                ..ResourceRequest::default()
+            };
+            let request = match question.path.as_str() {
+                "" => Request::Resource(resource),
+                path => Request::Path { verb: &question.verb, path },
+            };
+            match authorize(account.as_ref().unwrap_or(user), &request, &policy, &BoundPods::default()) {
+                authorization::Decision::Allowed => Decision { is_allowed: true, ..Decision::default() },
+                authorization::Decision::Denied(reason) | authorization::Decision::Unrelated(reason) => {
+                    Decision { reason, ..Decision::default() }
+                }
+            }
+        }
+    }
+
+    /// The watch cache from which admission reads a resource.
+    pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
+        Some(self.cache(&self.served(|kind| kind.resource == resource && kind.group == group)?))
+    }
+
+    /// A served kind, in any version.
+    fn served(&self, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
+        self.catalog().kinds().iter().find(|kind| matches(kind)).cloned()
+    }
+}
+
+impl View for Api {
+    fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
+        let key = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+        self.viewed(group, resource)?.get(&key).map(|entry| entry.object())
+    }
+
+    fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
+        let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
+        let filter = Filter { namespace, labels: &LabelSelector::default(), fields: &FieldSelector::default() };
+        cache.snapshot(&filter, "", 0).items.iter().map(|entry| entry.object()).collect()
+    }
+
+    fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
+        let found = self.served(|served| served.group == group && served.kind == kind)?;
+        Some((found.resource.clone(), found.namespaced))
+    }
+}

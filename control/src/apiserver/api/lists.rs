@@ -1,0 +1,165 @@
+//! Lists and watches, served from the watch cache. Lists at past revisions read the store.
+
+use std::sync::Arc;
+
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::{At, Continue, ListOptions, WatchOptions};
+use kontiki_schema::status::ApiError;
+
+use super::Api;
+use crate::apiserver::etcd::StoreFailure;
+use crate::apiserver::watch_cache::{Entry, Filter, Watcher};
+use crate::limits;
+
+/// A page of a list.
+#[derive(Debug)]
+pub struct List {
+    pub revision: i64,
+    pub items: Vec<Arc<Entry>>,
+    /// Continue token of the next page.
+    pub continue_token: Option<String>,
+    /// Number of objects after this page; unknown with selectors.
+    pub remaining: Option<usize>,
+}
+
+/// A new watch and its initial objects.
+pub struct WatchStart {
+    pub watcher: Watcher,
+    pub initial: Vec<Arc<Entry>>,
+}
+
+impl Api {
+    /// Lists objects.
+    pub async fn list(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        options: &ListOptions,
+    ) -> Result<List, ApiError> {
+        let cache = self.cache(kind);
+        match (&options.continue_token, options.at) {
+            (Some(token), _) if token.revision > 0 => {
+                return self.list_at(kind, namespace, options, &token.start, token.revision).await;
+            }
+            (None, At::Exact(revision)) => return self.list_at(kind, namespace, options, "", revision).await,
+            (Some(_), _) | (None, At::Latest) => {
+                cache.wait_ready().await?;
+                if let Err(error) = cache.wait_for_latest().await {
+                    if error.code != 504 {
+                        return Err(error);
+                    }
+                    // The cache lags and does not catch up, so fall back to the store.
+                    let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
+                    return self.list_at(kind, namespace, options, start, 0).await;
+                }
+            }
+            (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await?,
+            (None, At::Any) => cache.wait_ready().await?,
+        }
+        let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+        let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
+        let limit = usize::try_from(options.limit).unwrap_or(0);
+        let snapshot = cache.snapshot(&filter, start, limit);
+        let (continue_token, remaining) = match snapshot.truncated {
+            Some((last, rest)) => {
+                let token = Continue { revision: snapshot.revision, start: format!("{last}\0") };
+                (Some(token.encode()), filter.is_empty().then_some(rest))
+            }
+            None => (None, None),
+        };
+        Ok(List { revision: snapshot.revision, items: snapshot.items, continue_token, remaining })
+    }
+
+    /// Lists from the store at a revision; 0 for the latest.
+    async fn list_at(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        options: &ListOptions,
+        start: &str,
+        revision: i64,
+    ) -> Result<List, ApiError> {
+        let prefix = self.cache(kind).prefix();
+        let scope = namespace.map(|n| format!("{prefix}{n}/")).unwrap_or_else(|| prefix.clone());
+        let mut from = format!("{prefix}{start}");
+        if from < scope {
+            from.clone_from(&scope);
+        }
+        let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+        let limit = usize::try_from(options.limit).unwrap_or(0);
+        let mut list = List { revision, items: Vec::new(), continue_token: None, remaining: None };
+        loop {
+            let page_size = if limit > 0 { options.limit } else { limits::STORE_PAGE };
+            let page = match self.inner.storage.range(&scope, &from, page_size, list.revision).await {
+                Err(StoreFailure::Compacted) if !start.is_empty() => return Err(inconsistent_continue(start)),
+                Err(StoreFailure::Future) => {
+                    return Err(ApiError::too_large_resource_version(revision, self.cache(kind).revision()));
+                }
+                other => other?,
+            };
+            if list.revision == 0 {
+                list.revision = page.revision;
+            }
+            let mut rest = page.remaining;
+            let entries = self.inner.converter.entries(kind, &page.items).await?;
+            let mut stored = page.items.into_iter().zip(entries);
+            for (stored, entry) in stored.by_ref() {
+                from = format!("{}\0", String::from_utf8_lossy(&stored.key));
+                list.items.extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
+                if limit > 0 && list.items.len() == limit {
+                    break;
+                }
+            }
+            rest += i64::try_from(stored.len()).expect("a page fits");
+            if rest == 0 {
+                return Ok(list);
+            }
+            if limit > 0 && list.items.len() == limit {
+                let token = Continue { revision: list.revision, start: from[prefix.len()..].to_owned() };
+                list.continue_token = Some(token.encode());
+                list.remaining = filter.is_empty().then(|| usize::try_from(rest).unwrap_or(0));
+                return Ok(list);
+            }
+        }
+    }
+
+    /// Starts a watch.
+    pub async fn watch(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        options: &WatchOptions,
+    ) -> Result<WatchStart, ApiError> {
+        let cache = self.cache(kind);
+        cache.wait_ready().await?;
+        match options.at {
+            At::Latest => cache.wait_for_latest().await?,
+            At::NotOlderThan(revision) | At::Exact(revision) => cache.wait_for(revision).await?,
+            At::Any => {}
+        }
+        let (labels, fields) = (options.labels.clone(), options.fields.clone());
+        let namespace = namespace.map(str::to_owned);
+        match options.after {
+            None => {
+                let (watcher, initial) = Watcher::from_now(cache.clone(), namespace, labels, fields);
+                Ok(WatchStart { watcher, initial })
+            }
+            Some(revision) => {
+                let watcher = Watcher::after(cache.clone(), namespace, labels, fields, revision)?;
+                Ok(WatchStart { watcher, initial: Vec::new() })
+            }
+        }
+    }
+}
+
+/// The error for a page whose revision has been compacted. Its token continues the list at the latest revision.
+fn inconsistent_continue(start: &str) -> ApiError {
+    let mut error = ApiError::expired(
+        "The provided continue parameter is too old to display a consistent list result. You can start a new list without \
+         the continue parameter, or use the continue token in this response to retrieve the remainder of the results. \
+         Continuing with the provided token results in an inconsistent list - objects that were created, modified, or \
+         deleted between the time the first chunk was returned and now may show up in the list.",
+    );
+    error.continue_token = Some(Continue { revision: -1, start: start.to_owned() }.encode());
+    error
+}

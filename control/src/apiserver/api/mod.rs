@@ -1,0 +1,342 @@
+//! Executes API verbs on the store: reads the object, lets [`kontiki_kinds::verbs`] decide, and writes if the revision is
+//! unchanged, otherwise retries. [`crate::apiserver::http`] handles paths, bodies and response formats.
+
+mod admission;
+mod commit;
+mod defaults;
+mod definitions;
+mod dynamic;
+mod lists;
+mod webhooks;
+mod writes;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use kontiki_schema::status::ApiError;
+use parking_lot::{Mutex, RwLock};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use definitions::definition_kind;
+pub use lists::{List, WatchStart};
+pub use webhooks::Webhooks;
+pub use writes::{Removed, WriteOptions};
+
+use super::conversion::Converter;
+use super::etcd::{Precondition, Storage, Stored};
+use super::watch_cache::WatchCache;
+use crate::auth::authorization::rbac::Policy;
+use defaults::WithDefaults;
+use kontiki_kinds::catalog::custom::KnownDefinitions;
+use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
+use kontiki_kinds::verbs::{NamespaceState, check_namespace};
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Api {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    storage: Storage,
+    catalog: RwLock<Arc<Catalog>>,
+    /// The definitions behind the custom kinds of the catalog.
+    known_definitions: Mutex<KnownDefinitions>,
+    caches: RwLock<HashMap<CacheKey, OpenCache>>,
+    /// The watch caches feed themselves until `shutdown`.
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+    ranges: Ranges,
+    converter: Converter,
+    /// The policy of the stored roles, and the versions of their caches that it is made from.
+    policy: Mutex<Option<(PolicyVersion, Arc<Policy>)>>,
+    has_default_roles: AtomicBool,
+    fences: commit::Fences,
+}
+
+type PolicyVersion = (bool, [(u64, u64); 4]);
+
+/// Storage prefix and API version: each version of a resource is cached as it is served.
+type CacheKey = (String, String);
+
+#[derive(Debug)]
+struct OpenCache {
+    cache: Arc<WatchCache>,
+    stop: CancellationToken,
+}
+
+/// An object's key in the store.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectKey<'a> {
+    pub kind: &'a Arc<Kind>,
+    /// `None` for cluster-scoped kinds.
+    pub namespace: Option<&'a str>,
+    pub name: &'a str,
+}
+
+impl ObjectKey<'_> {
+    fn cache_key(&self) -> String {
+        match self.namespace {
+            Some(namespace) => format!("{namespace}/{}", self.name),
+            None => self.name.to_owned(),
+        }
+    }
+
+    fn storage_key(&self) -> String {
+        format!("/registry/{}/{}", self.kind.storage_prefix, self.cache_key())
+    }
+
+    fn not_found(&self) -> ApiError {
+        ApiError::not_found(&self.kind.group, &self.kind.resource, self.name)
+    }
+}
+
+/// Whether objects of a kind look the same. Names and verbs may differ.
+fn is_same(a: &Kind, b: &Kind) -> bool {
+    Arc::ptr_eq(&a.strategy, &b.strategy)
+}
+
+/// A core kind that the API server itself depends on.
+#[must_use]
+pub fn core_kind(resource: &str) -> &'static Arc<Kind> {
+    kind("", resource)
+}
+
+/// Resources that authentication, authorization and admission look up in nearly every request.
+const NEEDED: [(&str, &str); 5] =
+    [("", "namespaces"), ("", "nodes"), ("", "pods"), ("", "secrets"), ("", "serviceaccounts")];
+const RBAC: [(&str, &str); 4] = [
+    ("rbac.authorization.k8s.io", "clusterrolebindings"),
+    ("rbac.authorization.k8s.io", "clusterroles"),
+    ("rbac.authorization.k8s.io", "rolebindings"),
+    ("rbac.authorization.k8s.io", "roles"),
+];
+
+impl Api {
+    /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
+    #[must_use]
+    pub fn new(storage: Storage, ranges: Ranges, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+        let api = Self {
+            inner: Arc::new(Inner {
+                storage,
+                catalog: RwLock::new(Arc::new(Catalog::new([]))),
+                known_definitions: Mutex::default(),
+                caches: RwLock::default(),
+                tasks: tasks.clone(),
+                shutdown: shutdown.clone(),
+                ranges,
+                converter: Converter::default(),
+                policy: Mutex::default(),
+                has_default_roles: AtomicBool::new(false),
+                fences: commit::Fences::default(),
+            }),
+        };
+        for (group, resource) in NEEDED.into_iter().chain(RBAC) {
+            api.cache(kind(group, resource));
+        }
+        api.definitions();
+        api
+    }
+
+    #[must_use]
+    pub fn storage(&self) -> &Storage {
+        &self.inner.storage
+    }
+
+    #[must_use]
+    pub fn ranges(&self) -> &Ranges {
+        &self.inner.ranges
+    }
+
+    /// The kinds that are served now.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.inner.catalog.read().clone()
+    }
+
+    /// Serves these kinds from now on. Watches of kinds that are gone or have changed end.
+    pub fn set_catalog(&self, catalog: Catalog) {
+        let catalog = Arc::new(catalog);
+        *self.inner.catalog.write() = catalog.clone();
+        self.inner.caches.write().retain(|_, open| {
+            let kind = open.cache.kind();
+            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
+            let is_served = now.is_some_and(|now| is_same(now, kind));
+            if !is_served {
+                open.stop.cancel();
+            }
+            is_served
+        });
+    }
+
+    /// Sets what calls webhooks.
+    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+        self.inner.converter.set_webhooks(webhooks);
+    }
+
+    /// The stored roles and bindings. Until the default ones are stored, they apply as well.
+    #[must_use]
+    pub fn policy(&self) -> Arc<Policy> {
+        let has_defaults = self.inner.has_default_roles.load(Ordering::Relaxed);
+        let version = (has_defaults, RBAC.map(|(group, resource)| self.cache(kind(group, resource)).version()));
+        let mut policy = self.inner.policy.lock();
+        match &*policy {
+            Some((of, policy)) if *of == version => policy.clone(),
+            _ => {
+                let current = if has_defaults { Policy::of(self) } else { Policy::of(&WithDefaults(self)) };
+                policy.insert((version, Arc::new(current))).1.clone()
+            }
+        }
+    }
+
+    /// Tells that the default roles have been stored.
+    pub fn set_default_roles_stored(&self) {
+        self.inner.has_default_roles.store(true, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn has_default_roles(&self) -> bool {
+        self.inner.has_default_roles.load(Ordering::Relaxed)
+    }
+
+    /// The number of stored objects of each resource that has a watch cache.
+    #[must_use]
+    pub fn object_counts(&self) -> BTreeMap<String, usize> {
+        let caches = self.inner.caches.read();
+        let count = |open: &OpenCache| {
+            let Kind { group, resource, .. } = &**open.cache.kind();
+            let name = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
+            (name, open.cache.object_count())
+        };
+        caches.values().map(count).collect()
+    }
+
+    /// Waits until the caches that authorization depends on have reached the store's current revision.
+    pub async fn wait_for_policy(&self) -> Result<(), ApiError> {
+        let revision = self.inner.storage.revision().await?;
+        for (group, resource) in RBAC.into_iter().chain([("", "pods")]) {
+            self.cache(kind(group, resource)).wait_for(revision).await?;
+        }
+        Ok(())
+    }
+
+    /// The first watch cache that has not been filled yet, unless because of a failing webhook.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<String> {
+        let caches = self.inner.caches.read();
+        caches.values().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
+    }
+
+    /// The watch cache of a kind. The first call starts it.
+    pub fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
+        let key = (kind.storage_prefix.clone(), kind.api_version());
+        let is_current = |open: &OpenCache| {
+            let catalog = self.inner.catalog.read();
+            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
+            is_same(open.cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind))
+        };
+        if let Some(open) = self.inner.caches.read().get(&key).filter(|open| is_current(open)) {
+            return open.cache.clone();
+        }
+        let mut caches = self.inner.caches.write();
+        // A request that began before the kind changed may have opened a cache of the old one.
+        if let Some(old) = caches.get(&key).filter(|open| !is_current(open)) {
+            old.stop.cancel();
+            caches.remove(&key);
+        }
+        let open = caches.entry(key).or_insert_with(|| {
+            let cache =
+                Arc::new(WatchCache::new(kind.clone(), self.inner.storage.clone(), self.inner.converter.clone()));
+            let stop = self.inner.shutdown.child_token();
+            self.inner.tasks.spawn(cache.clone().feed(stop.clone()));
+            OpenCache { cache, stop }
+        });
+        open.cache.clone()
+    }
+
+    /// Reads an object from the store, or if `cached` from the watch cache.
+    pub async fn get(&self, key: ObjectKey<'_>, cached: bool) -> Result<Value, ApiError> {
+        if cached {
+            let cache = self.cache(key.kind);
+            cache.wait_ready().await?;
+            let entry = cache.get(&key.cache_key()).ok_or_else(|| key.not_found())?;
+            return Ok(entry.object());
+        }
+        Ok(self.read(key).await?.0)
+    }
+
+    /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
+    pub async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
+        let (kind, stored) = (key.kind, self.stored(key).await?);
+        let cache = self
+            .inner
+            .caches
+            .read()
+            .get(&(kind.storage_prefix.clone(), kind.api_version()))
+            .map(|open| open.cache.clone());
+        let entry = cache.filter(|cache| is_same(cache.kind(), kind)).and_then(|cache| cache.get(&key.cache_key()));
+        match entry.filter(|entry| entry.revision == stored.mod_revision) {
+            Some(entry) => Ok(entry.json.clone()),
+            None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?).expect("JSON values serialize").into()),
+        }
+    }
+
+    /// Reads an object and its revision from the store.
+    async fn read(&self, key: ObjectKey<'_>) -> Result<(Value, i64), ApiError> {
+        let (object, stored) = self.read_stored(key).await?;
+        Ok((object, stored.mod_revision))
+    }
+
+    /// Reads an object as it is served and as it is stored.
+    async fn read_stored(&self, key: ObjectKey<'_>) -> Result<(Value, Stored), ApiError> {
+        let stored = self.stored(key).await?;
+        Ok((self.decode(key, &stored).await?, stored))
+    }
+
+    async fn stored(&self, key: ObjectKey<'_>) -> Result<Stored, ApiError> {
+        self.inner.storage.get(key.storage_key()).await?.0.ok_or_else(|| key.not_found())
+    }
+
+    async fn decode(&self, key: ObjectKey<'_>, stored: &Stored) -> Result<Value, ApiError> {
+        let object = self.inner.converter.decode(key.kind, stored).await?;
+        object.ok_or_else(|| ApiError::internal(format!("{} is not JSON", key.storage_key())))
+    }
+
+    /// Checks that a new object's namespace is active, and returns the precondition that it stays so.
+    async fn require_namespace(&self, key: ObjectKey<'_>, fresh: bool) -> Result<Option<Precondition>, ApiError> {
+        let Some(namespace) = key.namespace else { return Ok(None) };
+        let (mut state, mut precondition) = self.namespace_state(namespace, fresh).await?;
+        // The cache may be stale, so only the store can refuse.
+        if state != NamespaceState::Active && !fresh {
+            (state, precondition) = self.namespace_state(namespace, true).await?;
+        }
+        check_namespace(key.kind, namespace, key.name, state).map(|()| precondition)
+    }
+
+    /// State of a namespace, and the precondition that it is unchanged at the write. Reads the watch cache first,
+    /// unless `fresh`.
+    async fn namespace_state(
+        &self,
+        namespace: &str,
+        fresh: bool,
+    ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
+        let kind = core_kind("namespaces");
+        let key = ObjectKey { kind, namespace: None, name: namespace };
+        let cached = if fresh { None } else { self.cache(kind).get(namespace) };
+        let (object, revision) = match cached {
+            Some(entry) => (entry.object(), entry.revision),
+            None => match self.read(key).await {
+                Ok(found) => found,
+                Err(error) if error.code == 404 => return Ok((NamespaceState::Missing, None)),
+                Err(error) => return Err(error),
+            },
+        };
+        let state = NamespaceState::of(&object);
+        Ok((state, Some(Precondition::At { key: key.storage_key().into(), mod_revision: revision })))
+    }
+}

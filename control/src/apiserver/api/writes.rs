@@ -1,0 +1,278 @@
+//! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults, let admission complete
+//! the object, set defaults again, validate, let admission check the result, and store it. After a conflict, all of them
+//! run again.
+
+use std::sync::Arc;
+
+use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Warnings};
+use kontiki_kinds::catalog::{Context, Kind, User};
+use kontiki_kinds::verbs::{self, DeleteOptions, Deletion, Target, Update, meta, set_meta};
+use kontiki_schema::apply;
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::commit::{Commit, Committed};
+use super::{Api, ObjectKey};
+use crate::apiserver::conversion::is_outdated;
+use crate::apiserver::etcd::Written;
+use crate::clock;
+use crate::limits;
+
+/// Who writes, and how.
+#[derive(Clone, Debug, Default)]
+pub struct WriteOptions {
+    pub user: User,
+    /// Recorded in managedFields.
+    pub manager: String,
+    /// The written object comes from [`apply::apply`], which has recorded its manager.
+    pub is_apply: bool,
+    /// Empty for the object itself.
+    pub subresource: String,
+    /// Decide, but do not store.
+    pub dry_run: bool,
+    /// What the query says besides, for policies and webhooks: `fieldManager` and `fieldValidation`.
+    pub given: Value,
+    /// Policies and webhooks have already seen the request: see [`Api::admit`].
+    pub is_admitted: bool,
+    pub warnings: Warnings,
+    pub audit: AuditAnnotations,
+}
+
+impl WriteOptions {
+    /// A write of the API server itself, unless another manager is set.
+    #[must_use]
+    pub fn of(user: User) -> Self {
+        Self { user, manager: "kube-apiserver".to_owned(), ..Self::default() }
+    }
+
+    /// The writer as managedFields names it.
+    #[must_use]
+    pub fn writer<'a>(&'a self, kind: &Kind, api_version: &'a str, now: &'a str) -> apply::Writer<'a> {
+        let resets = match self.subresource.as_str() {
+            "" if kind.subresource("status").is_some() => apply::Writer::MAIN_RESETS,
+            "status" => apply::Writer::STATUS_RESETS,
+            _ => &[],
+        };
+        let Self { manager, subresource, .. } = self;
+        apply::Writer { manager, api_version, subresource, now, resets }
+    }
+
+    fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
+        if !self.is_apply {
+            apply::track_update(kind.type_ref(), old, new, &self.writer(kind, &kind.api_version(), now));
+        }
+    }
+
+    pub(super) fn attributes<'a>(
+        &'a self,
+        operation: Operation,
+        key: ObjectKey<'a>,
+        old: Option<&'a Value>,
+    ) -> Attributes<'a> {
+        Attributes {
+            operation,
+            kind: key.kind,
+            subresource: &self.subresource,
+            namespace: key.namespace,
+            name: key.name,
+            user: &self.user,
+            old,
+            dry_run: self.dry_run,
+            options: &self.given,
+            warnings: &self.warnings,
+            audit: &self.audit,
+        }
+    }
+}
+
+type Edit<'a> = &'a (dyn Fn(&Value, &Context) -> Result<Value, ApiError> + Sync);
+
+/// Result of a deletion.
+#[derive(Debug)]
+pub enum Removed {
+    /// The object's last state.
+    Deleted(Value),
+    /// Kept for now by finalizers or a grace period.
+    Marked(Value),
+}
+
+impl Api {
+    /// Creates an object. For `generateName`, retries with new suffixes while the name is taken.
+    pub async fn create(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        body: Value,
+        options: &WriteOptions,
+    ) -> Result<Value, ApiError> {
+        let generated = meta(&body, "name").is_empty() && !meta(&body, "generateName").is_empty();
+        if !generated {
+            return self.create_once(kind, namespace, body, options).await;
+        }
+        let mut refused = None;
+        for _ in 0..limits::GENERATED_NAME_TRIES_MAX {
+            match self.create_once(kind, namespace, body.clone(), options).await {
+                Err(error) if error.reason == "AlreadyExists" => refused = Some(error),
+                other => return other,
+            }
+        }
+        let mut refused = refused.expect("at least one attempt failed");
+        refused.message.push_str(", the server was not able to generate a unique name for the object");
+        Err(refused)
+    }
+
+    async fn create_once(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        body: Value,
+        options: &WriteOptions,
+    ) -> Result<Value, ApiError> {
+        let ctx = clock::context(&options.user);
+        let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
+        let name = meta(&object, "name").to_owned();
+        let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
+        self.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
+        // Admission may have chosen another name.
+        let name = meta(&object, "name").to_owned();
+        let key = ObjectKey { name: &name, ..key };
+        let write = options.attributes(Operation::Create, key, None);
+        options.track(kind, None, &mut object, &ctx.now);
+        let object = verbs::finish_create(kind, object, &ctx)?;
+        self.validate(options, &write, &object).await?;
+        match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
+            Committed::Stored(object, revision) => Ok(at_revision(object, revision)),
+            Committed::DryRun(object) => self.create_dry(key, object).await,
+            Committed::Conflict => Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
+        }
+    }
+
+    async fn create_dry(&self, key: ObjectKey<'_>, object: Value) -> Result<Value, ApiError> {
+        match self.read(key).await {
+            Ok(_) => Err(ApiError::already_exists(&key.kind.group, &key.kind.resource, key.name)),
+            Err(error) if error.code == 404 => Ok(object),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Updates an object. `edit` derives the new object from the current one, and runs again after a conflict. A
+    /// `resourceVersion` in the new object is a precondition.
+    pub async fn modify(
+        &self,
+        key: ObjectKey<'_>,
+        target: Target,
+        options: &WriteOptions,
+        edit: impl Fn(&Value, &Context) -> Result<Value, ApiError> + Sync,
+    ) -> Result<Value, ApiError> {
+        self.modify_by(key, target, options, &edit).await
+    }
+
+    /// Not generic, so that it is compiled once instead of once per caller.
+    async fn modify_by(
+        &self,
+        key: ObjectKey<'_>,
+        target: Target,
+        options: &WriteOptions,
+        edit: Edit<'_>,
+    ) -> Result<Value, ApiError> {
+        let kind = key.kind;
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let ctx = clock::context(&options.user);
+            let (old, stored) = self.read_stored(key).await?;
+            let revision = stored.mod_revision;
+            let new = edit(&old, &ctx)?;
+            let mut new = verbs::prepare_update(kind, key.namespace, &old, new, target, &ctx)?;
+            let write = options.attributes(Operation::Update, key, Some(&old));
+            self.mutate(options, &write, &mut new).await?;
+            options.track(kind, Some(&old), &mut new, &ctx.now);
+            let update = match verbs::finish_update(kind, &old, new, target)? {
+                // Storage migrations write objects as they are.
+                Update::Unchanged if is_outdated(kind, &stored) => Update::Write(old.clone()),
+                update => update,
+            };
+            // Also without a change, because the response shows the object.
+            let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { &old };
+            self.validate(options, &write, checked).await?;
+            match update {
+                Update::Unchanged => return Ok(old),
+                Update::Remove(last) => {
+                    if options.dry_run {
+                        return Ok(last);
+                    }
+                    if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
+                        return Ok(at_revision(last, revision));
+                    }
+                }
+                Update::Write(new) => {
+                    match self.commit(Commit { key, write: &write, ctx: &ctx, expected: revision }, new).await? {
+                        Committed::Stored(new, revision) => return Ok(at_revision(new, revision)),
+                        Committed::DryRun(new) => return Ok(new),
+                        Committed::Conflict => {}
+                    }
+                }
+            }
+        }
+        Err(ApiError::stale(&kind.group, &kind.resource, key.name))
+    }
+
+    /// Encodes an object for the store, and checks its size.
+    pub(super) async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
+        let bytes = self.inner.converter.encode(kind, object).await?;
+        if bytes.len() > limits::OBJECT_SIZE_MAX {
+            let why = format!("Request entity too large: limit is {}", limits::OBJECT_SIZE_MAX);
+            return Err(ApiError::new(413, "RequestEntityTooLarge", why));
+        }
+        Ok(bytes)
+    }
+
+    /// Deletes an object, or marks it for deletion.
+    pub async fn delete(
+        &self,
+        key: ObjectKey<'_>,
+        deletion: &DeleteOptions,
+        options: &WriteOptions,
+    ) -> Result<Removed, ApiError> {
+        let given = deletion.given();
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let ctx = clock::context(&options.user);
+            let (old, revision) = self.read(key).await?;
+            let write = Attributes {
+                dry_run: deletion.dry_run,
+                options: &given,
+                ..options.attributes(Operation::Delete, key, Some(&old))
+            };
+            self.mutate(options, &write, &mut old.clone()).await?;
+            self.validate(options, &write, &old).await?;
+            match verbs::delete(key.kind, &old, deletion, &ctx)? {
+                Deletion::Unchanged => return Ok(Removed::Marked(old)),
+                Deletion::Remove(last) => {
+                    if deletion.dry_run {
+                        return Ok(Removed::Deleted(last));
+                    }
+                    if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
+                        return Ok(Removed::Deleted(at_revision(last, revision)));
+                    }
+                }
+                Deletion::Mark(new) => {
+                    if deletion.dry_run {
+                        return Ok(Removed::Marked(new));
+                    }
+                    let bytes = self.inner.converter.encode(key.kind, &new).await?;
+                    let written = self.inner.storage.update(key.storage_key(), bytes, revision, &[], 0).await?;
+                    if let Written::Done(revision) = written {
+                        return Ok(Removed::Marked(at_revision(new, revision)));
+                    }
+                }
+            }
+        }
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+}
+
+fn at_revision(mut object: Value, revision: i64) -> Value {
+    set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.sort_keys();
+    }
+    object
+}

@@ -1,0 +1,96 @@
+//! Audit events.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::meta;
+use serde_json::{Value, json};
+
+use super::{Level, Recording, Stage};
+use crate::auth::authorization::ResourceRequest;
+
+/// What is known about a request so far. Unknown values are `null`.
+#[derive(Debug, Default)]
+pub struct Event {
+    pub id: String,
+    pub received: Timestamp,
+    pub uri: String,
+    pub verb: String,
+    pub user: User,
+    pub impersonated: Option<User>,
+    /// What proxies claim, followed by the peer's address.
+    pub source_ips: Vec<String>,
+    pub user_agent: String,
+    pub object_reference: Value,
+    pub status: Value,
+    pub request: Value,
+    pub response: Value,
+    pub annotations: BTreeMap<String, String>,
+}
+
+impl Event {
+    /// The line of the log, with only those objects that the level allows.
+    #[must_use]
+    pub fn line(&self, recording: &Recording, stage: Stage, now: Timestamp) -> Vec<u8> {
+        let shown = |level: Level, object: &Value| {
+            let mut object = if recording.level >= level { object.clone() } else { Value::Null };
+            if recording.omit_managed_fields {
+                remove_managed_fields(&mut object);
+            }
+            object
+        };
+        let mut reference = self.object_reference.clone();
+        // The path of a create has no name.
+        if reference.is_object() && reference["name"].is_null() && !meta(&self.request, "name").is_empty() {
+            reference["name"] = meta(&self.request, "name").into();
+        }
+        let event = without_empty(json!({
+            "kind": "Event",
+            "apiVersion": "audit.k8s.io/v1",
+            "level": recording.level,
+            "auditID": self.id,
+            "stage": stage,
+            "requestURI": self.uri,
+            "verb": self.verb,
+            "user": self.user.info(),
+            "impersonatedUser": self.impersonated.as_ref().map(User::info),
+            "sourceIPs": self.source_ips,
+            "userAgent": self.user_agent,
+            "objectRef": reference,
+            "responseStatus": self.status,
+            "requestObject": shown(Level::Request, &self.request),
+            "responseObject": shown(Level::RequestResponse, &self.response),
+            "requestReceivedTimestamp": format!("{:.6}", self.received),
+            "stageTimestamp": format!("{now:.6}"),
+            "annotations": Some(&self.annotations).filter(|annotations| !annotations.is_empty()),
+        }));
+        format!("{event}\n").into_bytes()
+    }
+}
+
+/// The `objectRef` of an event.
+#[must_use]
+pub fn object_reference(request: &ResourceRequest<'_>) -> Value {
+    let ResourceRequest { group, version, resource, subresource, namespace, name, .. } = request;
+    without_empty(json!({
+        "resource": resource, "namespace": namespace, "name": name,
+        "apiGroup": group, "apiVersion": version, "subresource": subresource,
+    }))
+}
+
+fn without_empty(mut object: Value) -> Value {
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !value.is_null() && value != "");
+    }
+    object
+}
+
+fn remove_managed_fields(object: &mut Value) {
+    if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
+        metadata.shift_remove("managedFields");
+    }
+    if let Some(Value::Array(items)) = object.get_mut("items") {
+        items.iter_mut().for_each(remove_managed_fields);
+    }
+}

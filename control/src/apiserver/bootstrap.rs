@@ -1,0 +1,284 @@
+//! Objects that every cluster has: its keys, the built-in namespaces, `default/kubernetes` with the addresses of all
+//! running servers, and `kube-system/kube-dns`.
+//!
+//! Idempotent, and safe to run on all servers at once. Each server registers its address under a key that expires with
+//! it.
+
+mod addresses;
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use kontiki_kinds::catalog::apiregistration::api_service;
+use kontiki_kinds::catalog::networking::ingress_class;
+use kontiki_kinds::catalog::storage::storage_class;
+use kontiki_kinds::catalog::{Kind, Ranges, User, kind};
+use kontiki_rules::ingress;
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::api::{Api, ObjectKey, WriteOptions, core_kind};
+use super::etcd::Storage;
+use crate::auth::authentication::user::APISERVER;
+use crate::auth::authorization::defaults;
+use crate::controllers::volumes::LOCAL_PROVISIONER;
+use crate::limits;
+use crate::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
+pub use addresses::SERVERS;
+
+/// Present once the default StorageClass has been created, so that it does not come back if somebody deletes it.
+const HAS_STORAGE_CLASS: &str = "/kontiki/has-default-storageclass";
+/// The same for the IngressClass of the node agents.
+const HAS_INGRESS_CLASS: &str = "/kontiki/has-ingressclass";
+
+/// Default roles that are created at once.
+const ROLES_AT_ONCE: usize = 16;
+
+const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+
+/// Opens the cluster's keys, cached in `folder`. Waits for a store with a leader.
+///
+/// # Errors
+/// For failures other than the store's.
+pub async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> Result<ClusterPki, PkiError> {
+    loop {
+        match ClusterPki::open(storage.kv(), folder, lifetime).await {
+            Err(PkiError::Store(status)) => {
+                tracing::info!(%status, "waiting for the store to become available");
+                storage.leave_current_endpoint();
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            other => return other,
+        }
+    }
+}
+
+/// Cluster IP of `default/kubernetes`, the first in the range.
+#[must_use]
+pub fn kubernetes_service_ip(ranges: &Ranges) -> IpAddr {
+    ranges.services.ipv4.nth(1)
+}
+
+/// Cluster IP of `kube-system/kube-dns`: the tenth, as in other clusters.
+fn dns_service_ip(ranges: &Ranges) -> IpAddr {
+    ranges.services.ipv4.nth(10)
+}
+
+/// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
+pub async fn maintain_cluster_objects(api: Api, address: SocketAddr, authority: String, shutdown: CancellationToken) {
+    let mut pause = Duration::from_millis(20);
+    let work = async {
+        while let Err(error) = create_objects(&api, address.port(), &authority).await {
+            tracing::debug!(%error, "cannot create the built-in objects yet, retrying");
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(Duration::from_secs(1));
+        }
+        loop {
+            if let Err(error) = addresses::update(&api, address).await {
+                tracing::debug!(%error, "cannot update the servers' addresses, retrying");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        }
+    };
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = work => {}
+    }
+}
+
+/// Compacts history older than the interval, while this server leads.
+pub async fn compact_history(storage: &Storage, term: &CancellationToken) {
+    let mut before = None;
+    loop {
+        if let Ok(revision) = storage.revision().await
+            && let Some(before) = before.replace(revision)
+            && let Err(failure) = storage.compact(before).await
+        {
+            tracing::debug!(%failure, "cannot compact the store");
+        }
+        tokio::select! {
+            () = term.cancelled() => return,
+            () = tokio::time::sleep(limits::COMPACTION_INTERVAL) => {}
+        }
+    }
+}
+
+/// Its writes bypass authorization, so it needs no group.
+fn system() -> User {
+    User::new(APISERVER, Vec::new())
+}
+
+async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), ApiError> {
+    for name in NAMESPACES {
+        let namespace = json!({"metadata": {"name": name}});
+        create_if_absent(api, core_kind("namespaces"), None, namespace).await?;
+    }
+    let service = json!({
+        "metadata": {
+            "name": "kubernetes", "namespace": "default",
+            "labels": {"component": "apiserver", "provider": "kubernetes"},
+        },
+        "spec": {
+            "type": "ClusterIP", "clusterIP": kubernetes_service_ip(api.ranges()).to_string(), "sessionAffinity": "None",
+            "ports": [{"name": "https", "protocol": "TCP", "port": 443, "targetPort": port}],
+        },
+    });
+    create_if_absent(api, core_kind("services"), Some("default"), service).await?;
+    create_dns_service(api).await?;
+    let authentication = json!({
+        "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "data": {
+            "client-ca-file": authority,
+            "requestheader-client-ca-file": authority,
+            "requestheader-allowed-names": json!([AGENT_CLIENT_NAME]).to_string(),
+            "requestheader-username-headers": "[\"X-Remote-User\"]",
+            "requestheader-group-headers": "[\"X-Remote-Group\"]",
+            "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",
+        },
+    });
+    create_if_absent(api, core_kind("configmaps"), Some("kube-system"), authentication).await
+}
+
+/// Creates the default StorageClass and IngressClass in a new cluster.
+pub async fn create_classes(api: Api, shutdown: CancellationToken) {
+    let create = async || {
+        create_storage_class(&api).await?;
+        create_ingress_class(&api).await
+    };
+    let work = async {
+        while let Err(error) = create().await {
+            tracing::debug!(%error, "cannot create the default classes yet, retrying");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn create_storage_class(api: &Api) -> Result<(), ApiError> {
+    if api.storage().get(HAS_STORAGE_CLASS).await?.0.is_some() {
+        return Ok(());
+    }
+    let class = json!({
+        "metadata": {"name": "local-path", "annotations": {storage_class::DEFAULT_ANNOTATION: "true"}},
+        "provisioner": LOCAL_PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    create_if_absent(api, kind("storage.k8s.io", "storageclasses"), None, class).await?;
+    api.storage().create(HAS_STORAGE_CLASS, "", &[], 0).await?;
+    Ok(())
+}
+
+async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
+    if api.storage().get(HAS_INGRESS_CLASS).await?.0.is_some() {
+        return Ok(());
+    }
+    let kind = kind("networking.k8s.io", "ingressclasses");
+    let classes = api.cache(kind);
+    classes.wait_for_latest().await?;
+    // An older cluster may already have chosen another controller.
+    let has_default = classes
+        .all()
+        .iter()
+        .any(|class| class.object()["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true");
+    let class = json!({
+        "metadata": {
+            "name": ingress::CLASS, "annotations": {ingress_class::DEFAULT_ANNOTATION: (!has_default).to_string()},
+        },
+        "spec": {"controller": ingress::CONTROLLER},
+    });
+    create_if_absent(api, kind, None, class).await?;
+    api.storage().create(HAS_INGRESS_CLASS, "", &[], 0).await?;
+    Ok(())
+}
+
+/// Creates the Service of cluster DNS. It has no selector, because the node agents answer for it.
+async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
+    let labels = json!({
+        "k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "KubeDNS",
+    });
+    let mut service = json!({
+        "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
+        "spec": {
+            "type": "ClusterIP", "clusterIP": dns_service_ip(api.ranges()).to_string(),
+            "ports": [{"name": "dns", "protocol": "UDP", "port": 53}, {"name": "dns-tcp", "protocol": "TCP", "port": 53}],
+        },
+    });
+    match create_if_absent(api, core_kind("services"), Some("kube-system"), service.clone()).await {
+        // Another Service has the address, or the range is too small. Agents find the Service by its name.
+        Err(error) if error.code == 422 => {
+            service["spec"]["clusterIP"] = "".into();
+            create_if_absent(api, core_kind("services"), Some("kube-system"), service).await
+        }
+        result => result,
+    }
+}
+
+/// Creates missing default roles and bindings.
+pub async fn create_roles(api: Api, shutdown: CancellationToken) {
+    let work = async {
+        while let Err(error) = create_missing_roles(&api).await {
+            tracing::debug!(%error, "cannot create the default roles yet, retrying");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        api.set_default_roles_stored();
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
+    // Authorization reads the same caches, so they have to know all roles before and after.
+    api.wait_for_policy().await?;
+    let options = WriteOptions::of(system());
+    let create = |each: defaults::Default| {
+        let options = &options;
+        async move {
+            let kind = kind("rbac.authorization.k8s.io", each.resource);
+            let name = each.object["metadata"]["name"].as_str().unwrap_or_default();
+            let key =
+                each.namespace.as_ref().map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+            if api.cache(kind).get(&key).is_some() {
+                return Ok(());
+            }
+            match api.create(kind, each.namespace.as_deref(), each.object, options).await {
+                Err(error) if error.reason != "AlreadyExists" => Err(error),
+                _ => Ok(()),
+            }
+        }
+    };
+    futures::stream::iter(defaults::objects()).map(create).buffered(ROLES_AT_ONCE).try_collect::<()>().await?;
+    api.wait_for_policy().await
+}
+
+/// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does not wait.
+pub async fn create_api_services(api: Api, shutdown: CancellationToken) {
+    let kind = kind("apiregistration.k8s.io", "apiservices");
+    let create = |service| create_if_absent(&api, kind, None, service);
+    let work = async {
+        while let Err(error) = futures::future::try_join_all(api_service::built_in().into_iter().map(create)).await {
+            tracing::debug!(%error, "cannot create the built-in APIServices yet, retrying");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+async fn create_if_absent(api: &Api, kind: &Arc<Kind>, namespace: Option<&str>, object: Value) -> Result<(), ApiError> {
+    let key = ObjectKey { kind, namespace, name: object["metadata"]["name"].as_str().unwrap_or_default() };
+    // Read first: creating an existing Service fails because of its cluster IP, not its name.
+    match api.get(key, false).await {
+        Err(error) if error.code == 404 => {}
+        found => return found.map(drop),
+    }
+    match api.create(kind, namespace, object, &WriteOptions::of(system())).await {
+        Ok(_) => Ok(()),
+        Err(error) if error.reason == "AlreadyExists" => Ok(()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,147 @@
+//! The addresses of all running servers, as endpoints of `default/kubernetes`.
+//!
+//! Each server registers its own address under a key that expires with it, and writes those of all servers. They agree
+//! on the result, so it does not matter who writes last.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use kontiki_kinds::catalog::{Context, kind};
+use kontiki_kinds::verbs::{DeleteOptions, Target};
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::{create_if_absent, system};
+use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
+use crate::limits;
+
+/// Prefix under which running servers register their addresses.
+pub const SERVERS: &str = "/kontiki/servers/";
+
+const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+const US: &str = "kube-apiserver";
+
+/// Renews this server's registration, and writes all registered addresses.
+pub async fn update(api: &Api, address: SocketAddr) -> Result<(), ApiError> {
+    let storage = api.storage();
+    let own = format!("{SERVERS}{address}");
+    let (present, _) = storage.get(own.clone()).await?;
+    let expected = present.map_or(0, |stored| stored.mod_revision);
+    storage.update(own, address.to_string(), expected, &[], limits::SERVER_ADDRESS_TTL_S).await?;
+    let page = storage.range(SERVERS, SERVERS, 0, 0).await?;
+    let servers = page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok());
+    let servers: BTreeSet<SocketAddr> = servers.collect();
+    write(api, core_kind("endpoints"), &endpoints(&servers), &["subsets"]).await?;
+    let slices = slices(&servers);
+    for slice in &slices {
+        write(api, kind("discovery.k8s.io", "endpointslices"), slice, &["endpoints", "ports"]).await?;
+    }
+    delete_other_slices(api, &slices).await
+}
+
+/// Creates an object, or updates these fields of it.
+async fn write(
+    api: &Api,
+    kind: &std::sync::Arc<kontiki_kinds::catalog::Kind>,
+    object: &Value,
+    fields: &[&str],
+) -> Result<(), ApiError> {
+    let key = ObjectKey { kind, namespace: Some("default"), name: name_of(object) };
+    let edit = |old: &Value, _: &Context| {
+        let mut new = old.clone();
+        fields.iter().for_each(|field| new[*field] = object[*field].clone());
+        Ok(new)
+    };
+    match api.modify(key, Target::Main, &WriteOptions::of(system()), edit).await {
+        Err(error) if error.code == 404 => create_if_absent(api, kind, Some("default"), object.clone()).await,
+        other => other.map(drop),
+    }
+}
+
+/// Deletes the slices of ports that no server has any more.
+async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError> {
+    let kind = kind("discovery.k8s.io", "endpointslices");
+    let cache = api.cache(kind);
+    cache.wait_ready().await?;
+    let is_ours = |namespace: &str, label: Option<&str>| namespace == "default" && label == Some(US);
+    let slices = cache.all().into_iter().filter(|slice| is_ours(&slice.namespace, slice.label(MANAGED_BY)));
+    for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name)) {
+        let key = ObjectKey { kind, namespace: Some("default"), name: &slice.name };
+        match api.delete(key, &DeleteOptions::default(), &WriteOptions::of(system())).await {
+            // Another server was faster.
+            Err(error) if error.code == 404 => {}
+            other => drop(other?),
+        }
+    }
+    Ok(())
+}
+
+fn name_of(object: &Value) -> &str {
+    object["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+/// One subset per port, because servers on one machine have different ports.
+fn endpoints(servers: &BTreeSet<SocketAddr>) -> Value {
+    let subset = |port: u16| {
+        let addresses = servers.iter().filter(|server| server.port() == port);
+        let addresses: Vec<Value> = addresses.map(|server| json!({"ip": server.ip().to_string()})).collect();
+        json!({"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]})
+    };
+    let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
+    let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
+    let subsets: Vec<Value> = ports.into_iter().map(subset).collect();
+    json!({"metadata": {"name": "kubernetes", "namespace": "default", "labels": labels}, "subsets": subsets})
+}
+
+/// One slice per address family and port. That of the first is called `kubernetes`, as in other clusters.
+fn slices(servers: &BTreeSet<SocketAddr>) -> Vec<Value> {
+    let group = |server: &SocketAddr| (if server.is_ipv4() { "IPv4" } else { "IPv6" }, server.port());
+    let groups: BTreeSet<(&str, u16)> = servers.iter().map(group).collect();
+    let slice = |(index, (family, port)): (usize, (&str, u16))| {
+        let name = match index {
+            0 => "kubernetes".to_owned(),
+            _ => format!("kubernetes-{}-{port}", family.to_lowercase()),
+        };
+        let members = servers.iter().filter(|server| group(server) == (family, port));
+        let endpoint =
+            |server: &SocketAddr| json!({"addresses": [server.ip().to_string()], "conditions": {"ready": true}});
+        json!({
+            "metadata": {
+                "name": name, "namespace": "default",
+                "labels": {"kubernetes.io/service-name": "kubernetes", MANAGED_BY: US},
+            },
+            "addressType": family,
+            "endpoints": members.map(endpoint).collect::<Vec<_>>(),
+            "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
+        })
+    };
+    groups.into_iter().enumerate().map(slice).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    #[test]
+    fn servers_with_different_ports_are_listed_apart() {
+        let servers = ["192.0.2.1:6443", "192.0.2.2:6443", "127.0.0.1:6444"].map(|address| address.parse().unwrap());
+        let servers = BTreeSet::from(servers);
+        let address = |endpoint: &Value| endpoint["addresses"][0].as_str().unwrap().to_owned();
+        let slices: Vec<String> = slices(&servers)
+            .iter()
+            .map(|slice| {
+                let addresses: Vec<String> = slice["endpoints"].as_array().unwrap().iter().map(address).collect();
+                format!("{}: {} port {}", name_of(slice), addresses.join(" "), slice["ports"][0]["port"])
+            })
+            .collect();
+        expect![[r#"
+            kubernetes: 192.0.2.1 192.0.2.2 port 6443
+            kubernetes-ipv4-6444: 127.0.0.1 port 6444"#]]
+        .assert_eq(&slices.join("\n"));
+        let endpoints = endpoints(&servers);
+        assert_eq!(endpoints["subsets"][0]["addresses"].as_array().unwrap().len(), 2);
+        assert_eq!(endpoints["subsets"][1]["ports"][0]["port"], 6444);
+    }
+}

@@ -1,0 +1,147 @@
+//! Decodes stored objects to the API version that clients use, and encodes them for the store. Custom resources are
+//! converted by their definition's webhook, if it names one.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::custom::{ConversionWebhook, CustomResource};
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_kinds::verbs::set_meta;
+use serde_json::Value;
+
+use super::api::Webhooks;
+use super::etcd::{StoreFailure, Stored};
+use super::watch_cache::{Entry, complete, encode, parse};
+use crate::clock;
+use crate::limits;
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Converter {
+    /// Set once there is a server, whose connections they use.
+    webhooks: Arc<OnceLock<Arc<dyn Webhooks>>>,
+}
+
+impl Converter {
+    /// Sets what calls webhooks. Later calls have no effect.
+    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+        // A second server over the same API calls the same webhooks.
+        let _ = self.webhooks.set(webhooks);
+    }
+
+    #[must_use]
+    pub fn webhooks(&self) -> Option<&Arc<dyn Webhooks>> {
+        self.webhooks.get()
+    }
+
+    /// Decodes an object and adds its `resourceVersion`. `None` if it is not a JSON object.
+    ///
+    /// # Errors
+    /// If its webhook fails.
+    pub async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
+        let Some(mut object) = parse(&stored.value) else { return Ok(None) };
+        if let Some(webhook) = webhook(kind) {
+            self.convert(kind, webhook, &kind.api_version(), std::slice::from_mut(&mut object)).await?;
+        }
+        Ok(Some(complete(kind, object, stored.mod_revision)))
+    }
+
+    /// Decodes objects for a cache or a list. One that is not JSON was not written by an API server, and is `None`.
+    ///
+    /// # Errors
+    /// If their webhook fails.
+    pub async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
+        let Some(webhook) = webhook(kind) else {
+            return Ok(stored.iter().map(|stored| Entry::from_stored(kind, stored)).collect());
+        };
+        let mut objects: Vec<Value> = stored.iter().map(|stored| parse(&stored.value).unwrap_or_default()).collect();
+        self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
+        let entry = |(object, stored): (Value, &Stored)| {
+            let revision = stored.mod_revision;
+            object.is_object().then(|| Entry::new(kind, &complete(kind, object, revision), revision))
+        };
+        Ok(objects.into_iter().zip(stored).map(entry).collect())
+    }
+
+    /// Encodes an object for the store.
+    ///
+    /// # Errors
+    /// If its webhook fails.
+    pub async fn encode(&self, kind: &Kind, object: &Value) -> Result<Bytes, StoreFailure> {
+        let Some((custom, webhook)) = kind.strategy.custom().and_then(|custom| Some((custom, custom.webhook()?)))
+        else {
+            return Ok(encode(kind, object));
+        };
+        let mut object = object.clone();
+        set_meta(&mut object, "resourceVersion", None);
+        self.convert(kind, webhook, custom.stored_api_version(), std::slice::from_mut(&mut object)).await?;
+        Ok(encode(kind, &object))
+    }
+
+    /// Converts an object between the versions in which a kind is served.
+    ///
+    /// # Errors
+    /// If its webhook fails.
+    pub async fn between(&self, from: &Kind, to: &Kind, object: &Value) -> Result<Value, StoreFailure> {
+        let new = match webhook(to) {
+            Some(webhook) => {
+                let mut object = object.clone();
+                self.convert(to, webhook, &to.api_version(), std::slice::from_mut(&mut object)).await?;
+                object
+            }
+            None => parse(&encode(from, object)).expect("objects are encoded as such"),
+        };
+        let mut new = complete(to, new, 0);
+        set_meta(&mut new, "resourceVersion", object["metadata"].get("resourceVersion").cloned());
+        Ok(new)
+    }
+
+    /// Converts those objects that are in another API version.
+    async fn convert(
+        &self,
+        kind: &Kind,
+        webhook: &ConversionWebhook,
+        api_version: &str,
+        objects: &mut [Value],
+    ) -> Result<(), StoreFailure> {
+        let is_other = |object: &&mut Value| object.is_object() && text(object, "/apiVersion") != api_version;
+        let mut others: Vec<&mut Value> = objects.iter_mut().filter(is_other).collect();
+        for batch in others.chunks_mut(limits::OBJECTS_PER_CONVERSION_MAX) {
+            let old: Vec<&Value> = batch.iter().map(|object| &**object).collect();
+            let converted = self.call(webhook, api_version, &old).await.map_err(|why| {
+                let from = text(old[0], "/apiVersion");
+                StoreFailure::Conversion(format!("conversion webhook for {from}, Kind={} {why}", kind.kind))
+            })?;
+            batch.iter_mut().zip(converted).for_each(|(object, new)| **object = new);
+        }
+        Ok(())
+    }
+
+    async fn call(
+        &self,
+        webhook: &ConversionWebhook,
+        api_version: &str,
+        objects: &[&Value],
+    ) -> Result<Vec<Value>, String> {
+        let webhooks = self.webhooks.get().ok_or("failed: the server is starting")?;
+        let uid = clock::new_uid();
+        let review = webhook.review(&uid, api_version, objects);
+        let answer = webhooks.post(&webhook.client_config, &review);
+        let answer = tokio::time::timeout(limits::CONVERSION_TIMEOUT, answer).await;
+        let answer =
+            answer.map_err(|_| "failed: context deadline exceeded")?.map_err(|why| format!("failed: {why}"))?;
+        webhook.converted(&uid, api_version, objects, answer)
+    }
+}
+
+fn webhook(kind: &Kind) -> Option<&ConversionWebhook> {
+    kind.strategy.custom().and_then(CustomResource::webhook)
+}
+
+/// Whether an object is stored in an API version in which its kind is no longer stored.
+#[must_use]
+pub fn is_outdated(kind: &Kind, stored: &Stored) -> bool {
+    let current = kind.strategy.custom().map(CustomResource::stored_api_version);
+    current.is_some_and(|current| parse(&stored.value).is_some_and(|object| object["apiVersion"] != current))
+}

@@ -1,0 +1,166 @@
+//! Follows the CustomResourceDefinitions: registers their kinds on every server, and on the leader accepts their names and
+//! removes the objects of deleted ones.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kontiki_kinds::catalog::custom::{CLEANUP, conditions, names};
+use kontiki_kinds::catalog::{Catalog, Context, User};
+use kontiki_kinds::verbs::list::{At, ListOptions};
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::verbs::{DeleteOptions, Target, set_meta};
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::api::{Api, ObjectKey, WriteOptions, definition_kind};
+use super::watch_cache::Watcher;
+use crate::auth::authentication::user::APISERVER;
+
+/// Runs until `shutdown`.
+pub async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = run(api, leadership) => {}
+    }
+}
+
+async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
+    while api.definitions().wait_ready().await.is_err() {}
+    let mut cleanups = FuturesUnordered::new();
+    let mut cleaned = BTreeSet::new();
+    let new_watcher =
+        || Watcher::from_now(api.definitions(), None, LabelSelector::default(), FieldSelector::default()).0;
+    let mut watcher = new_watcher();
+    loop {
+        api.register();
+        if *leadership.borrow_and_update() {
+            settle_names(&api).await;
+            for name in api.with_definitions(|known| known.deleted()) {
+                if cleaned.insert(name.clone()) {
+                    cleanups.push(clean_up(&api, name));
+                }
+            }
+        } else {
+            cleanups.clear();
+            cleaned.clear();
+        }
+        tokio::select! {
+            events = watcher.next() => if events.is_err() {
+                // Too slow, or the cache has stopped and so will this task.
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                watcher = new_watcher();
+            },
+            Some(name) = cleanups.next() => {
+                cleaned.remove(&name);
+            }
+            Ok(()) = leadership.changed() => {}
+        }
+    }
+}
+
+fn system() -> WriteOptions {
+    let user = User::new(APISERVER, Vec::new());
+    WriteOptions::of(user)
+}
+
+/// Accepts the names of new definitions, one after the other, so that each sees the names that others have got.
+async fn settle_names(api: &Api) {
+    for name in api.with_definitions(|known| known.unsettled()) {
+        let accept = |definition: &mut Value, now: &str| {
+            let group = definition["spec"]["group"].as_str().unwrap_or_default();
+            let used = api.with_definitions(|known| known.used_names(group));
+            names::accept(definition, &used, now);
+        };
+        match edit(api, &name, accept).await {
+            Ok(definition) => api.register_written(&definition),
+            Err(error) if error.code == 404 => {}
+            Err(error) => tracing::warn!(name, %error, "cannot accept the names of a definition"),
+        }
+    }
+}
+
+/// Changes a definition's status or finalizers.
+async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str) + Sync) -> Result<Value, ApiError> {
+    let key = ObjectKey { kind: definition_kind(), namespace: None, name };
+    let edit = |old: &Value, ctx: &Context| {
+        let mut new = old.clone();
+        change(&mut new, &ctx.now);
+        Ok(new)
+    };
+    api.modify(key, Target::Exact, &WriteOptions { subresource: "status".to_owned(), ..system() }, edit).await
+}
+
+/// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
+async fn clean_up(api: &Api, name: String) -> String {
+    let mut pause = Duration::from_millis(10);
+    loop {
+        match remove_objects(api, &name).await {
+            Ok(true) => match edit(api, &name, finish).await {
+                Ok(_) => return name,
+                Err(error) if error.code == 404 => return name,
+                Err(error) => tracing::warn!(name, %error, "cannot remove a definition"),
+            },
+            Ok(false) => {}
+            Err(error) if error.code == 404 => return name,
+            Err(error) => {
+                tracing::warn!(name, %error, "cannot remove the objects of a definition");
+                let message = format!("could not issue all deletes: {error}");
+                let fail = |definition: &mut Value, now: &str| {
+                    conditions::set(definition, "Terminating", "True", "InstanceDeletionFailed", &message, now);
+                };
+                let _ = edit(api, &name, fail).await;
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(Duration::from_secs(2));
+    }
+}
+
+fn finish(definition: &mut Value, now: &str) {
+    let finalizers = definition["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
+    let others: Vec<Value> = finalizers.into_iter().filter(|finalizer| finalizer != CLEANUP).collect();
+    set_meta(definition, "finalizers", (!others.is_empty()).then_some(others.into()));
+    let (reason, message) = if conditions::is_true(definition, "Established") {
+        ("InstanceDeletionCompleted", "removed all instances")
+    } else {
+        ("NeverEstablished", "resource was never established")
+    };
+    conditions::set(definition, "Terminating", "False", reason, message, now);
+}
+
+/// Deletes all objects. Returns whether there are none left.
+async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
+    let Some(kind) = api.with_definitions(|known| known.stored_kind(name)) else { return Ok(true) };
+    if Catalog::overlaps(&kind) {
+        return Ok(true);
+    }
+    let everything = ListOptions {
+        labels: LabelSelector::default(),
+        fields: FieldSelector::default(),
+        limit: 0,
+        at: At::Latest,
+        continue_token: None,
+    };
+    let objects = api.list(&kind, None, &everything).await?.items;
+    if objects.is_empty() {
+        return Ok(true);
+    }
+    let begin = |definition: &mut Value, now: &str| {
+        let message = "CustomResource deletion is in progress";
+        conditions::set(definition, "Terminating", "True", "InstanceDeletionInProgress", message, now);
+    };
+    edit(api, name, begin).await?;
+    for object in objects {
+        let namespace = kind.namespaced.then_some(&*object.namespace);
+        let key = ObjectKey { kind: &kind, namespace, name: &object.name };
+        match api.delete(key, &DeleteOptions::default(), &system()).await {
+            Err(error) if error.code != 404 => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}

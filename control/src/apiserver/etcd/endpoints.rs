@@ -1,0 +1,158 @@
+//! Fail-over between the store's endpoints.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
+use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::etcdserverpb::lease_client::LeaseClient;
+use kontiki_api::etcdserverpb::watch_client::WatchClient;
+use tonic::body::Body;
+use tonic::codegen::StdError;
+use tonic::transport::ClientTlsConfig;
+use tower::ServiceExt as _;
+use tower::util::BoxCloneSyncService;
+
+use super::StoreFailure;
+use crate::limits;
+
+/// A gRPC transport: a TCP channel or a service in the same process.
+pub type Transport = BoxCloneSyncService<Request<Body>, Response<Body>, TransportError>;
+
+/// A failure below gRPC.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TransportError(StdError);
+
+/// A service that can be a [`Transport`].
+pub trait StoreService:
+    tower::Service<Request<Body>, Response = Response<Body>, Error: Into<StdError>, Future: Send + 'static>
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<S> StoreService for S where
+    S: tower::Service<Request<Body>, Response = Response<Body>, Error: Into<StdError>, Future: Send + 'static>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+/// The typed clients of one endpoint.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    pub(super) kv: KvClient<Transport>,
+    pub(super) watch: WatchClient<Transport>,
+    pub(super) lease: LeaseClient<Transport>,
+    pub(super) cluster: ClusterClient<Transport>,
+}
+
+pub(super) struct Endpoints {
+    all: Vec<Endpoint>,
+    /// Index of the endpoint in use.
+    current: AtomicUsize,
+}
+
+/// Boxed, because the compiler cannot prove the future `Send` through all its layers.
+type Call<T> = BoxFuture<'static, Result<tonic::Response<T>, tonic::Status>>;
+
+impl Endpoints {
+    pub(super) fn new(transports: Vec<Transport>) -> Self {
+        let max = limits::STORE_MESSAGE_SIZE_MAX;
+        let endpoint = |transport: Transport| Endpoint {
+            kv: KvClient::new(transport.clone()).max_decoding_message_size(max).max_encoding_message_size(max),
+            watch: WatchClient::new(transport.clone()).max_decoding_message_size(max),
+            lease: LeaseClient::new(transport.clone()),
+            cluster: ClusterClient::new(transport),
+        };
+        Self { all: transports.into_iter().map(endpoint).collect(), current: AtomicUsize::new(0) }
+    }
+
+    pub(super) fn connect(endpoints: &[String], tls: Option<&ClientTlsConfig>) -> Result<Self, StoreFailure> {
+        if endpoints.is_empty() {
+            return Err(StoreFailure::Internal("no store endpoint given".into()));
+        }
+        let transports: Result<_, _> = endpoints.iter().map(|endpoint| channel(endpoint, tls)).collect();
+        transports.map(Self::new)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// The endpoint in use and its index.
+    pub(super) fn current(&self) -> (usize, &Endpoint) {
+        let index = self.current.load(Ordering::Relaxed);
+        (index, &self.all[index])
+    }
+
+    /// Moves on from a failed endpoint. Concurrent callers that saw the same failure advance it only once.
+    pub(super) fn leave(&self, index: usize) {
+        let next = (index + 1) % self.all.len();
+        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// Retries a call while the store is unavailable, each time on the next endpoint. Also returns the number of
+    /// attempts.
+    pub(super) async fn call<T>(&self, call: impl Fn(Endpoint) -> Call<T>) -> Result<(T, usize), StoreFailure> {
+        let deadline = Instant::now() + limits::STORE_DEADLINE;
+        let timeout = if self.len() == 1 { limits::STORE_DEADLINE } else { limits::STORE_ATTEMPT_TIMEOUT };
+        let mut pause = Duration::from_millis(5);
+        for attempts in 1.. {
+            let (index, endpoint) = self.current();
+            let failure = match tokio::time::timeout(timeout, call(endpoint.clone())).await {
+                Ok(Ok(response)) => return Ok((response.into_inner(), attempts)),
+                Ok(Err(status)) => StoreFailure::from(status),
+                Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
+            };
+            if !matches!(failure, StoreFailure::Unavailable(_)) || Instant::now() + pause >= deadline {
+                return Err(failure);
+            }
+            self.leave(index);
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(Duration::from_millis(200));
+        }
+        unreachable!("the loop ends by returning")
+    }
+}
+
+pub(super) fn range_call(mut endpoint: Endpoint, request: pb::RangeRequest) -> Call<pb::RangeResponse> {
+    Box::pin(async move { endpoint.kv.range(request).await })
+}
+
+pub(super) fn txn_call(mut endpoint: Endpoint, request: pb::TxnRequest) -> Call<pb::TxnResponse> {
+    Box::pin(async move { endpoint.kv.txn(request).await })
+}
+
+pub(super) fn transport(service: impl StoreService) -> Transport {
+    BoxCloneSyncService::new(service.map_err(|error| TransportError(error.into())))
+}
+
+/// A lazily connected TCP channel, with `tls` if the endpoint is an `https://` URL.
+fn channel(endpoint: &str, tls: Option<&ClientTlsConfig>) -> Result<Transport, StoreFailure> {
+    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") };
+    let unusable =
+        |error: tonic::transport::Error| StoreFailure::Internal(format!("store endpoint {endpoint}: {error}"));
+    let mut channel = tonic::transport::Endpoint::from_shared(url.clone()).map_err(unusable)?;
+    if let Some(tls) = tls.filter(|_| url.starts_with("https://")) {
+        channel = channel.tls_config(tls.clone()).map_err(unusable)?;
+    }
+    let channel = channel
+        .connect_timeout(limits::STORE_CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(limits::STORE_KEEP_ALIVE)
+        .keep_alive_timeout(limits::STORE_KEEP_ALIVE)
+        .keep_alive_while_idle(true)
+        .tcp_nodelay(true)
+        .connect_lazy();
+    Ok(transport(channel))
+}

@@ -1,0 +1,74 @@
+//! Fair queuing of requests: a small version of Kubernetes' API Priority and Fairness.
+//!
+//! [`classify()`] assigns a request to a flow, which is a priority level and a user. Each level has its own seats, so a
+//! flood in one level does not affect the others. [`Seats`] gives a free seat to the user with the fewest, so a flood
+//! from one user delays another by at most one request. Levels and rules are upstream's, simplified and fixed: there
+//! are no FlowSchema objects.
+//!
+//! Pure state machine: time is an argument, and [`super::http`] does the waiting.
+
+mod classify;
+mod seats;
+#[cfg(test)]
+mod tests;
+
+pub use classify::classify;
+pub use seats::{Outcome, Seats, Ticket};
+
+/// A priority level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Leader election leases of controllers and schedulers.
+    LeaderElection,
+    /// A node's own object and lease. If they are late, its pods are evicted.
+    NodeHigh,
+    /// Other requests from nodes.
+    System,
+    /// Controllers and schedulers.
+    WorkloadHigh,
+    /// Service accounts.
+    WorkloadLow,
+    /// Other authenticated users.
+    GlobalDefault,
+    /// Anonymous requests.
+    CatchAll,
+}
+
+impl Level {
+    pub const ALL: [Self; 7] = [
+        Self::LeaderElection,
+        Self::NodeHigh,
+        Self::System,
+        Self::WorkloadHigh,
+        Self::WorkloadLow,
+        Self::GlobalDefault,
+        Self::CatchAll,
+    ];
+
+    /// Concurrent requests. Upstream's nominal shares.
+    #[must_use]
+    pub const fn seats(self) -> usize {
+        match self {
+            Self::LeaderElection => 10,
+            Self::NodeHigh | Self::WorkloadHigh => 40,
+            Self::System => 30,
+            Self::WorkloadLow => 100,
+            Self::GlobalDefault => 20,
+            Self::CatchAll => 5,
+        }
+    }
+
+    /// Concurrent requests per user. A quarter of the seats stays free for others, even if one user's requests never
+    /// end.
+    #[must_use]
+    pub const fn seats_per_user(self) -> usize {
+        self.seats() - self.seats().div_ceil(4)
+    }
+}
+
+/// The requests that are queued together: one user's in one level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Flow {
+    pub level: Level,
+    pub user: String,
+}

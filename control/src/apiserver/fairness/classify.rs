@@ -1,0 +1,48 @@
+//! Assigns requests to flows.
+
+use kontiki_kinds::catalog::User;
+
+use super::{Flow, Level};
+use crate::auth::authentication::user::{
+    self, CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
+};
+use crate::auth::authorization::{Attributes, ResourceRequest};
+
+/// The service accounts of controllers.
+const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";
+
+/// `None` for requests that never wait: health probes, and administrators, who need access during an overload.
+#[must_use]
+pub fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
+    let is_in = |group: &str| user::is_in(user, group);
+    if is_in(MASTERS) || is_probe(request) {
+        return None;
+    }
+    let is_controller = is_in(SYSTEM_ACCOUNTS) || [CONTROLLER_MANAGER, SCHEDULER].contains(&user.name.as_str());
+    let level = if is_in(NODES) {
+        if is_heartbeat(request) { Level::NodeHigh } else { Level::System }
+    } else if is_controller {
+        if is_lease(request) { Level::LeaderElection } else { Level::WorkloadHigh }
+    } else if is_in(SERVICE_ACCOUNTS) {
+        Level::WorkloadLow
+    } else if is_in(UNAUTHENTICATED) {
+        Level::CatchAll
+    } else {
+        Level::GlobalDefault
+    };
+    Some(Flow { level, user: user.name.clone() })
+}
+
+fn is_probe(request: &Attributes<'_>) -> bool {
+    let Attributes::Path { path, .. } = request else { return false };
+    matches!(path.split('/').nth(1), Some("healthz" | "livez" | "readyz"))
+}
+
+/// Requests that keep a node ready.
+fn is_heartbeat(request: &Attributes<'_>) -> bool {
+    is_lease(request) || matches!(request, Attributes::Resource(ResourceRequest { group: "", resource: "nodes", .. }))
+}
+
+fn is_lease(request: &Attributes<'_>) -> bool {
+    matches!(request, Attributes::Resource(ResourceRequest { group: "coordination.k8s.io", resource: "leases", .. }))
+}

@@ -1,0 +1,151 @@
+//! Authenticates and authorizes requests, using the watch caches for the state of the cluster.
+//!
+//! A cache may lag behind the store. A positive decision stands, but a denial because of a missing object is rechecked
+//! once the cache has caught up. A node agent can therefore read the secret of a pod that was bound a millisecond ago,
+//! while valid requests rarely wait for the store.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+use kontiki_kinds::catalog::{User, kind};
+use kontiki_schema::status::ApiError;
+use rustls_pki_types::CertificateDer;
+use serde_json::Value;
+
+use super::HttpServer;
+use super::ingress_secrets::secret_of;
+use crate::apiserver::api::core_kind;
+use crate::apiserver::watch_cache::WatchCache;
+use crate::auth::authentication::{Credentials, bearer_token, user};
+use crate::auth::authorization::chain::Authorizer;
+use crate::auth::authorization::node::BoundPods;
+use crate::auth::authorization::rbac::Policy;
+use crate::auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
+use crate::clock;
+
+impl HttpServer {
+    /// Authenticates a request from the network. Returns its user and its credentials.
+    pub(super) async fn authenticate(
+        &self,
+        headers: &HeaderMap,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<(User, Credentials), ApiError> {
+        let foreign = match certificates {
+            [] => self.foreign_credentials(bearer_token(headers)?.unwrap_or_default()).await?,
+            _ => None,
+        };
+        let authenticate = || self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s());
+        let credentials = foreign.map_or_else(authenticate, Ok)?;
+        let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
+        Ok((user, credentials))
+    }
+
+    /// The user that the caller asks to act as, if any.
+    ///
+    /// # Errors
+    /// 403 if the caller may not.
+    pub(super) async fn impersonate(&self, caller: &User, headers: &HeaderMap) -> Result<Option<User>, ApiError> {
+        let Some(impersonation) = impersonation(headers)? else { return Ok(None) };
+        for request in impersonation.requests() {
+            self.authorize(caller, &request).await?;
+        }
+        Ok(Some(impersonation.user))
+    }
+
+    /// The user of these credentials; `None` if the token's account or bound object was deleted.
+    pub(super) async fn user_of(&self, credentials: &Credentials) -> Result<Option<User>, ApiError> {
+        if let Some(user) = self.cached_user(credentials) {
+            return Ok(Some(user));
+        }
+        for required in credentials.token.iter().flat_map(|claims| claims.objects()) {
+            self.inner.api.cache(core_kind(required.resource)).wait_for_latest().await?;
+        }
+        Ok(self.cached_user(credentials))
+    }
+
+    /// Like [`Self::user_of`], but only checks the current state of the caches.
+    pub(super) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
+        credentials.user(clock::unix_s(), |resource, namespace, name| self.cached(resource, namespace, name))
+    }
+
+    /// # Errors
+    /// 401 or 403 if the user is not authorized.
+    pub(super) async fn authorize(&self, user: &User, request: &Attributes<'_>) -> Result<(), ApiError> {
+        match self.decide(user, request).await? {
+            Decision::Allowed => Ok(()),
+            Decision::Denied(why) | Decision::Unrelated(why) => Err(denial(user, request, &why)),
+        }
+    }
+
+    /// # Errors
+    /// 503 or 504 if the decision depends on an unavailable store.
+    pub(super) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+        let mut decision = Decision::Denied(String::new());
+        let is_node = user::node_name(user).is_some();
+        for authorizer in self.inner.access.authorizers.iter() {
+            match authorizer {
+                Authorizer::Node if is_node => decision = self.decide_built_in(user, request).await?,
+                Authorizer::Rbac if !is_node => decision = self.decide_built_in(user, request).await?,
+                // No webhook can lock administrators out.
+                Authorizer::Webhook(webhook) if !user::is_in(user, user::MASTERS) => {
+                    if let Some(verdict) = webhook.ask(user, request).await {
+                        return Ok(verdict);
+                    }
+                }
+                Authorizer::Node | Authorizer::Rbac | Authorizer::Webhook(_) => {}
+            }
+            if decision == Decision::Allowed {
+                break;
+            }
+        }
+        Ok(decision)
+    }
+
+    /// Decides by roles and, for node agents, by the pods on their node.
+    async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+        let decide = |policy: &Policy| match user::node_name(user) {
+            Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
+            Some(node) => match self.inner.bound_pods.read(|pods| authorize(user, request, policy, pods)) {
+                Decision::Allowed => Decision::Allowed,
+                _ if self.reads_certificate(request) || self.reads_own_storage(node, request) => Decision::Allowed,
+                denied => denied,
+            },
+            None => authorize(user, request, policy, &BoundPods::default()),
+        };
+        match decide(&self.inner.api.policy()) {
+            Decision::Allowed => Ok(Decision::Allowed),
+            // A role, a binding or a pod may be missing in the caches.
+            Decision::Denied(_) | Decision::Unrelated(_) => {
+                self.inner.api.wait_for_policy().await?;
+                if user::node_name(user).is_some() {
+                    self.wait_for_storage(request).await?;
+                }
+                if user::node_name(user).is_some() && secret_of(request).is_some() {
+                    self.wait_for_ingresses().await?;
+                }
+                if user::node_name(user).is_some() && lists_peers(request) {
+                    self.network_policies().wait_for_latest().await?;
+                }
+                Ok(decide(&self.inner.api.policy()))
+            }
+        }
+    }
+
+    fn network_policies(&self) -> Arc<WatchCache> {
+        self.inner.api.cache(kind("networking.k8s.io", "networkpolicies"))
+    }
+
+    pub(super) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+        let key = if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
+        self.inner.api.cache(core_kind(resource)).get(&key).map(|entry| entry.object())
+    }
+}
+
+/// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their labels, so agents may make it
+/// while there is a policy, and only then.
+fn lists_peers(request: &Attributes<'_>) -> bool {
+    let Attributes::Resource(resource) = request else { return false };
+    let ResourceRequest { verb, group, resource, subresource, namespace, name, .. } = *resource;
+    let is_all = group.is_empty() && subresource.is_empty() && namespace.is_empty() && name.is_empty();
+    is_all && matches!(verb, "list" | "watch") && matches!(resource, "pods" | "namespaces")
+}

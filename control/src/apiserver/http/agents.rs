@@ -1,0 +1,121 @@
+//! Requests to node agents, which serve the kubelet's API.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+
+use axum::body::Body;
+use http::header::{HOST, HeaderValue};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use kontiki_connections::GuardedIo;
+use kontiki_connections::limits::Limits;
+use kontiki_schema::status::ApiError;
+use rustls_pki_types::ServerName;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsConnector;
+
+use super::HttpServer;
+use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::limits;
+use crate::pki::agent_server_name;
+
+/// What an agent's connection to a pod becomes with this `Upgrade`: the bytes that the pod sends and receives.
+pub(super) const TCP: &str = "tcp";
+
+/// Limits connections to node agents, which share the process' file descriptors with the listeners.
+static AGENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(Limits::of_process().open_max)));
+
+impl HttpServer {
+    /// Sends a request to the agent of a node. The URI is a path with a query. The response may upgrade the connection.
+    pub(super) async fn ask_agent(
+        &self,
+        node_name: &str,
+        mut request: Request<Body>,
+    ) -> Result<Response<Incoming>, ApiError> {
+        let key = ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name };
+        let node = self.inner.api.get(key, false).await?;
+        let address = agent_address(&node).ok_or_else(|| {
+            ApiError::internal(format!("node {node_name} has not published the address of its agent"))
+        })?;
+        let host = HeaderValue::from_str(&address.to_string()).map_err(ApiError::internal)?;
+        request.headers_mut().insert(HOST, host);
+        // Each request needs a connection to an agent, while a client can send any number on one connection.
+        let permit = AGENTS.clone().try_acquire_owned().map_err(|_| ApiError::too_many_requests(1))?;
+        let what = format!("{} \"https://{address}{}\"", request.method(), request.uri());
+        let sending = self.send_to_agent(node_name, address, request, permit);
+        tokio::time::timeout(limits::AGENT_TIMEOUT, sending)
+            .await
+            .map_err(|_| ApiError::internal(format!("node {node_name} at {address} did not answer in time")))?
+            .map_err(|error| ApiError::internal(format!("{what}: {error}")))
+    }
+
+    async fn send_to_agent(
+        &self,
+        node_name: &str,
+        address: SocketAddr,
+        request: Request<Body>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Response<Incoming>, Box<dyn std::error::Error + Send + Sync>> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let stream = GuardedIo::new(stream, permit);
+        // The certificate is for the node's name, not its address.
+        let name = ServerName::try_from(agent_server_name(node_name))?;
+        let tls = TlsConnector::from(self.inner.access.agent_tls.clone()).connect(name, stream).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "connection to a node agent failed");
+            }
+        });
+        Ok(sender.send_request(request).await?)
+    }
+}
+
+/// Address of a node agent's HTTPS server.
+pub(super) fn agent_address(node: &Value) -> Option<SocketAddr> {
+    let status = &node["status"];
+    let port = u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
+    let addresses = status["addresses"].as_array()?;
+    let ip = addresses
+        .iter()
+        .filter(|a| a["type"] == "InternalIP")
+        .chain(addresses.iter())
+        .find_map(|a| a["address"].as_str()?.parse().ok())?;
+    Some(SocketAddr::new(ip, port))
+}
+
+/// Percent-encodes a query value, except letters, digits and `-._~:`.
+pub(super) fn escaped(value: &str) -> String {
+    let mut out = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':') {
+            out.push(char::from(byte));
+        } else {
+            out.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn agent_addresses_prefer_the_internal_ip() {
+        let node = json!({"status": {
+            "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}],
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
+        }});
+        assert_eq!(agent_address(&node), Some("10.0.0.1:10250".parse().unwrap()));
+        assert_eq!(agent_address(&json!({})), None);
+    }
+}

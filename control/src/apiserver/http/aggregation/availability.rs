@@ -1,0 +1,167 @@
+//! Follows the APIServices, fetches what their servers publish, and keeps the condition `Available` up to date.
+//!
+//! Every API server does so, because each serves discovery. Each APIService has a task of its own, so a server that hangs
+//! delays no other.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{Request, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::catalog::{Context, Kind, User, kind};
+use kontiki_kinds::verbs::Target;
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{ApiService, ApiServices, Published, name_user};
+use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::http::HttpServer;
+use crate::apiserver::http::services::SERVICE_NAME_LABEL;
+use crate::apiserver::watch_cache::{Entry, Watcher};
+use crate::auth::authentication::user::{APISERVER, MASTERS};
+use crate::limits;
+
+fn api_service_kind() -> &'static Arc<Kind> {
+    kind("apiregistration.k8s.io", "apiservices")
+}
+
+impl HttpServer {
+    /// Runs until the server shuts down.
+    pub async fn watch_availability(self) {
+        self.inner.shutdown.run_until_cancelled(self.follow_api_services()).await;
+    }
+
+    async fn follow_api_services(&self) {
+        let cache = self.inner.api.cache(api_service_kind());
+        while cache.wait_ready().await.is_err() {}
+        let mut checks = BTreeMap::new();
+        loop {
+            let (mut watcher, entries) =
+                Watcher::from_now(cache.clone(), None, LabelSelector::default(), FieldSelector::default());
+            for (name, service) in self.register(&entries) {
+                checks.remove(&name);
+                if service.is_remote() {
+                    let task = tokio::spawn(self.clone().keep_checking(name.clone(), service));
+                    checks.insert(name, AbortOnDropHandle::new(task));
+                }
+            }
+            checks.retain(|name, _| self.inner.api_services.read().contains_key(name));
+            changed(&mut watcher).await;
+        }
+    }
+
+    /// Replaces the known APIServices. Returns those that are new or have another spec.
+    fn register(&self, entries: &[Arc<Entry>]) -> ApiServices {
+        let specs = entries.iter().map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
+        let specs: BTreeMap<String, Value> = specs.collect();
+        let mut known = self.inner.api_services.write();
+        known.retain(|name, service| specs.get(name) == Some(&service.spec));
+        let new = specs.into_iter().filter(|(name, _)| !known.contains_key(name));
+        let new: ApiServices = new.map(|(name, spec)| (name, Arc::new(ApiService { spec, checked: None }))).collect();
+        known.extend(new.clone());
+        new
+    }
+
+    async fn keep_checking(self, name: String, service: Arc<ApiService>) {
+        let mut retry = limits::AVAILABILITY_RETRY_MIN;
+        loop {
+            let mut endpoints = self.watch_endpoints(&service.spec["service"]);
+            let checked = self.fetch_published(&service).await;
+            let failure = checked.as_ref().err().cloned();
+            // Before the status, so that a client who sees `Available` also finds the resources.
+            if let Some(known) = self.inner.api_services.write().get_mut(&name)
+                && known.spec == service.spec
+            {
+                *known = Arc::new(ApiService { spec: service.spec.clone(), checked: Some(checked) });
+            }
+            if let Err(error) = self.report_availability(&name, failure.as_deref()).await {
+                tracing::debug!(%error, name, "cannot update the status of an APIService");
+            }
+            let pause;
+            (pause, retry) = match failure {
+                None => (limits::AVAILABILITY_INTERVAL, limits::AVAILABILITY_RETRY_MIN),
+                Some(_) => (retry, (retry * 2).min(limits::AVAILABILITY_INTERVAL)),
+            };
+            let _ = tokio::time::timeout(pause, changed(&mut endpoints)).await;
+        }
+    }
+
+    fn watch_endpoints(&self, reference: &Value) -> Watcher {
+        let slices = self.inner.api.cache(kind("discovery.k8s.io", "endpointslices"));
+        let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={}", text(reference, "/name")));
+        let namespace = text(reference, "/namespace").to_owned();
+        Watcher::from_now(slices, Some(namespace), labels.unwrap_or_default(), FieldSelector::default()).0
+    }
+
+    async fn fetch_published(&self, service: &ApiService) -> Result<Published, String> {
+        let path = format!("apis/{}/{}", service.group(), service.version());
+        let resources = self.fetch(service, &format!("/{path}")).await?;
+        // A server without OpenAPI is available all the same.
+        let index = self.fetch(service, "/openapi/v3").await.unwrap_or_default();
+        // Only the hash is taken over, so that the server cannot send our clients elsewhere.
+        let openapi_url = index["paths"][&path]["serverRelativeURL"].as_str().map(|url| match url.split_once('?') {
+            Some((_, query)) => format!("/openapi/v3/{path}?{query}"),
+            None => format!("/openapi/v3/{path}"),
+        });
+        Ok(Published { resources, openapi_url })
+    }
+
+    async fn fetch(&self, service: &ApiService, path: &str) -> Result<Value, String> {
+        let mut request = Request::get(path).body(Body::empty()).map_err(|error| error.to_string())?;
+        name_user(request.headers_mut(), &User::new(APISERVER, vec![MASTERS.to_owned()]));
+        let fetching = async {
+            let response = self.send_out(&service.destination()?, request).await?;
+            if response.status() != StatusCode::OK {
+                return Err(format!("bad status from {path}: {}", response.status()));
+            }
+            let limited = Limited::new(response.into_body(), limits::REQUEST_BODY_SIZE_MAX);
+            let bytes = limited.collect().await.map_err(|error| error.to_string())?.to_bytes();
+            serde_json::from_slice(&bytes).map_err(|error| error.to_string())
+        };
+        let fetched = tokio::time::timeout(limits::AGGREGATED_DISCOVERY_TIMEOUT, fetching).await;
+        fetched.unwrap_or_else(|_| Err("timed out".to_owned()))
+    }
+
+    async fn report_availability(&self, name: &str, failure: Option<&str>) -> Result<(), ApiError> {
+        let (status, reason, message) = match failure {
+            None => ("True", "Passed", "all checks passed".to_owned()),
+            Some(why) => ("False", "FailedDiscoveryCheck", format!("failing or missing response: {why}")),
+        };
+        let key = ObjectKey { kind: api_service_kind(), namespace: None, name };
+        let cached = self.inner.api.get(key, true).await?;
+        if available(&cached).is_some_and(|now| now["status"] == status && now["message"] == message.as_str()) {
+            return Ok(());
+        }
+        let options =
+            WriteOptions { subresource: "status".to_owned(), ..WriteOptions::of(User::new(APISERVER, Vec::new())) };
+        let edit = |old: &Value, ctx: &Context| {
+            let unchanged = available(old).filter(|before| before["status"] == status);
+            let since = unchanged.and_then(|before| before["lastTransitionTime"].as_str()).unwrap_or(&ctx.now);
+            let mut new = old.clone();
+            new["status"] = json!({"conditions": [{
+                "type": "Available", "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
+            }]});
+            Ok(new)
+        };
+        self.inner.api.modify(key, Target::Status, &options, edit).await.map(drop)
+    }
+}
+
+fn available(service: &Value) -> Option<&Value> {
+    items(service, "/status/conditions").iter().find(|condition| condition["type"] == "Available")
+}
+
+/// Waits until the watched objects may have changed.
+async fn changed(watcher: &mut Watcher) {
+    if watcher.next().await.is_err() {
+        // Too slow, or the cache has stopped and so will the caller.
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}

@@ -1,0 +1,158 @@
+//! `pods/exec`, `pods/attach` and `pods/portforward`: hands the client's connection to the node agent.
+//!
+//! The agent speaks the protocols. This server only passes on the request, and then bytes: see [`splice`].
+
+use axum::body::Body;
+use http::Request;
+use http::header::{
+    CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+    UPGRADE,
+};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use kontiki_kinds::admission::Operation;
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::verbs::list::{Query, flag};
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::agents::escaped;
+use super::{Call, HandlerResult, HttpServer, log};
+use crate::apiserver::api::ObjectKey;
+use crate::auth::authorization::{Attributes, ResourceRequest};
+
+/// The headers of an upgrade, which the agent sees unchanged.
+static UPGRADE_HEADERS: [HeaderName; 6] = [
+    CONNECTION,
+    UPGRADE,
+    SEC_WEBSOCKET_KEY,
+    SEC_WEBSOCKET_PROTOCOL,
+    SEC_WEBSOCKET_VERSION,
+    HeaderName::from_static("x-stream-protocol-version"),
+];
+
+impl HttpServer {
+    pub(super) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
+        self.authorize_connect(call, key, subresource).await?;
+        let mut options = options(&call.query);
+        self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
+        if !is_upgrade(&call.headers) {
+            return Err(ApiError::bad_request("Upgrade request required"));
+        }
+        let pod = self.inner.api.get(key, false).await?;
+        let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
+        let path = match subresource {
+            "portforward" => format!("/portForward/{place}"),
+            _ => format!("/{subresource}/{place}/{}", log::container(&pod, text(&options, "/container"))?),
+        };
+        let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        if node_name.is_empty() {
+            return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", key.name)));
+        }
+        let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
+        if let Some(headers) = request.headers_mut() {
+            *headers = upgrade_headers(&call.headers);
+        }
+        let request = request.body(Body::empty()).map_err(ApiError::internal)?;
+        // Errors, too, reach the client as the agent words them.
+        Ok(self.ask_agent(node_name, request).await?.map(Body::new))
+    }
+
+    /// WebSocket clients send GET, which needs only `get`. Since 1.35, Kubernetes requires `create` from them as well,
+    /// as from those that send POST.
+    async fn authorize_connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> Result<(), ApiError> {
+        let request = ResourceRequest {
+            verb: "create",
+            group: &key.kind.group,
+            version: &key.kind.version,
+            resource: &key.kind.resource,
+            subresource,
+            namespace: key.namespace.unwrap_or_default(),
+            name: key.name,
+            fields: None,
+        };
+        self.authorize(&call.user, &Attributes::Resource(request)).await
+    }
+}
+
+pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
+    let mut values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    values.any(|value| value.to_ascii_lowercase().contains("upgrade"))
+}
+
+fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
+    let is_kept = |(name, _): &(&HeaderName, &HeaderValue)| UPGRADE_HEADERS.contains(name);
+    headers.iter().filter(is_kept).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Flags of `exec` and `attach`, and the kubelet's names for them.
+const FLAGS: [(&str, &str); 4] = [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")];
+
+/// The query as `PodExecOptions`, `PodAttachOptions` or `PodPortForwardOptions`, which admission sees and may change.
+fn options(query: &Vec<(String, String)>) -> Value {
+    let values = |name: &'static str| query.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str());
+    // The agent rejects a port that is not a number.
+    let port = |port: &str| port.parse::<u16>().map_or_else(|_| json!(port), Value::from);
+    let mut options = json!({});
+    for (name, _) in FLAGS.into_iter().filter(|(name, _)| flag(query, name)) {
+        options[name] = true.into();
+    }
+    if let Some(container) = query.param("container") {
+        options["container"] = container.into();
+    }
+    if query.param("command").is_some() {
+        options["command"] = values("command").collect();
+    }
+    if query.param("ports").is_some() {
+        options["ports"] = values("ports").flat_map(|list| list.split(',')).map(port).collect();
+    }
+    options
+}
+
+/// The options in the kubelet's words.
+fn agent_query(options: &Value) -> String {
+    let flags = FLAGS.into_iter().filter(|(name, _)| options[name] == true).map(|(_, flag)| format!("{flag}=1"));
+    let values = |field: &str, name: &'static str| {
+        items(options, field).iter().map(move |value| match value {
+            Value::String(text) => format!("{name}={}", escaped(text)),
+            number => format!("{name}={}", escaped(&number.to_string())),
+        })
+    };
+    flags.chain(values("/command", "command")).chain(values("/ports", "port")).collect::<Vec<_>>().join("&")
+}
+
+/// Copies between two upgraded connections until either side ends, or until `shutdown`.
+pub(super) async fn splice(client: OnUpgrade, agent: OnUpgrade, shutdown: CancellationToken) {
+    let copying = async {
+        let (client, agent) = tokio::try_join!(client, agent).map_err(std::io::Error::other)?;
+        tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(agent)).await
+    };
+    tokio::select! {
+        copied = copying => if let Err(error) = copied {
+            tracing::debug!(%error, "an upgraded connection failed");
+        },
+        () = shutdown.cancelled() => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_translated() {
+        let table = [
+            (
+                "command=sh&command=-c&command=a b%26&container=c&stdin=true&stdout=1&stderr=false&tty=",
+                "input=1&output=1&tty=1&command=sh&command=-c&command=a%20b%26",
+            ),
+            ("ports=80,443&ports=22", "port=80&port=443&port=22"),
+        ];
+        for (query, expected) in table {
+            let uri = format!("/?{}", query.replace(' ', "+")).parse().unwrap();
+            let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&uri).unwrap().0;
+            assert_eq!(agent_query(&options(&query)), expected);
+        }
+    }
+}

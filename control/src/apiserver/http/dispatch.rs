@@ -1,0 +1,220 @@
+//! The steps that all requests share: authenticate, audit, wait for a seat, authorize, handle, encode the response.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::FutureExt as _;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response};
+use k8s_openapi::jiff::SignedDuration;
+use kontiki_kinds::admission::{AuditAnnotations, Warnings};
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::list::{Query as _, flag};
+use kontiki_kinds::verbs::selector::FieldSelector;
+use kontiki_schema::status::ApiError;
+
+use super::audit::Trail;
+use super::metrics::Labels;
+use super::route::{ResourcePath, Route, route, verb};
+use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
+use crate::auth::authentication::Credentials;
+use crate::auth::authorization::{Attributes, ResourceRequest};
+use crate::clock;
+use crate::join::client::messages;
+use crate::limits;
+
+/// The state of a request that outlives its handler, even one that fails or panics.
+pub(super) struct Exchange {
+    /// Sent as `Audit-Id`.
+    pub id: String,
+    pub peer: Peer,
+    pub audit: AuditAnnotations,
+    warnings: Warnings,
+    trail: OnceLock<Arc<Trail>>,
+}
+
+impl HttpServer {
+    /// Handles a request. A panic becomes a 500.
+    pub async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let needs_protobuf = protobuf::is_required(request.headers());
+        let accepts_gzip = gzip::is_accepted(request.headers());
+        let (audit, warnings, trail) = Default::default();
+        let mut exchange = Exchange { id: clock::new_uid(), peer, audit, warnings, trail };
+        let caught = AssertUnwindSafe(self.dispatch(request, &exchange).boxed()).catch_unwind().await;
+        let result = caught.unwrap_or_else(|_| {
+            tracing::error!(%method, %uri, "a request handler panicked");
+            if let Some(trail) = exchange.trail.get() {
+                trail.panicked();
+            }
+            Err(ApiError::internal("the request handler panicked"))
+        });
+        let (mut response, error) = match result {
+            Ok(response) => (response, None),
+            Err(error) => {
+                tracing::debug!(%method, %uri, code = error.code, %error, "request failed");
+                (respond::failure(&error), Some(error))
+            }
+        };
+        if let Some(trail) = exchange.trail.take() {
+            response = trail.response(response, error.as_ref());
+        }
+        if needs_protobuf && error.is_none() {
+            response = protobuf::convert(response).await;
+        }
+        if accepts_gzip {
+            response = gzip::compress(response).await;
+        }
+        respond::warn(&mut response, &exchange.warnings.take());
+        response
+            .headers_mut()
+            .insert("audit-id", HeaderValue::try_from(exchange.id).expect("a UUID is a valid header"));
+        response
+    }
+
+    async fn dispatch(&self, request: Request<Body>, exchange: &Exchange) -> HandlerResult {
+        let (parts, mut body) = request.into_parts();
+        let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
+            .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
+            .0;
+        let (uri, method) = (parts.uri.clone(), parts.method.as_str().to_lowercase());
+        let found = route(uri.path());
+        // Ignore an invalid selector here. Parsing the options rejects it later.
+        let fields = FieldSelector::parse(query.param("fieldSelector").unwrap_or_default()).ok();
+        let attributes = match &found {
+            Route::Resource(path) => {
+                let verb = verb(&parts.method, path, flag(&query, "watch")).ok_or_else(ApiError::method_not_allowed)?;
+                Attributes::Resource(resource_request(path, verb, fields.as_ref()))
+            }
+            _ => Attributes::Path { verb: &method, path: uri.path() },
+        };
+        let (user, credentials) = self.identify(&parts, &attributes, exchange).await?;
+        if let Some(trail) = exchange.trail.get() {
+            body = trail.request(&parts.headers, body);
+        }
+        if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
+            // Read the body before taking a seat. Otherwise clients that never finish their requests could block joins.
+            let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
+            let _seat = self.inner.seats.take(&user, &attributes).await?;
+            return self.kontiki_api(&parts.method, what, &user, &body).await;
+        }
+        let running = match &found {
+            Route::Resource(path) => {
+                let labels = Labels::of_resource(path, attributes.verb(), query.param("dryRun").is_some());
+                self.inner.requests.start(labels, seats::is_long_running(&attributes), &|| self.is_served(path))
+            }
+            _ => self.inner.requests.start(Labels::of_document(&parts.method, &found), false, &|| true),
+        };
+        let Parts { method, uri, headers, .. } = parts;
+        let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
+        let call = Call { method, uri, headers, query, user, credentials, warnings, audit };
+        running.answered(self.run_in_time(call, &found, &attributes, body).await)
+    }
+
+    /// Returns the effective user and the credentials. Starts the audit trail, also if authentication fails.
+    async fn identify(
+        &self,
+        parts: &Parts,
+        request: &Attributes<'_>,
+        exchange: &Exchange,
+    ) -> Result<(User, Option<Credentials>), ApiError> {
+        let authenticated = match &exchange.peer {
+            Peer::Tls { certificates, .. } => {
+                self.authenticate(&parts.headers, certificates).await.map(|(user, found)| (user, Some(found)))
+            }
+            Peer::InProcess(user) => Ok((user.clone(), None)),
+        };
+        let nobody = User::default();
+        let caller = authenticated.as_ref().map_or(&nobody, |(user, _)| user);
+        let trail =
+            self.inner.access.audit.as_ref().and_then(|log| Trail::start(log, exchange, parts, caller, request));
+        let trail = trail.map(|trail| exchange.trail.get_or_init(|| trail));
+        let (caller, credentials) = authenticated?;
+        let impersonated = self.impersonate(&caller, &parts.headers).await?;
+        if let (Some(trail), Some(user)) = (trail, &impersonated) {
+            trail.impersonates(user);
+        }
+        Ok((impersonated.unwrap_or(caller), credentials))
+    }
+
+    /// Gives up on a request whose response has not started by its timeout. A write may still take effect.
+    async fn run_in_time(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
+        // The query of a proxied request is not ours to read.
+        let timeout =
+            if seats::is_long_running(request) { Duration::MAX } else { timeout(call.query.param("timeout"))? };
+        let answer = tokio::time::timeout(timeout, self.run(call, found, request, body)).await;
+        answer.unwrap_or_else(|_| Err(ApiError::timeout()))
+    }
+
+    /// Waits for a seat, authorizes the request and passes it to its handler.
+    async fn run(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
+        let seat = self.inner.seats.take(&call.user, request).await?;
+        let authorized = self.authorize(&call.user, request).await;
+        call.audit.set("authorization.k8s.io/decision", if authorized.is_ok() { "allow" } else { "forbid" });
+        authorized?;
+        let response = match (self.aggregated(found), found) {
+            (Some(service), _) => self.forward(&service, call, body).await?,
+            (None, Route::Resource(path)) => self.resource(call, path, request.verb(), body).await?,
+            (None, _) => return self.document(&call, found).await,
+        };
+        Ok(if seats::is_long_running(request) { response } else { seats::seated(response, seat) })
+    }
+
+    /// Whether requests for this resource are counted by its name.
+    fn is_served(&self, path: &ResourcePath) -> bool {
+        let catalog = self.inner.api.catalog();
+        catalog.find(&path.group, &path.version, &path.resource).is_some_and(|kind| {
+            path.subresource.as_ref().is_none_or(|subresource| kind.subresource(subresource).is_some())
+        })
+    }
+}
+
+/// The timeout of a request, from its parameter, such as `32s`.
+fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
+    let Some(text) = parameter.filter(|text| !matches!(*text, "" | "0")) else {
+        return Ok(limits::REQUEST_TIMEOUT_MAX);
+    };
+    let wanted: SignedDuration = text.parse().map_err(|_| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL - time: invalid duration {text:?}"))
+    })?;
+    let wanted = if wanted.is_positive() { wanted.unsigned_abs() } else { Duration::MAX };
+    Ok(wanted.min(limits::REQUEST_TIMEOUT_MAX))
+}
+
+fn resource_request<'a>(
+    path: &'a ResourcePath,
+    verb: &'a str,
+    fields: Option<&'a FieldSelector>,
+) -> ResourceRequest<'a> {
+    let fields = fields.filter(|_| matches!(verb, "list" | "watch" | "deletecollection"));
+    let selected = fields.and_then(|fields| fields.pinned("metadata.name"));
+    // A Namespace counts as part of itself, so a role in it can grant access to it.
+    let own = path.name.as_deref().filter(|_| path.group.is_empty() && path.resource == "namespaces");
+    ResourceRequest {
+        verb,
+        group: &path.group,
+        version: &path.version,
+        resource: &path.resource,
+        subresource: path.subresource.as_deref().unwrap_or_default(),
+        namespace: path.namespace.as_deref().or(own).unwrap_or_default(),
+        name: path.name.as_deref().or(selected).unwrap_or_default(),
+        fields,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_as_go_writes_them_and_limited() {
+        let table =
+            [("32s", 32_000), ("1.5s", 1_500), ("250ms", 250), ("1m0s", 60_000), ("1h", 60_000), ("0s", 60_000)];
+        for (text, ms) in table {
+            assert_eq!(timeout(Some(text)).unwrap().as_millis(), ms, "{text}");
+        }
+        assert_eq!(timeout(Some("5")).unwrap_err().code, 400);
+    }
+}

@@ -1,0 +1,147 @@
+//! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz` package.
+//! ComponentStatuses are an older view of the same.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::header::X_CONTENT_TYPE_OPTIONS;
+use http::{HeaderValue, Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::core::component_status;
+use kontiki_kinds::verbs::list::ListOptions;
+use kontiki_schema::status::ApiError;
+
+use super::objects::response_format;
+use super::{Call, HandlerResult, HttpServer, respond};
+use crate::apiserver::api::List;
+use crate::apiserver::watch_cache::{Entry, Filter};
+use crate::limits;
+
+const ETCD: &str = "etcd";
+const INFORMER_SYNC: &str = "informer-sync";
+const ROLES: &str = "poststarthook/rbac/bootstrap-roles";
+const SHUTDOWN: &str = "shutdown";
+
+/// Upstream's names. Controllers and scheduler run in the server that leads the store, so they share its health.
+const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
+
+/// The checks of an endpoint.
+fn checks(endpoint: &str) -> &'static [&'static str] {
+    match endpoint {
+        "readyz" => &["ping", ETCD, INFORMER_SYNC, ROLES, SHUTDOWN],
+        _ => &["ping", ETCD, ROLES],
+    }
+}
+
+impl HttpServer {
+    pub(super) async fn health(&self, call: &Call) -> Response<Body> {
+        let path = call.uri.path().trim_matches('/');
+        let (endpoint, check) = path.split_once('/').unwrap_or((path, ""));
+        let (code, text) = if check.is_empty() {
+            let values = |name: &str| {
+                call.query.iter().filter(|(key, _)| key == name).map(|(_, value)| value.as_str()).collect::<Vec<_>>()
+            };
+            let excluded = values("exclude");
+            let mut results = Vec::new();
+            for name in checks(endpoint) {
+                let result = if excluded.contains(name) { None } else { Some(self.check(name).await) };
+                results.push((*name, result));
+            }
+            report(endpoint, &results, &excluded, !values("verbose").is_empty())
+        } else if checks(endpoint).contains(&check) {
+            match self.check(check).await {
+                Ok(()) => (StatusCode::OK, "ok".to_owned()),
+                Err(why) => (StatusCode::INTERNAL_SERVER_ERROR, format!("internal server error: {why}\n")),
+            }
+        } else {
+            (StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
+        };
+        let mut response = respond::text(code, text);
+        response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        response
+    }
+
+    pub(super) async fn component_statuses(&self, call: &Call, kind: &Kind, name: Option<&str>) -> HandlerResult {
+        let (format, options) = (response_format(call)?, ListOptions::parse(kind, &call.query)?);
+        let health = self.check(ETCD).await;
+        match name {
+            Some(name) if !COMPONENTS.contains(&name) => Err(ApiError::not_found("", "componentstatus", name)),
+            Some(name) => Ok(respond::object(StatusCode::OK, kind, &component_status::of(name, &health), format)),
+            None => {
+                let filter = Filter { namespace: None, labels: &options.labels, fields: &options.fields };
+                let all = COMPONENTS.iter().map(|name| Entry::new(kind, &component_status::of(name, &health), 0));
+                let items = all.filter(|entry| filter.accepts(entry)).map(Arc::new).collect();
+                Ok(respond::list(kind, &List { revision: 0, items, continue_token: None, remaining: None }, format))
+            }
+        }
+    }
+
+    async fn check(&self, name: &str) -> Result<(), String> {
+        let api = &self.inner.api;
+        match name {
+            ETCD => match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, api.storage().revision()).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(error)) => Err(format!("etcd failed: {error}")),
+                Err(_) => Err("etcd did not answer in time".to_owned()),
+            },
+            INFORMER_SYNC => match api.not_ready() {
+                Some(resource) => Err(format!("informer not started yet: {resource}")),
+                None => Ok(()),
+            },
+            ROLES if !api.has_default_roles() => Err("not finished".to_owned()),
+            SHUTDOWN if self.inner.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The response of an endpoint. `None` is a check that was excluded. Reasons are withheld, because everyone may ask.
+fn report(
+    endpoint: &str,
+    results: &[(&str, Option<Result<(), String>>)],
+    excluded: &[&str],
+    is_verbose: bool,
+) -> (StatusCode, String) {
+    let mut text = String::new();
+    for (name, result) in results {
+        text.push_str(&match result {
+            None => format!("[+]{name} excluded: ok\n"),
+            Some(Ok(())) => format!("[+]{name} ok\n"),
+            Some(Err(_)) => format!("[-]{name} failed: reason withheld\n"),
+        });
+    }
+    let mut unknown: Vec<&str> =
+        excluded.iter().copied().filter(|name| results.iter().all(|(known, _)| known != name)).collect();
+    unknown.sort_unstable();
+    unknown.dedup();
+    if !unknown.is_empty() {
+        let unknown = unknown.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(",");
+        text.push_str(&format!("warn: some health checks cannot be excluded: no matches for {unknown}\n"));
+    }
+    if results.iter().any(|(_, result)| matches!(result, Some(Err(_)))) {
+        return (StatusCode::INTERNAL_SERVER_ERROR, format!("{text}{endpoint} check failed\n"));
+    }
+    (StatusCode::OK, if is_verbose { format!("{text}{endpoint} check passed\n") } else { "ok".to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_match_upstreams() {
+        let (good, bad) = (|| Some(Ok(())), || Some(Err("a secret".to_owned())));
+        let check = |results: &[(&str, Option<Result<(), String>>)], excluded: &[&str], is_verbose, expected| {
+            let (code, text) = report("readyz", results, excluded, is_verbose);
+            assert_eq!((code.as_u16(), text.as_str()), expected);
+        };
+        let passed = "[+]ping ok\n[+]etcd ok\nreadyz check passed\n";
+        let failed = "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed\n";
+        let excluded = "[+]ping ok\n[+]etcd excluded: ok\n\
+                        warn: some health checks cannot be excluded: no matches for \"a\",\"b\"\nreadyz check passed\n";
+        check(&[("ping", good()), ("etcd", good())], &[], false, (200, "ok"));
+        check(&[("ping", good()), ("etcd", good())], &[], true, (200, passed));
+        check(&[("ping", good()), ("etcd", bad())], &[], false, (500, failed));
+        check(&[("ping", good()), ("etcd", None)], &["etcd", "b", "a"], true, (200, excluded));
+    }
+}

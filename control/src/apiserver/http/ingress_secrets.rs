@@ -1,0 +1,68 @@
+//! The certificates of Ingresses, which all node agents may read because any of them serves HTTPS.
+
+use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::catalog::kind;
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_rules::ingress::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::HttpServer;
+use crate::apiserver::watch_cache::Filter;
+use crate::auth::authorization::{Attributes, ResourceRequest};
+
+const GROUP: &str = "networking.k8s.io";
+
+/// Namespace and name of the Secret that the request reads.
+pub(super) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a str)> {
+    match request {
+        Attributes::Resource(ResourceRequest {
+            verb: "get",
+            group: "",
+            resource: "secrets",
+            subresource: "",
+            namespace,
+            name,
+            ..
+        }) => Some((namespace, name)),
+        _ => None,
+    }
+}
+
+impl HttpServer {
+    /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls`.
+    pub(super) fn reads_certificate(&self, request: &Attributes<'_>) -> bool {
+        let Some((namespace, secret)) = secret_of(request) else { return false };
+        let ingresses = self.inner.api.cache(kind(GROUP, "ingresses"));
+        let (labels, fields) = (LabelSelector::default(), FieldSelector::default());
+        let in_namespace = Filter { namespace: Some(namespace), labels: &labels, fields: &fields };
+        let named = ingresses.snapshot(&in_namespace, "", 0).items.into_iter();
+        let mut named = named.map(|entry| entry.object()).filter(|ingress| names(ingress, secret)).peekable();
+        if named.peek().is_none() {
+            return false;
+        }
+        let classes: Vec<Value> =
+            self.inner.api.cache(kind(GROUP, "ingressclasses")).all().iter().map(|entry| entry.object()).collect();
+        let classes = OwnClasses::new(classes.iter().map(|class| Class {
+            name: text(class, "/metadata/name"),
+            controller: text(class, "/spec/controller"),
+            is_default: class["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true",
+        }));
+        named.any(|ingress| {
+            let annotation = ingress["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
+            classes.include(ingress["spec"]["ingressClassName"].as_str(), annotation)
+        })
+    }
+
+    /// Waits until a decision of [`Self::reads_certificate`] is up to date.
+    pub(super) async fn wait_for_ingresses(&self) -> Result<(), ApiError> {
+        for resource in ["ingresses", "ingressclasses"] {
+            self.inner.api.cache(kind(GROUP, resource)).wait_for_latest().await?;
+        }
+        Ok(())
+    }
+}
+
+fn names(ingress: &Value, secret: &str) -> bool {
+    items(ingress, "/spec/tls").iter().any(|tls| text(tls, "/secretName") == secret)
+}

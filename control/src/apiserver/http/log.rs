@@ -1,0 +1,113 @@
+//! `pods/log`: forwards the request to the node agent that runs the pod.
+
+use axum::body::Body;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use kontiki_kinds::verbs::list::Query;
+use kontiki_kinds::verbs::meta;
+use kontiki_schema::status::ApiError;
+use serde_json::Value;
+
+use super::agents::escaped;
+use super::{Call, HandlerResult, HttpServer, respond};
+use crate::apiserver::api::ObjectKey;
+
+/// Annotation that names the default container.
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+/// Query parameters that are passed to the agent unchanged.
+const FORWARDED_PARAMETERS: [&str; 7] =
+    ["follow", "previous", "tailLines", "sinceSeconds", "sinceTime", "timestamps", "limitBytes"];
+
+impl HttpServer {
+    pub(super) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        let pod = self.inner.api.get(key, false).await?;
+        let container = container(&pod, call.query.param("container").unwrap_or_default())?;
+        let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        if node_name.is_empty() {
+            // The pod is not scheduled yet, so it has no output.
+            return Ok(respond::text(StatusCode::OK, ""));
+        }
+        let mut uri = format!("/containerLogs/{}/{}/{container}", key.namespace.unwrap_or_default(), key.name);
+        let mut separator = '?';
+        for name in FORWARDED_PARAMETERS {
+            if let Some(value) = call.query.param(name) {
+                uri.push(separator);
+                uri.push_str(&format!("{name}={}", escaped(value)));
+                separator = '&';
+            }
+        }
+        let request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
+        let response = self.ask_agent(node_name, request).await?;
+        if response.status() != StatusCode::OK {
+            return Err(agent_error(response).await);
+        }
+        let mut answer = Response::new(Body::new(response.into_body()));
+        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        Ok(answer)
+    }
+}
+
+/// The requested container, or the default one.
+pub(super) fn container(pod: &Value, requested: &str) -> Result<String, ApiError> {
+    let name = meta(pod, "name");
+    let names = |list: &str| -> Vec<String> {
+        let containers = pod["spec"][list].as_array().map_or(&[][..], Vec::as_slice);
+        containers.iter().filter_map(|c| c["name"].as_str().map(str::to_owned)).collect()
+    };
+    let (main, init, ephemeral) = (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    if !requested.is_empty() {
+        if main.iter().chain(&init).chain(&ephemeral).any(|n| n == requested) {
+            return Ok(requested.to_owned());
+        }
+        return Err(ApiError::bad_request(format!("container {requested} is not valid for pod {name}")));
+    }
+    if let Some(default) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str()
+        && main.iter().any(|n| n == default)
+    {
+        return Ok(default.to_owned());
+    }
+    match main.as_slice() {
+        [one] => Ok(one.clone()),
+        several => {
+            let all = [init.as_slice(), several, &ephemeral].concat().join(" ");
+            let why = format!("a container name must be specified for pod {name}, choose one of: [{all}]");
+            Err(ApiError::bad_request(why))
+        }
+    }
+}
+
+/// Converts the agent's error response.
+async fn agent_error(response: Response<hyper::body::Incoming>) -> ApiError {
+    let code = response.status();
+    let body = match response.into_body().collect().await {
+        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let message = serde_json::from_str::<Value>(&body)
+        .ok()
+        .and_then(|status| status["message"].as_str().map(str::to_owned))
+        .unwrap_or(body);
+    match code.as_u16() {
+        404 => ApiError::new(404, "NotFound", message),
+        400..=499 => ApiError::bad_request(message),
+        _ => ApiError::internal(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_container_must_be_unambiguous() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
+        assert_eq!(container(&pod, "b").unwrap(), "b");
+        assert_eq!(container(&pod, "c").unwrap_err().message, "container c is not valid for pod p");
+        let several = container(&pod, "").unwrap_err().message;
+        assert_eq!(several, "a container name must be specified for pod p, choose one of: [a b]");
+    }
+}

@@ -1,0 +1,385 @@
+//! `/metrics`: requests, stored objects and the process, in Prometheus' text format and with upstream's names.
+//!
+//! Each request finds its series by a hash of the labels, so it allocates nothing. The number of series is limited,
+//! because only served resources have one.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Write as _;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Instant;
+
+use http::{Method, StatusCode};
+use parking_lot::{Mutex, RwLock};
+
+use super::route::{ResourcePath, Route};
+use super::{HandlerResult, seats};
+use crate::limits;
+
+/// Upper bounds of the duration's buckets in seconds. Upstream's values.
+const BUCKETS_S: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
+    45.0, 60.0,
+];
+
+#[derive(Default)]
+pub(super) struct RequestMetrics {
+    hasher: RandomState,
+    /// By a keyed hash of 64 bits. Two labels with the same one would share a series, which is too rare to matter.
+    series: RwLock<HashMap<u64, Arc<Series>>>,
+    read_only: AtomicI64,
+    mutating: AtomicI64,
+}
+
+/// The requests with the same labels.
+struct Series {
+    /// In the text format, without `dry_run`.
+    labels: String,
+    is_dry_run: bool,
+    long_running: AtomicI64,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    codes: BTreeMap<u16, u64>,
+    /// Not cumulative. The last one is for longer requests.
+    buckets: [u64; BUCKETS_S.len() + 1],
+    sum_s: f64,
+}
+
+/// What a request is counted under.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Labels<'a> {
+    verb: &'static str,
+    group: &'a str,
+    version: &'a str,
+    resource: &'a str,
+    subresource: &'a str,
+    scope: &'static str,
+    is_dry_run: bool,
+}
+
+impl<'a> Labels<'a> {
+    pub(super) fn of_resource(path: &'a ResourcePath, verb: &str, is_dry_run: bool) -> Self {
+        let subresource = path.subresource.as_deref().unwrap_or_default();
+        let verb = match (verb, subresource) {
+            (_, "attach" | "exec" | "portforward" | "proxy") => "CONNECT",
+            ("create", _) => "POST",
+            ("delete", _) => "DELETE",
+            ("deletecollection", _) => "DELETECOLLECTION",
+            ("get", _) => "GET",
+            ("list", _) => "LIST",
+            ("patch", _) => "PATCH",
+            ("update", _) => "PUT",
+            ("watch", _) => "WATCH",
+            _ => "other",
+        };
+        let scope = match (&path.name, &path.namespace) {
+            (Some(_), _) => "resource",
+            _ if verb == "POST" => "resource",
+            (None, Some(_)) => "namespace",
+            (None, None) => "cluster",
+        };
+        let (group, version, resource) = (path.group.as_str(), path.version.as_str(), path.resource.as_str());
+        Self { verb, group, version, resource, subresource, scope, is_dry_run }
+    }
+
+    /// Paths that are not resources are counted by kind, because clients can choose any.
+    pub(super) fn of_document(method: &Method, route: &Route) -> Self {
+        let verb = if matches!(*method, Method::GET | Method::HEAD) { "GET" } else { "other" };
+        let subresource = match route {
+            Route::Health => "/healthz",
+            Route::Metrics => "/metrics",
+            Route::Version => "/version",
+            Route::OpenIdConfiguration => "/.well-known/openid-configuration",
+            Route::OpenIdKeys => "/openid/v1/jwks",
+            Route::Root => "/",
+            Route::CoreVersions => "/api",
+            Route::Groups | Route::Group(_) | Route::Resources { .. } => "/apis",
+            Route::OpenApiV2 => "/openapi/v2",
+            Route::OpenApiIndex | Route::OpenApi(_) => "/openapi/v3",
+            Route::Resource(_) | Route::Unknown => "",
+        };
+        Self { verb, subresource, ..Self::default() }
+    }
+
+    fn text(&self) -> String {
+        let Self { verb, group, version, resource, subresource, scope, is_dry_run: _ } = self;
+        format!(
+            "component=\"apiserver\",group={group:?},resource={resource:?},scope={scope:?},\
+             subresource={subresource:?},verb={verb:?},version={version:?}"
+        )
+    }
+}
+
+/// A request that is being handled, counted when it is dropped.
+pub(super) struct Running {
+    metrics: Arc<RequestMetrics>,
+    series: Option<Arc<Series>>,
+    started: Instant,
+    kind: RequestKind,
+    /// `None` if the client has gone.
+    code: Option<StatusCode>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestKind {
+    ReadOnly,
+    Mutating,
+    Long,
+}
+
+impl RequestMetrics {
+    /// Counts a request from now on. `is_served` tells whether the resource of these labels exists.
+    pub(super) fn start(self: &Arc<Self>, labels: Labels<'_>, is_long: bool, is_served: &dyn Fn() -> bool) -> Running {
+        let kind = match labels.verb {
+            _ if is_long => RequestKind::Long,
+            "GET" | "LIST" | "WATCH" => RequestKind::ReadOnly,
+            _ => RequestKind::Mutating,
+        };
+        let running = Running {
+            metrics: self.clone(),
+            series: self.find(labels, is_served),
+            started: Instant::now(),
+            kind,
+            code: None,
+        };
+        running.count_active(1);
+        running
+    }
+
+    fn find(&self, labels: Labels<'_>, is_served: &dyn Fn() -> bool) -> Option<Arc<Series>> {
+        let hash = self.hasher.hash_one(labels);
+        if let Some(series) = self.series.read().get(&hash) {
+            return Some(series.clone());
+        }
+        if !is_served() {
+            // Clients can invent any number of resources, so all share the series of their verb.
+            let unknown = Labels { verb: labels.verb, ..Labels::default() };
+            return if unknown == labels { None } else { self.find(unknown, &|| true) };
+        }
+        let mut series = self.series.write();
+        if series.len() >= limits::REQUEST_SERIES_MAX {
+            return None;
+        }
+        let new = || {
+            let (long_running, counts) = (AtomicI64::new(0), Mutex::default());
+            Arc::new(Series { labels: labels.text(), is_dry_run: labels.is_dry_run, long_running, counts })
+        };
+        Some(series.entry(hash).or_insert_with(new).clone())
+    }
+
+    pub(super) fn write(&self, text: &mut String) {
+        let mut all: Vec<Arc<Series>> = self.series.read().values().cloned().collect();
+        all.sort_by(|a, b| (&a.labels, a.is_dry_run).cmp(&(&b.labels, b.is_dry_run)));
+        family(
+            text,
+            "apiserver_current_inflight_requests",
+            "gauge",
+            "Requests that are being handled, by request kind.",
+        );
+        for (kind, count) in [("mutating", &self.mutating), ("readOnly", &self.read_only)] {
+            let count = count.load(Ordering::Relaxed);
+            let _ = writeln!(text, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {count}");
+        }
+        family(text, "apiserver_longrunning_requests", "gauge", "Active watches and other long-running requests.");
+        for series in &all {
+            let count = series.long_running.load(Ordering::Relaxed);
+            if count > 0 {
+                let _ = writeln!(text, "apiserver_longrunning_requests{{{}}} {count}", series.labels);
+            }
+        }
+        family(text, "apiserver_request_total", "counter", "Requests by verb, resource and response code.");
+        for series in &all {
+            for (code, count) in &series.counts.lock().codes {
+                let labels = series.all_labels();
+                let _ = writeln!(text, "apiserver_request_total{{code=\"{code}\",{labels}}} {count}");
+            }
+        }
+        family(text, "apiserver_request_duration_seconds", "histogram", "Duration of requests in seconds.");
+        all.iter().for_each(|series| series.write_duration(text));
+    }
+}
+
+impl Series {
+    fn all_labels(&self) -> String {
+        format!("dry_run=\"{}\",{}", if self.is_dry_run { "All" } else { "" }, self.labels)
+    }
+
+    fn write_duration(&self, text: &mut String) {
+        const NAME: &str = "apiserver_request_duration_seconds";
+        let labels = self.all_labels();
+        let counts = self.counts.lock();
+        let mut total = 0;
+        let bounds = BUCKETS_S.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
+        for (bound, count) in bounds.zip(&counts.buckets) {
+            total += count;
+            let _ = writeln!(text, "{NAME}_bucket{{{labels},le=\"{bound}\"}} {total}");
+        }
+        let _ = writeln!(text, "{NAME}_sum{{{labels}}} {}\n{NAME}_count{{{labels}}} {total}", counts.sum_s);
+    }
+
+    fn record(&self, code: StatusCode, duration_s: f64) {
+        let mut counts = self.counts.lock();
+        *counts.codes.entry(code.as_u16()).or_default() += 1;
+        counts.buckets[BUCKETS_S.partition_point(|bound| *bound < duration_s)] += 1;
+        counts.sum_s += duration_s;
+    }
+}
+
+impl Running {
+    /// Takes the code of the response. A long-running request goes on until its body ends.
+    pub(super) fn answered(mut self, result: HandlerResult) -> HandlerResult {
+        self.code = Some(match &result {
+            Ok(response) => response.status(),
+            Err(error) => StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+        });
+        match result {
+            Ok(response) if self.kind == RequestKind::Long => Ok(seats::holding(response, self)),
+            result => result,
+        }
+    }
+
+    fn count_active(&self, change: i64) {
+        let gauge = match (self.kind, &self.series) {
+            (RequestKind::ReadOnly, _) => &self.metrics.read_only,
+            (RequestKind::Mutating, _) => &self.metrics.mutating,
+            (RequestKind::Long, Some(series)) => &series.long_running,
+            (RequestKind::Long, None) => return,
+        };
+        gauge.fetch_add(change, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.count_active(-1);
+        if let (Some(code), Some(series)) = (self.code, &self.series) {
+            series.record(code, self.started.elapsed().as_secs_f64());
+        }
+    }
+}
+
+fn family(text: &mut String, name: &str, kind: &str, help: &str) {
+    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+}
+
+/// The number of objects of each resource.
+pub(super) fn write_objects(text: &mut String, counts: &BTreeMap<String, usize>) {
+    family(text, "apiserver_storage_objects", "gauge", "Stored objects by resource, of those that are in use.");
+    for (resource, count) in counts {
+        let _ = writeln!(text, "apiserver_storage_objects{{resource={resource:?}}} {count}");
+    }
+}
+
+/// The standard metrics of a process, from the files in `/proc`.
+pub(super) fn write_process(text: &mut String) {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+    let files = ["/proc/self/stat", "/proc/self/status", "/proc/self/limits", "/proc/stat"].map(read);
+    let [stat, status, limits, machine] = &files;
+    for (name, help, value) in process(stat, status, limits, machine) {
+        family(text, name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
+        let _ = writeln!(text, "{name} {value}");
+    }
+    family(text, "process_open_fds", "gauge", "Number of open file descriptors.");
+    let _ = writeln!(text, "process_open_fds {open_files}");
+}
+
+fn process(stat: &str, status: &str, limits: &str, machine: &str) -> [(&'static str, &'static str, f64); 5] {
+    /// Linux counts in hundredths of a second for programs, whatever its own clock does.
+    const TICKS_PER_S: f64 = 100.0;
+    let number = |text: Option<&str>| text.and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0);
+    let after = |text: &'_ str, name: &str| -> f64 {
+        let rest = text.lines().find_map(|line| line.strip_prefix(name));
+        number(rest.and_then(|rest| rest.split_whitespace().next()))
+    };
+    // The command may contain spaces. The third field follows it.
+    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
+    let ticks = |field: usize| number(fields.get(field - 3).copied()) / TICKS_PER_S;
+    [
+        ("process_cpu_seconds_total", "Total user and system CPU time in seconds.", ticks(14) + ticks(15)),
+        ("process_max_fds", "Maximum number of open file descriptors.", after(limits, "Max open files")),
+        ("process_resident_memory_bytes", "Resident memory size in bytes.", after(status, "VmRSS:") * 1024.0),
+        ("process_start_time_seconds", "Start time in Unix time.", after(machine, "btime") + ticks(22)),
+        ("process_virtual_memory_bytes", "Virtual memory size in bytes.", after(status, "VmSize:") * 1024.0),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use http::Response;
+    use kontiki_schema::status::ApiError;
+
+    use super::super::route::route;
+    use super::*;
+
+    fn path(text: &str) -> ResourcePath {
+        match route(text) {
+            Route::Resource(path) => path,
+            other => panic!("{text} is {other:?}"),
+        }
+    }
+
+    fn lines(metrics: &RequestMetrics, name: &str) -> Vec<String> {
+        let mut text = String::new();
+        metrics.write(&mut text);
+        let matching = text.lines().filter(|line| line.starts_with(name));
+        matching.map(|line| line.replace("component=\"apiserver\",", "")).collect()
+    }
+
+    #[test]
+    fn requests_are_counted_by_labels_and_code() {
+        let metrics = Arc::new(RequestMetrics::default());
+        let pod = path("/api/v1/namespaces/default/pods/a");
+        for result in [Ok(Response::new(Body::empty())), Err(ApiError::not_found("", "pods", "a"))] {
+            let running = metrics.start(Labels::of_resource(&pod, "get", false), false, &|| true);
+            assert_eq!(lines(&metrics, "apiserver_current")[1].rsplit(' ').next(), Some("1"));
+            let _ = running.answered(result);
+        }
+        let labels = r#"dry_run="",group="",resource="pods",scope="resource",subresource="",verb="GET",version="v1""#;
+        let total = |code: u16| format!("apiserver_request_total{{code=\"{code}\",{labels}}} 1");
+        assert_eq!(lines(&metrics, "apiserver_request_total"), [total(200), total(404)]);
+        let count = format!("apiserver_request_duration_seconds_count{{{labels}}} 2");
+        assert_eq!(lines(&metrics, "apiserver_request_duration_seconds_count"), [count]);
+        assert!(lines(&metrics, "apiserver_current").iter().all(|line| line.ends_with(" 0")));
+    }
+
+    #[test]
+    fn a_watch_is_active_until_its_body_is_dropped() {
+        let metrics = Arc::new(RequestMetrics::default());
+        let pods = path("/api/v1/pods");
+        let running = metrics.start(Labels::of_resource(&pods, "watch", false), true, &|| true);
+        let response = running.answered(Ok(Response::new(Body::empty()))).unwrap();
+        let active = lines(&metrics, "apiserver_longrunning");
+        assert!(active.len() == 1 && active[0].contains("verb=\"WATCH\"") && active[0].ends_with(" 1"), "{active:?}");
+        drop(response);
+        assert!(lines(&metrics, "apiserver_longrunning").is_empty());
+        assert_eq!(lines(&metrics, "apiserver_request_total").len(), 1);
+    }
+
+    #[test]
+    fn unknown_resources_share_a_series() {
+        let metrics = Arc::new(RequestMetrics::default());
+        for name in ["a", "b", "c"] {
+            let path = path(&format!("/apis/{name}/v1/{name}"));
+            let running = metrics.start(Labels::of_resource(&path, "list", false), false, &|| false);
+            let _ = running.answered(Err(ApiError::unknown_resource()));
+        }
+        let total = lines(&metrics, "apiserver_request_total");
+        assert!(total.len() == 1 && total[0].ends_with(" 3"), "{total:?}");
+    }
+
+    #[test]
+    fn the_process_is_described_by_proc() {
+        let stat = "7 (a b) c) S 1 1 1 0 -1 0 0 0 0 0 150 50 0 0 20 0 1 0 300 0 0";
+        let status = "Name:\tx\nVmSize:\t 8 kB\nVmRSS:\t 4 kB\n";
+        let found = process(stat, status, "Max open files   1024  4096  files\n", "cpu 1\nbtime 1000\n");
+        assert_eq!(found.map(|(_, _, value)| value), [2.0, 1024.0, 4096.0, 1003.0, 8192.0]);
+    }
+}

@@ -1,0 +1,193 @@
+//! The Kubernetes API over HTTP.
+//!
+//! [`dispatch`] authenticates, routes and authorizes a request. Objects are handled in [`objects`], subresources in
+//! [`subresources`], watches in [`mod@watch`], all other paths in [`documents`]. [`listener`] handles connections and TLS.
+//! In-process clients skip only authentication, so controllers see the same API as everyone else.
+
+mod access;
+mod agents;
+mod aggregation;
+mod apply;
+mod audit;
+mod body;
+mod connect;
+mod discovery;
+mod dispatch;
+mod documents;
+mod eviction;
+mod gzip;
+mod health;
+mod ingress_secrets;
+mod join;
+mod listener;
+mod log;
+mod metrics;
+mod negotiate;
+mod objects;
+mod outgoing;
+mod protobuf;
+mod providers;
+mod proxy;
+mod respond;
+mod reviews;
+mod route;
+mod scale;
+mod seats;
+mod services;
+mod storage_access;
+mod subresources;
+mod usage;
+mod watch;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::{HeaderMap, Method, Request, Response, Uri};
+use kontiki_kinds::admission::{AuditAnnotations, Warnings};
+use kontiki_kinds::catalog::{Catalog, User};
+use kontiki_schema::status::ApiError;
+use parking_lot::{Mutex, RwLock};
+use rustls_pki_types::CertificateDer;
+use tokio_util::sync::CancellationToken;
+
+use super::api::{Api, WriteOptions, core_kind};
+use super::audit::AuditLog;
+use super::authorizers::Chain;
+use super::bound_pods::BoundPodsView;
+use super::openapi::OpenApi;
+use crate::auth::authentication::provider::Provider;
+use crate::auth::authentication::token::SigningKey;
+use crate::auth::authentication::{Authenticator, Credentials};
+use crate::pki::PkiError;
+
+use dispatch::Exchange;
+pub use join::JoinConfig;
+use providers::KnownProvider;
+
+/// The client end of a connection.
+#[derive(Clone, Debug)]
+pub enum Peer {
+    /// A TLS client and its certificate chain, if any, verified against the cluster CA.
+    Tls { address: IpAddr, certificates: Arc<Vec<CertificateDer<'static>>> },
+    /// A client in the same process.
+    InProcess(User),
+}
+
+impl Peer {
+    fn address(&self) -> IpAddr {
+        match self {
+            Self::Tls { address, .. } => address.to_canonical(),
+            Self::InProcess(_) => Ipv4Addr::LOCALHOST.into(),
+        }
+    }
+}
+
+/// How an API server authenticates, authorizes and audits requests.
+pub struct Access {
+    authenticator: Authenticator,
+    signing_key: Arc<SigningKey>,
+    /// Whose tokens are accepted too.
+    providers: Vec<KnownProvider>,
+    /// For connections to node agents.
+    agent_tls: Arc<rustls::ClientConfig>,
+    join: JoinConfig,
+    authorizers: Chain,
+    audit: Option<AuditLog>,
+}
+
+impl Access {
+    /// # Errors
+    /// When the client certificate for node agents cannot be issued.
+    pub fn new(
+        join: JoinConfig,
+        providers: &[Provider],
+        authorizers: Chain,
+        audit: Option<AuditLog>,
+    ) -> Result<Self, PkiError> {
+        let pki = &join.pki;
+        let agent_tls = Arc::new(pki.agent_client_tls()?);
+        let providers = providers.iter().cloned().map(KnownProvider::new).collect();
+        Ok(Self {
+            authenticator: pki.authenticator(),
+            signing_key: pki.signing_key(),
+            providers,
+            agent_tls,
+            join,
+            authorizers,
+            audit,
+        })
+    }
+}
+
+/// The API server. Cheap to clone.
+#[derive(Clone)]
+pub struct HttpServer {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    api: Api,
+    access: Access,
+    /// Documents of the current catalog.
+    openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
+    api_services: RwLock<aggregation::ApiServices>,
+    /// The pods of each node, which determine what its agent may read.
+    bound_pods: BoundPodsView,
+    seats: Arc<seats::SeatQueue>,
+    requests: Arc<metrics::RequestMetrics>,
+    /// Ends open watches on shutdown.
+    shutdown: CancellationToken,
+}
+
+type HandlerResult = Result<Response<Body>, ApiError>;
+
+/// A request without its body.
+struct Call {
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    query: Vec<(String, String)>,
+    user: User,
+    /// `None` for in-process clients.
+    credentials: Option<Credentials>,
+    /// Sent with the response, also if it is an error.
+    warnings: Warnings,
+    audit: AuditAnnotations,
+}
+
+impl Call {
+    /// The name or address by which the client has reached this server, with the port.
+    fn host(&self) -> &str {
+        let header = self.headers.get(http::header::HOST).and_then(|host| host.to_str().ok());
+        header.or_else(|| self.uri.authority().map(http::uri::Authority::as_str)).unwrap_or_default()
+    }
+
+    /// Options for writes by the caller, without those in the query.
+    fn write_options(&self, subresource: &str) -> WriteOptions {
+        let (warnings, audit) = (self.warnings.clone(), self.audit.clone());
+        WriteOptions { subresource: subresource.to_owned(), warnings, audit, ..WriteOptions::of(self.user.clone()) }
+    }
+}
+
+impl HttpServer {
+    #[must_use]
+    pub fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
+        let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
+        let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
+        let inner = Arc::new(Inner { api, access, openapi, api_services, bound_pods, seats, requests, shutdown });
+        inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
+        Self { inner }
+    }
+
+    /// An in-process client that acts as `user`.
+    #[must_use]
+    pub fn in_process_client(&self, user: User) -> kube::Client {
+        let server = self.clone();
+        let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+            let (server, peer) = (server.clone(), Peer::InProcess(user.clone()));
+            async move { Ok::<_, std::convert::Infallible>(server.handle(request.map(Body::new), peer).await) }
+        });
+        kube::Client::new(service, "default")
+    }
+}

@@ -1,0 +1,155 @@
+//! Content negotiation: the format of responses and the encoding of request bodies.
+
+use http::HeaderMap;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use kontiki_kinds::verbs::table::Include;
+use kontiki_schema::status::ApiError;
+
+use super::protobuf;
+use crate::apiserver::openapi;
+
+/// The format of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Json,
+    Yaml,
+    /// API version (`v1` or `v1beta1`), and how much of the object each row contains.
+    Table(&'static str, Include),
+    Partial(&'static str),
+}
+
+/// The encoding of a request body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Json,
+    Yaml,
+    Protobuf,
+}
+
+/// The first supported format in `Accept`.
+///
+/// # Errors
+/// 406 if there is none.
+pub fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, ApiError> {
+    let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
+    for clause in accept.split(',') {
+        let mut parts = clause.split(';').map(str::trim);
+        let media = parts.next().unwrap_or_default();
+        let parameter =
+            |name: &str| clause.split(';').skip(1).map(str::trim).find_map(|p| p.strip_prefix(name)?.strip_prefix('='));
+        let yaml = media == "application/yaml";
+        // `protobuf` converts the response if the client does not accept JSON.
+        let is_json = matches!(media, "" | "*/*" | "application/*" | "application/json");
+        if !yaml && !is_json && !protobuf::is_required(headers) {
+            continue;
+        }
+        let version = match parameter("v") {
+            None | Some("v1") => "v1",
+            Some("v1beta1") => "v1beta1",
+            Some(_) => continue,
+        };
+        match parameter("as") {
+            None if yaml => return Ok(Format::Yaml),
+            None => return Ok(Format::Json),
+            Some("Table") => return Ok(Format::Table(version, include)),
+            Some("PartialObjectMetadata" | "PartialObjectMetadataList") => return Ok(Format::Partial(version)),
+            Some(_) => {}
+        }
+    }
+    let why = "only the following media types are accepted: application/json, application/yaml";
+    Err(ApiError::new(406, "NotAcceptable", why))
+}
+
+/// The requested version of aggregated discovery, unless plain JSON is preferred.
+#[must_use]
+pub fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
+    let accept = headers.get(ACCEPT)?.to_str().ok()?;
+    for clause in accept.split(',') {
+        let parameters: Vec<&str> = clause.split(';').map(str::trim).collect();
+        if !parameters.contains(&"as=APIGroupDiscoveryList") {
+            if matches!(parameters.first(), Some(&"application/json")) {
+                return None;
+            }
+            continue;
+        }
+        if parameters.contains(&"v=v2") {
+            return Some("v2");
+        }
+        if parameters.contains(&"v=v2beta1") {
+            return Some("v2beta1");
+        }
+    }
+    None
+}
+
+/// The requested encoding of the OpenAPI v2 document. kubectl accepts only protobuf, under names that have changed over
+/// time.
+///
+/// # Errors
+/// 406 if none is supported.
+pub fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiError> {
+    let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
+    for clause in accept.split(',') {
+        match clause.split(';').next().unwrap_or_default().trim() {
+            "" | "*/*" | "application/*" | "application/json" => return Ok(openapi::Encoding::Json),
+            "application/com.github.proto-openapi.spec.v2@v1.0+protobuf"
+            | "application/com.github.proto-openapi.spec.v2.v1.0+protobuf"
+            | "application/com.github.googleapis.gnostic.OpenAPIv2@68f4ded+protobuf" => {
+                return Ok(openapi::Encoding::Protobuf);
+            }
+            _ => {}
+        }
+    }
+    let why = "only the following media types are accepted: application/json, \
+               application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+    Err(ApiError::new(406, "NotAcceptable", why))
+}
+
+/// The media type of the request body, without parameters.
+#[must_use]
+pub fn media_type(headers: &HeaderMap) -> &str {
+    let value = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    value.split(';').next().unwrap_or_default().trim()
+}
+
+/// # Errors
+/// 415 for an unsupported type.
+pub fn encoding(headers: &HeaderMap) -> Result<Encoding, ApiError> {
+    match media_type(headers) {
+        "" | "application/json" => Ok(Encoding::Json),
+        "application/yaml" | "text/yaml" => Ok(Encoding::Yaml),
+        "application/vnd.kubernetes.protobuf" => Ok(Encoding::Protobuf),
+        _ => Err(ApiError::unsupported_media_type(
+            "the body of the request was in an unknown format - accepted media types include: application/json, \
+             application/yaml, application/vnd.kubernetes.protobuf",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accept(text: &str) -> HeaderMap {
+        HeaderMap::from_iter([(ACCEPT, text.parse().unwrap())])
+    }
+
+    #[test]
+    fn headers_of_kubectl_are_understood() {
+        let format = |text: &str| response_format(&accept(text), Include::Metadata).map_err(|e| e.code);
+        let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,\
+                     application/json";
+        assert_eq!(format(table), Ok(Format::Table("v1", Include::Metadata)));
+        assert_eq!(format("application/vnd.kubernetes.protobuf,application/json"), Ok(Format::Json));
+        assert_eq!(format("application/json, */*"), Ok(Format::Json));
+        assert_eq!(format("application/cbor"), Err(406));
+        let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+        assert_eq!(aggregated(&accept(discovery)), Some("v2"));
+        assert_eq!(aggregated(&accept("application/json")), None);
+        let openapi = |text: &str| openapi_v2(&accept(text)).map_err(|e| e.code);
+        let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+        assert_eq!(openapi(protobuf), Ok(openapi::Encoding::Protobuf));
+        assert_eq!(openapi("application/json, */*"), Ok(openapi::Encoding::Json));
+        assert_eq!(openapi("text/html"), Err(406));
+    }
+}

@@ -1,0 +1,386 @@
+//! API verbs on objects and collections.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::header::USER_AGENT;
+use http::{Method, StatusCode};
+use kontiki_kinds::catalog::{Context, Kind, metrics};
+use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
+use kontiki_kinds::verbs::table::Include;
+use kontiki_kinds::verbs::{self, DeleteOptions, Target};
+use kontiki_schema::patch;
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::{Gvk, strict};
+use serde_json::{Value, json};
+
+use super::body::{self, FieldValidation};
+use super::negotiate::{self, media_type};
+use super::route::ResourcePath;
+use super::{Call, HandlerResult, HttpServer, apply, respond};
+use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
+use crate::auth::authorization::{Attributes, ResourceRequest};
+use crate::clock;
+use crate::limits;
+
+/// Derives the object to write from the current one, if there is any.
+type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);
+
+impl HttpServer {
+    pub(super) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
+        let kind = &self.inner.api.kind(&path.group, &path.version, &path.resource).await?;
+        if !kind.namespaced && path.namespace.is_some() {
+            return Err(ApiError::unknown_resource());
+        }
+        if let Some(warning) = kind.deprecation() {
+            call.warnings.add(warning);
+        }
+        if path.subresource.is_none() {
+            check_verb(kind, verb)?;
+        }
+        if kind.group == metrics::GROUP && path.subresource.is_none() {
+            return self.usage(&call, kind, path).await;
+        }
+        if kind.group.is_empty() && kind.resource == "componentstatuses" && path.subresource.is_none() {
+            return self.component_statuses(&call, kind, path.name.as_deref()).await;
+        }
+        if kind.group.is_empty() && kind.resource == "bindings" && path.namespace.is_some() && path.name.is_none() {
+            return self.bind(&call, path.namespace.as_deref(), None, body).await;
+        }
+        if !kind.is_stored() {
+            return self.review(&call, kind, path, body).await;
+        }
+        let namespace = path.namespace.as_deref();
+        let Some(name) = path.name.as_deref() else {
+            return self.collection(call, kind, namespace, verb, body).await;
+        };
+        if kind.namespaced && namespace.is_none() {
+            return Err(ApiError::unknown_resource());
+        }
+        let key = ObjectKey { kind, namespace, name };
+        match path.subresource.as_deref() {
+            None => self.item(call, key, verb, body).await,
+            Some(subresource) => self.subresource(call, key, subresource, verb, body).await,
+        }
+    }
+
+    async fn collection(
+        &self,
+        call: Call,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        verb: &str,
+        body: Body,
+    ) -> HandlerResult {
+        match verb {
+            "list" => {
+                let options = ListOptions::parse(kind, &call.query)?;
+                let format = response_format(&call)?;
+                let list = self.inner.api.list(kind, namespace, &options).await?;
+                Ok(respond::list(kind, &list, format))
+            }
+            "watch" => self.watch(&call, kind, namespace, None).await,
+            // Across namespaces, objects can only be read.
+            _ if kind.namespaced && namespace.is_none() => Err(ApiError::method_not_allowed()),
+            "create" => self.create(call, kind, namespace, body).await,
+            "deletecollection" => self.delete_collection(call, kind, namespace, body).await,
+            _ => Err(ApiError::method_not_allowed()),
+        }
+    }
+
+    async fn create(&self, call: Call, kind: &Arc<Kind>, namespace: Option<&str>, body: Body) -> HandlerResult {
+        let options = write_options(&call, "")?;
+        let format = response_format(&call)?;
+        let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
+        let raw = body::read(body).await?;
+        let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
+        call.warnings.extend(warnings);
+        let made = self.inner.api.create(kind, namespace, object, &options).await?;
+        Ok(respond::object(StatusCode::CREATED, kind, &made, format))
+    }
+
+    async fn delete_collection(
+        &self,
+        call: Call,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        body: Body,
+    ) -> HandlerResult {
+        let write = write_options(&call, "")?;
+        let options = delete_options(&call, body).await?;
+        let list_options = ListOptions::parse(kind, &call.query)?;
+        let mut list = self.inner.api.list(kind, namespace, &list_options).await?;
+        for entry in &list.items {
+            let namespace = kind.namespaced.then_some(&*entry.namespace);
+            let key = ObjectKey { kind, namespace, name: &entry.name };
+            match self.inner.api.delete(key, &options, &write).await {
+                Err(error) if error.code != 404 => return Err(error),
+                _ => {}
+            }
+        }
+        list.continue_token = None;
+        Ok(respond::list(kind, &list, response_format(&call)?))
+    }
+
+    async fn item(&self, call: Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
+        match verb {
+            "get" => self.get(&call, key).await,
+            "watch" => self.watch(&call, key.kind, key.namespace, Some(key.name)).await,
+            "update" => self.replace(&call, key, Target::Main, body).await,
+            "patch" => self.patch(&call, key, Target::Main, body).await,
+            "delete" => self.delete(&call, key, body).await,
+            _ => Err(ApiError::method_not_allowed()),
+        }
+    }
+
+    /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as it has reached that.
+    pub(super) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        let (api, format) = (&self.inner.api, response_format(call)?);
+        let revision = oldest_revision(&call.query)?;
+        match revision {
+            None if matches!(format, negotiate::Format::Json) => {
+                return Ok(respond::bytes(StatusCode::OK, respond::JSON, api.get_encoded(key).await?));
+            }
+            None | Some(0) => {}
+            Some(revision) => api.cache(key.kind).wait_for(revision).await?,
+        }
+        Ok(respond::object(StatusCode::OK, key.kind, &api.get(key, revision.is_some()).await?, format))
+    }
+
+    /// PUT of an object or its status.
+    pub(super) async fn replace(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+        let options = write_options(call, target.subresource())?;
+        let format = response_format(call)?;
+        let kind = key.kind;
+        let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
+        let raw = body::read(body).await?;
+        let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
+        call.warnings.extend(warnings);
+        let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
+            self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
+        } else {
+            (StatusCode::OK, self.inner.api.modify(key, target, &options, |_, _| Ok(object.clone())).await?)
+        };
+        Ok(respond::object(code, kind, &object, format))
+    }
+
+    /// Updates an object, or creates it if it is missing. If someone else creates it first, theirs is updated.
+    pub(super) async fn modify_or_create(
+        &self,
+        call: &Call,
+        key: ObjectKey<'_>,
+        options: &WriteOptions,
+        edit: EditOrCreate<'_>,
+    ) -> Result<(StatusCode, Value), ApiError> {
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            match self.inner.api.modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx)).await {
+                Err(error) if error.code == 404 => {}
+                changed => return Ok((StatusCode::OK, changed?)),
+            }
+            self.authorize_create(call, key).await?;
+            let new = edit(None, &clock::context(&call.user))?;
+            match self.inner.api.create(key.kind, key.namespace, new, options).await {
+                Err(error) if error.reason == "AlreadyExists" => {}
+                made => return Ok((StatusCode::CREATED, made?)),
+            }
+        }
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+
+    /// A PUT or an apply that creates an object also requires the `create` permission.
+    async fn authorize_create(&self, call: &Call, key: ObjectKey<'_>) -> Result<(), ApiError> {
+        let request = ResourceRequest {
+            verb: "create",
+            group: &key.kind.group,
+            version: &key.kind.version,
+            resource: &key.kind.resource,
+            namespace: key.namespace.unwrap_or_default(),
+            name: key.name,
+            ..ResourceRequest::default()
+        };
+        self.authorize(&call.user, &Attributes::Resource(request)).await
+    }
+
+    /// PATCH of an object or its status.
+    pub(super) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+        if media_type(&call.headers) == apply::MEDIA_TYPE {
+            return self.apply(call, key, target, body).await;
+        }
+        reject_force(call)?;
+        let options = write_options(call, target.subresource())?;
+        let format = response_format(call)?;
+        let gvk = key.kind.gvk();
+        let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
+        let raw = body::read(body).await?;
+        let patch = Patch::parse(media_type(&call.headers), &raw)?;
+        if matches!(patch, Patch::Strategic(_)) && key.kind.strategy.custom().is_some() {
+            return Err(ApiError::unsupported_media_type(
+                "the body of the request was in an unknown format - accepted media types include: \
+                 application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
+            ));
+        }
+        let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
+        let edit = |old: &Value, _: &Context| {
+            let (new, unknown) = body::blocking(raw.len(), || {
+                let mut new = patch.apply(old, &gvk)?;
+                let unknown = verbs::prune(key.kind, &mut new)?;
+                Ok::<_, ApiError>((new, unknown))
+            })?;
+            let mut strict_errors = duplicates.clone();
+            strict_errors.extend(unknown);
+            let warnings = validation.enforce(&gvk, strict_errors)?;
+            call.warnings.extend(warnings);
+            Ok(new)
+        };
+        let object = self.inner.api.modify(key, target, &options, edit).await?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
+    }
+
+    async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+        let options = delete_options(call, body).await?;
+        let format = response_format(call)?;
+        let write = write_options(call, "")?;
+        let removed = self.inner.api.delete(key, &options, &write).await?;
+        if options.propagation.is_none()
+            && let Some(warning) = key.kind.strategy.delete_warning()
+        {
+            call.warnings.add(warning);
+        }
+        Ok(match removed {
+            Removed::Deleted(last) if key.kind.returns_deleted => {
+                respond::object(StatusCode::OK, key.kind, &last, format)
+            }
+            Removed::Deleted(last) => respond::json(StatusCode::OK, &respond::deleted(key.kind, &last)),
+            Removed::Marked(object) => respond::object(StatusCode::OK, key.kind, &object, format),
+        })
+    }
+}
+
+fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
+    let is_served = kind.verbs.iter().any(|served| served == verb);
+    match (kind.strategy.custom(), verb) {
+        _ if is_served => Ok(()),
+        // Discovery no longer offers any writes, but finalizers must still be removable.
+        (Some(_), "update" | "patch") => Ok(()),
+        (Some(_), "create") => {
+            let why = "create not allowed while custom resource definition is terminating";
+            Err(ApiError::forbidden(&kind.group, &kind.resource, "", why))
+        }
+        _ => Err(ApiError::method_not_allowed()),
+    }
+}
+
+/// A patch in one of the supported formats.
+pub(super) enum Patch<'a> {
+    Json(&'a [u8]),
+    Merge(Value),
+    Strategic(Value),
+}
+
+impl<'a> Patch<'a> {
+    /// # Errors
+    /// 415 for an unsupported format, 400 for invalid JSON.
+    pub(super) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
+        let document = || {
+            let parsed = body::blocking(raw.len(), || serde_json::from_slice(raw));
+            parsed.map_err(|error| ApiError::bad_request(format!("error decoding patch: {error}")))
+        };
+        match media_type {
+            "application/json-patch+json" => Ok(Self::Json(raw)),
+            "application/merge-patch+json" => Ok(Self::Merge(document()?)),
+            "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
+            _ => Err(ApiError::unsupported_media_type("415: Unsupported Media Type")),
+        }
+    }
+
+    pub(super) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+        match self {
+            Self::Json(ops) => patch::json(old, ops),
+            Self::Merge(document) => patch::merge(old, document),
+            Self::Strategic(document) => patch::strategic(old, document, gvk),
+        }
+    }
+}
+
+/// Merges the delete options in body and query.
+async fn delete_options(call: &Call, body: Body) -> Result<DeleteOptions, ApiError> {
+    let raw = body::read(body).await?;
+    let mut options = DeleteOptions::from_body(&body::plain(&call.headers, &raw)?)?;
+    options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
+    let orphan = call.query.param("orphanDependents").map(|_| flag(&call.query, "orphanDependents"));
+    let query = json!({"propagationPolicy": call.query.param("propagationPolicy"), "orphanDependents": orphan});
+    options.propagation = DeleteOptions::from_body(&query)?.propagation.or(options.propagation);
+    options.dry_run |= dry_run(call)?;
+    Ok(options)
+}
+
+/// `dryRun=All`.
+pub(super) fn dry_run(call: &Call) -> Result<bool, ApiError> {
+    match call.query.param("dryRun").unwrap_or_default() {
+        "" => Ok(false),
+        "All" => Ok(true),
+        other => {
+            let mut error = FieldError::not_supported("dryRun", other, &["All"]);
+            // Upstream prints the whole list of values.
+            error.message = error.message.replacen(&format!("{other:?}"), &format!("[{other:?}]"), 1);
+            Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]))
+        }
+    }
+}
+
+/// The kind of the write options in the query, for error messages.
+fn options_kind(method: &Method) -> &'static str {
+    match *method {
+        Method::POST => "CreateOptions",
+        Method::PUT => "UpdateOptions",
+        Method::PATCH => "PatchOptions",
+        _ => "DeleteOptions",
+    }
+}
+
+/// The requested response format.
+pub(super) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
+    negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default())?)
+}
+
+fn reject_force(call: &Call) -> Result<(), ApiError> {
+    if call.query.param("force").is_none() {
+        return Ok(());
+    }
+    let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
+    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+}
+
+/// The name under which managedFields records the write: the client's choice, or the start of its user agent.
+fn manager(call: &Call) -> Result<String, ApiError> {
+    let chosen = call.query.param("fieldManager").unwrap_or_default();
+    if chosen.len() > limits::FIELD_MANAGER_SIZE_MAX {
+        let error = FieldError::too_long("fieldManager", limits::FIELD_MANAGER_SIZE_MAX);
+        return Err(ApiError::invalid("meta.k8s.io", options_kind(&call.method), "", &[error]));
+    }
+    let agent = call.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    let agent = agent.split('/').next().unwrap_or_default();
+    let agent = &agent[..agent.floor_char_boundary(limits::FIELD_MANAGER_SIZE_MAX)];
+    Ok(if chosen.is_empty() { agent } else { chosen }.to_owned())
+}
+
+/// Who writes, and how; `subresource` is empty for the object itself.
+pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
+    let mut given = Value::Null;
+    for name in ["fieldManager", "fieldValidation"] {
+        if let Some(value) = call.query.param(name).filter(|value| !value.is_empty()) {
+            given[name] = value.into();
+        }
+    }
+    Ok(WriteOptions { manager: manager(call)?, dry_run: dry_run(call)?, given, ..call.write_options(subresource) })
+}
+
+/// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
+pub(super) fn watch_options(call: &Call, kind: &Kind, name: Option<&str>) -> Result<WatchOptions, ApiError> {
+    let Some(name) = name else { return WatchOptions::parse(kind, &call.query) };
+    // Keep the client's selector, on which the authorization may depend.
+    let own = call.query.param("fieldSelector").unwrap_or_default();
+    let mut query = call.query.clone();
+    query.push(("fieldSelector".into(), format!("metadata.name={name},{own}")));
+    WatchOptions::parse(kind, &query)
+}

@@ -1,0 +1,94 @@
+//! Tokens of OpenID Connect providers, whose keys are fetched when a token needs them.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::sync::Arc;
+
+use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::HttpServer;
+use crate::auth::authentication::Credentials;
+use crate::auth::authentication::jwks::{self, Keys};
+use crate::auth::authentication::provider::{Issuer, Provider};
+use crate::clock;
+use crate::limits;
+
+#[derive(Debug)]
+pub(super) struct KnownProvider {
+    provider: Provider,
+    keys: Mutex<Arc<Keys>>,
+    /// When the keys were last requested. Its lock makes sure that only one request does so at a time.
+    requested: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl KnownProvider {
+    pub(super) fn new(provider: Provider) -> Self {
+        Self { provider, keys: Mutex::default(), requested: tokio::sync::Mutex::default() }
+    }
+
+    fn verify(&self, token: &str) -> Option<Value> {
+        let keys = self.keys.lock().clone();
+        keys.verify(token)
+    }
+}
+
+impl HttpServer {
+    /// The identity in a provider's token; `None` if no known provider claims to have issued it.
+    ///
+    /// # Errors
+    /// 401 if the token is not valid.
+    pub(super) async fn foreign_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
+        let providers = &self.inner.access.providers;
+        if providers.is_empty() {
+            return Ok(None);
+        }
+        let issuer = jwks::claimed_issuer(token);
+        let Some(known) = providers.iter().find(|known| Some(&known.provider.issuer.url) == issuer.as_ref()) else {
+            return Ok(None);
+        };
+        let claims = match known.verify(token) {
+            Some(claims) => claims,
+            None => {
+                self.refresh(known, token).await;
+                known.verify(token).ok_or_else(ApiError::unauthorized)?
+            }
+        };
+        let user = known.provider.user(&claims, clock::unix_s()).map_err(|why| {
+            tracing::info!(issuer = known.provider.issuer.url, why, "refused a token");
+            ApiError::unauthorized()
+        })?;
+        Ok(Some(Credentials { name: user.name, groups: user.groups, token: None }))
+    }
+
+    /// Fetches the provider's keys, unless another request has just done so.
+    async fn refresh(&self, known: &KnownProvider, token: &str) {
+        let mut requested = known.requested.lock().await;
+        let is_recent = requested.is_some_and(|at| at.elapsed() < limits::PROVIDER_INTERVAL);
+        if is_recent || known.verify(token).is_some() {
+            return;
+        }
+        let fetched = tokio::time::timeout(limits::PROVIDER_TIMEOUT, self.fetch_keys(&known.provider.issuer)).await;
+        *requested = Some(Instant::now());
+        match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
+            Ok(keys) => *known.keys.lock() = Arc::new(keys),
+            Err(error) => tracing::warn!(issuer = known.provider.issuer.url, error, "cannot get the provider's keys"),
+        }
+    }
+
+    async fn fetch_keys(&self, issuer: &Issuer) -> Result<Keys, String> {
+        let get = |url: String| async move {
+            let answer = self.get_json(&url, &issuer.certificate_authority, limits::PROVIDER_ANSWER_SIZE_MAX).await;
+            answer.map_err(|error| format!("{url}: {error}"))
+        };
+        let well_known = || format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
+        let configuration = get(issuer.discovery_url.clone().unwrap_or_else(well_known)).await?;
+        if configuration["issuer"] != *issuer.url {
+            return Err(format!("the provider calls itself {}", configuration["issuer"]));
+        }
+        let keys = configuration["jwks_uri"].as_str().ok_or("the provider names no jwks_uri")?;
+        Ok(Keys::new(&get(keys.to_owned()).await?))
+    }
+}

@@ -1,0 +1,255 @@
+//! `pods/proxy`, `services/proxy` and `nodes/proxy`: forwards HTTP requests into the cluster.
+//!
+//! Pods may only be reachable from their own node, so requests to them go through a connection that the node's agent
+//! opens. [`location`] decides where a request goes, and [`html`] keeps the links of web pages working.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+mod html;
+mod location;
+mod tls;
+
+use axum::body::Body;
+use http::header::{
+    ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue,
+    LOCATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+};
+use http::uri::PathAndQuery;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use kontiki_kinds::admission::Operation;
+use kontiki_kinds::verbs::meta;
+use kontiki_schema::status::ApiError;
+use location::{Links, Target};
+use serde_json::{Value, json};
+pub(super) use tls::trust_all;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::connect::is_upgrade;
+use super::{Call, HandlerResult, HttpServer, agents};
+use crate::apiserver::api::ObjectKey;
+use crate::limits;
+
+/// Headers that concern only one connection.
+static HOP_HEADERS: [HeaderName; 7] = [
+    CONNECTION,
+    HeaderName::from_static("keep-alive"),
+    HeaderName::from_static("proxy-connection"),
+    TE,
+    TRAILER,
+    TRANSFER_ENCODING,
+    UPGRADE,
+];
+
+/// A server in the cluster.
+enum Backend {
+    /// The agent of a node itself.
+    Agent {
+        node: String,
+    },
+    Node {
+        address: std::net::SocketAddr,
+        is_https: bool,
+    },
+    Pod {
+        node: String,
+        namespace: String,
+        name: String,
+        port: u16,
+        is_https: bool,
+    },
+}
+
+impl HttpServer {
+    pub(super) async fn proxy(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+        let (prefix, path) = location::split(call.uri.path(), key.kind.namespaced);
+        let is_upgrade = is_upgrade(&call.headers);
+        if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
+            return redirect(prefix, call.uri.query());
+        }
+        let mut options = json!({"path": path});
+        self.admit_request(call, Operation::Connect, key, "proxy", &mut options).await?;
+        let backend = self.backend(key).await?;
+        let path = options["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
+        let uri = call.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let uri: PathAndQuery = uri.parse().map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
+        let host = call.host();
+        let mut request = Request::builder().method(&call.method).uri(uri).body(body).map_err(ApiError::internal)?;
+        *request.headers_mut() = forwarded(&call.headers, host, &format!("{prefix}{path}"), is_upgrade);
+        let (response, address) = self.send(backend, request).await?;
+        let links = Links { prefix: prefix.to_owned(), hosts: vec![address, host.to_owned()] };
+        respond(response, &links).await
+    }
+
+    async fn send(&self, backend: Backend, request: Request<Body>) -> Result<(Response<Incoming>, String), ApiError> {
+        match backend {
+            Backend::Agent { node } => Ok((self.ask_agent(&node, request).await?, String::new())),
+            Backend::Node { address, is_https } => {
+                let connecting = tokio::time::timeout(limits::AGENT_TIMEOUT, tokio::net::TcpStream::connect(address));
+                let stream = connecting.await.map_err(unreachable)?.map_err(unreachable)?;
+                Ok((exchange(stream, is_https, request).await?, address.to_string()))
+            }
+            Backend::Pod { node, namespace, name, port, is_https } => {
+                let stream = self.pod_stream(&node, &namespace, &name, port).await?;
+                Ok((exchange(stream, is_https, request).await?, format!("{name}:{port}")))
+            }
+        }
+    }
+
+    /// Opens a TCP connection to a pod, through the agent of its node.
+    pub(super) async fn pod_stream(
+        &self,
+        node: &str,
+        namespace: &str,
+        name: &str,
+        port: u16,
+    ) -> Result<TokioIo<Upgraded>, ApiError> {
+        let open = Request::get(format!("/connect/{namespace}/{name}/{port}"))
+            .header(CONNECTION, "Upgrade")
+            .header(UPGRADE, agents::TCP)
+            .body(Body::empty())
+            .map_err(ApiError::internal)?;
+        let opened = self.ask_agent(node, open).await?;
+        if opened.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let why = opened.into_body().collect().await.map_err(unreachable)?.to_bytes();
+            return Err(unreachable(String::from_utf8_lossy(&why)));
+        }
+        Ok(TokioIo::new(hyper::upgrade::on(opened).await.map_err(unreachable)?))
+    }
+
+    async fn backend(&self, key: ObjectKey<'_>) -> Result<Backend, ApiError> {
+        let singular = &key.kind.singular;
+        let invalid = || ApiError::bad_request(format!("invalid {singular} request {:?}", key.name));
+        let target = Target::parse(key.name).ok_or_else(invalid)?;
+        let named = ObjectKey { name: target.name, ..key };
+        match key.kind.resource.as_str() {
+            "nodes" => {
+                let node = self.inner.api.get(named, false).await?;
+                let agent =
+                    agents::agent_address(&node).ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
+                match target.port {
+                    "" => Ok(Backend::Agent { node: target.name.to_owned() }),
+                    port if port == agent.port().to_string() => Ok(Backend::Agent { node: target.name.to_owned() }),
+                    port => {
+                        let port = port.parse().map_err(|_| invalid())?;
+                        let address = std::net::SocketAddr::new(agent.ip(), port);
+                        Ok(Backend::Node { address, is_https: target.is_https })
+                    }
+                }
+            }
+            "services" => {
+                let (pod, port) = self.pod_of_service(named, target.port).await?;
+                pod_backend(&pod, port, target.is_https)
+            }
+            _ => {
+                let pod = self.inner.api.get(named, false).await?;
+                let port = match target.port {
+                    "" => first_port(&pod).unwrap_or(if target.is_https { 443 } else { 80 }),
+                    port => port.parse().map_err(|_| invalid())?,
+                };
+                pod_backend(&pod, port, target.is_https)
+            }
+        }
+    }
+}
+
+fn first_port(pod: &Value) -> Option<u16> {
+    let containers = pod["spec"]["containers"].as_array()?;
+    let port = containers.iter().find_map(|container| container["ports"][0]["containerPort"].as_u64())?;
+    u16::try_from(port).ok()
+}
+
+fn pod_backend(pod: &Value, port: u16, is_https: bool) -> Result<Backend, ApiError> {
+    if pod["status"]["podIP"].as_str().unwrap_or_default().is_empty() {
+        return Err(ApiError::bad_request("address not allowed"));
+    }
+    Ok(Backend::Pod {
+        node: pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned(),
+        namespace: meta(pod, "namespace").to_owned(),
+        name: meta(pod, "name").to_owned(),
+        port,
+        is_https,
+    })
+}
+
+/// Relative links of a page need the slash.
+fn redirect(prefix: &str, query: Option<&str>) -> HandlerResult {
+    let to = query.map_or_else(|| format!("{prefix}/"), |query| format!("{prefix}/?{query}"));
+    let response = Response::builder().status(StatusCode::MOVED_PERMANENTLY).header(LOCATION, to);
+    response.body(Body::empty()).map_err(ApiError::internal)
+}
+
+/// The request's headers without what is meant for this server: the connection and the user's credentials.
+fn forwarded(headers: &HeaderMap, host: &str, uri: &str, is_upgrade: bool) -> HeaderMap {
+    let mut headers = headers.clone();
+    // Otherwise a page might arrive compressed, and its links could not be rewritten.
+    headers.remove(ACCEPT_ENCODING);
+    headers.remove(AUTHORIZATION);
+    let impersonation: Vec<HeaderName> =
+        headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
+    impersonation.iter().for_each(|name| drop(headers.remove(name)));
+    for name in HOP_HEADERS.iter().filter(|name| !is_upgrade || !matches!(**name, CONNECTION | UPGRADE)) {
+        headers.remove(name);
+    }
+    for (name, value) in [(HOST, host), (HeaderName::from_static("x-forwarded-uri"), uri)] {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            headers.insert(name, value);
+        }
+    }
+    headers
+}
+
+/// Sends a request over a new connection.
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    is_https: bool,
+    request: Request<Body>,
+) -> Result<Response<Incoming>, ApiError> {
+    let stream = match is_https {
+        true => tokio_util::either::Either::Left(tls::connect(stream).await.map_err(unreachable)?),
+        false => tokio_util::either::Either::Right(stream),
+    };
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "a proxied connection failed");
+        }
+    });
+    sender.send_request(request).await.map_err(unreachable)
+}
+
+fn unreachable(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(503, "ServiceUnavailable", format!("error trying to reach service: {why}"))
+}
+
+/// The backend's response, with links that lead through the proxy.
+async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return Ok(response.map(Body::new));
+    }
+    let (mut parts, body) = response.into_parts();
+    HOP_HEADERS.iter().for_each(|name| drop(parts.headers.remove(name)));
+    if let Some(to) = parts.headers.get(LOCATION).and_then(|to| to.to_str().ok())
+        && let Ok(to) = HeaderValue::from_str(&links.rewrite(to))
+    {
+        parts.headers.insert(LOCATION, to);
+        return Ok(Response::from_parts(parts, Body::new(body)));
+    }
+    let header = |name| parts.headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok()).unwrap_or_default();
+    let is_page = header(CONTENT_TYPE).split(';').next().is_some_and(|kind| kind.trim() == "text/html");
+    let length = header(CONTENT_LENGTH).parse().unwrap_or(0);
+    if !is_page || length > limits::PROXIED_PAGE_SIZE_MAX {
+        return Ok(Response::from_parts(parts, Body::new(body)));
+    }
+    let page = Limited::new(body, limits::PROXIED_PAGE_SIZE_MAX).collect().await.map_err(unreachable)?.to_bytes();
+    let page = match std::str::from_utf8(&page) {
+        Ok(text) => html::rewrite(text, |link| links.rewrite(link)).into(),
+        Err(_) => page,
+    };
+    parts.headers.remove(CONTENT_LENGTH);
+    Ok(Response::from_parts(parts, Body::from(page)))
+}

@@ -1,0 +1,160 @@
+//! Builds responses: objects in the requested format, Status objects, warnings.
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
+use http::{Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::table;
+use kontiki_schema::status::{ApiError, truncated};
+use serde_json::{Value, json};
+
+use super::body;
+use super::negotiate::Format;
+use crate::apiserver::api::List;
+use crate::clock;
+use crate::limits;
+
+pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// A response with a raw body.
+#[must_use]
+pub fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Response<Body> {
+    let mut response = Response::new(Body::from(body));
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    response
+}
+
+/// A JSON response.
+#[must_use]
+pub fn json(code: StatusCode, value: &Value) -> Response<Body> {
+    bytes(code, JSON, encoded(value))
+}
+
+/// A plain text response.
+#[must_use]
+pub fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+    bytes(code, HeaderValue::from_static("text/plain; charset=utf-8"), body.into())
+}
+
+#[must_use]
+pub fn encoded(value: &Value) -> Bytes {
+    serde_json::to_vec(value).expect("JSON values serialize").into()
+}
+
+/// An error response.
+#[must_use]
+pub fn failure(error: &ApiError) -> Response<Body> {
+    let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = json(code, &error.to_status());
+    let after = error.details.as_ref().and_then(|d| d["retryAfterSeconds"].as_u64());
+    let after = after.or((error.code == 429 || error.code == 503).then_some(1));
+    if let Some(seconds) = after {
+        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    response
+}
+
+/// The Status for a deleted object.
+#[must_use]
+pub fn deleted(kind: &Kind, object: &Value) -> Value {
+    let mut details = json!({"name": object["metadata"]["name"]});
+    if !kind.group.is_empty() {
+        details["group"] = kind.group.as_str().into();
+    }
+    details["kind"] = kind.resource.as_str().into();
+    details["uid"] = object["metadata"]["uid"].clone();
+    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
+}
+
+/// A success Status without details.
+#[must_use]
+pub fn success(code: u16) -> Value {
+    json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": code})
+}
+
+/// An object in the requested format.
+#[must_use]
+pub fn object(code: StatusCode, kind: &Kind, object: &Value, format: Format) -> Response<Body> {
+    // Other kinds, such as Status or Scale, have no table or metadata format.
+    let foreign = object["kind"] != kind.kind;
+    match format {
+        Format::Yaml => yaml(code, object),
+        Format::Table(version, include) if !foreign => {
+            let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+            let list = std::slice::from_ref(object);
+            json(code, &table::table(kind, version, metadata, list, include, &clock::now()))
+        }
+        Format::Partial(version) if !foreign => json(code, &table::partial(object, version)),
+        Format::Json | Format::Table(..) | Format::Partial(_) => json(code, object),
+    }
+}
+
+fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
+    bytes(code, HeaderValue::from_static("application/yaml"), kontiki_schema::yaml::to_string(value).into())
+}
+
+/// A list in the requested format.
+#[must_use]
+pub fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
+    let mut metadata = json!({"resourceVersion": list.revision.to_string()});
+    if let Some(continue_token) = &list.continue_token {
+        metadata["continue"] = continue_token.as_str().into();
+        if let Some(remaining) = list.remaining {
+            metadata["remainingItemCount"] = remaining.into();
+        }
+    }
+    let objects = || -> Vec<Value> { list.items.iter().map(|entry| entry.object()).collect() };
+    let size = list.items.iter().map(|entry| entry.json.len()).sum();
+    body::blocking(size, || match format {
+        Format::Json => bytes(StatusCode::OK, JSON, joined(kind, list, &metadata)),
+        Format::Yaml => match serde_json::from_slice(&joined(kind, list, &metadata)) {
+            Ok(value) => yaml(StatusCode::OK, &value),
+            Err(error) => failure(&ApiError::internal(error)),
+        },
+        Format::Table(version, include) => {
+            json(StatusCode::OK, &table::table(kind, version, metadata, &objects(), include, &clock::now()))
+        }
+        Format::Partial(version) => json(StatusCode::OK, &table::partial_list(metadata, &objects(), version)),
+    })
+}
+
+/// Concatenates the encoded objects into a JSON list.
+fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
+    let size: usize = list.items.iter().map(|entry| entry.json.len() + 1).sum();
+    let mut out = Vec::with_capacity(size + 256);
+    let head = format!(
+        "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
+        &kind.kind,
+        kind.api_version()
+    );
+    out.extend_from_slice(head.as_bytes());
+    for (index, entry) in list.items.iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        out.extend_from_slice(&entry.json);
+    }
+    out.extend_from_slice(b"]}\n");
+    out.into()
+}
+
+/// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients reject large headers.
+pub fn warn(response: &mut Response<Body>, warnings: &[String]) {
+    let total: usize = warnings.iter().map(String::len).sum();
+    let each_max = if total > limits::WARNINGS_SIZE_MAX { limits::WARNING_SIZE_MAX } else { total };
+    let mut left = limits::WARNINGS_SIZE_MAX;
+    for warning in warnings {
+        let warning = truncated(warning, each_max);
+        left = match left.checked_sub(warning.len()) {
+            Some(left) => left,
+            None => return,
+        };
+        let quoted = warning.replace('\\', "\\\\").replace('"', "\\\"");
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
+            response.headers_mut().append(HeaderName::from_static("warning"), value);
+        }
+    }
+}

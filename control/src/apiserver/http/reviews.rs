@@ -1,0 +1,83 @@
+//! Answers token and access reviews, with the same functions that authenticate and authorize requests.
+
+use axum::body::Body;
+use http::StatusCode;
+use kontiki_kinds::catalog::{Kind, User};
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::route::ResourcePath;
+use super::{Call, HandlerResult, HttpServer, body, respond};
+use crate::auth::authentication::token_review;
+use crate::auth::authorization::Decision;
+use crate::auth::authorization::review::{self, AccessReview};
+use crate::clock;
+
+impl HttpServer {
+    /// Handles a POST to a resource that is not stored: a review, otherwise 404.
+    pub(super) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
+        let review = body::created(call, kind, body).await?;
+        let spec = &review["spec"];
+        let (kind, status) = match (path.group.as_str(), path.resource.as_str(), path.namespace.as_deref()) {
+            ("authentication.k8s.io", "selfsubjectreviews", None) => {
+                ("SelfSubjectReview", json!({"userInfo": call.user.info()}))
+            }
+            ("authentication.k8s.io", "tokenreviews", None) => ("TokenReview", self.review_token(spec).await?),
+            ("authorization.k8s.io", "selfsubjectaccessreviews", None) => {
+                ("SelfSubjectAccessReview", self.review_access(&call.user, spec).await?)
+            }
+            ("authorization.k8s.io", "selfsubjectrulesreviews", None) => {
+                let namespace = spec["namespace"].as_str().unwrap_or_default();
+                if namespace.is_empty() {
+                    return Err(ApiError::bad_request("no namespace on request"));
+                }
+                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, &self.inner.api.policy()))
+            }
+            ("authorization.k8s.io", "subjectaccessreviews", None) => {
+                ("SubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
+            }
+            ("authorization.k8s.io", "localsubjectaccessreviews", Some(namespace)) => {
+                review::check(spec, Some(namespace))?;
+                ("LocalSubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
+            }
+            _ => return Err(ApiError::unknown_resource()),
+        };
+        let api_version = kontiki_kinds::verbs::group_version(&path.group, &path.version);
+        let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
+        if !spec.is_null() {
+            answer["spec"] = spec.clone();
+        }
+        if let Some(namespace) = &path.namespace {
+            answer["metadata"]["namespace"] = namespace.as_str().into();
+        }
+        answer["status"] = status;
+        Ok(respond::json(StatusCode::CREATED, &answer))
+    }
+
+    async fn review_access(&self, user: &User, spec: &Value) -> Result<Value, ApiError> {
+        review::check(spec, None)?;
+        let review = AccessReview::new(spec);
+        let request = review.attributes();
+        Ok(match self.decide(user, &request).await? {
+            Decision::Allowed => json!({"allowed": true}),
+            Decision::Denied(why) | Decision::Unrelated(why) if why.is_empty() => json!({"allowed": false}),
+            Decision::Denied(why) | Decision::Unrelated(why) => json!({"allowed": false, "reason": why}),
+        })
+    }
+
+    async fn review_token(&self, spec: &Value) -> Result<Value, ApiError> {
+        let token = spec["token"].as_str().unwrap_or_default();
+        if token.is_empty() {
+            return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
+        }
+        let foreign = match self.foreign_credentials(token).await {
+            Ok(credentials) => credentials,
+            Err(error) => return Ok(json!({"user": {}, "error": error.message})),
+        };
+        let ours = || self.inner.access.authenticator.read_token(token, clock::unix_s());
+        match foreign.map_or_else(ours, Ok) {
+            Ok(credentials) => Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?)),
+            Err(_) => Ok(json!({"user": {}, "error": "the token is malformed, expired or not of this cluster"})),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The `scale` subresource: an object's replicas, read and written as an `autoscaling/v1` Scale.
+
+use axum::body::Body;
+use http::StatusCode;
+use kontiki_kinds::admission::Operation;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::flag;
+use kontiki_kinds::verbs::{Target, check_type_of, meta, set_meta};
+use kontiki_schema::Gvk;
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::negotiate::media_type;
+use super::objects::{Patch, write_options};
+use super::{Call, HandlerResult, HttpServer, apply, body, respond};
+use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::clock;
+use crate::limits;
+
+/// The body of a write.
+enum Change<'a> {
+    Replace(Value),
+    Patch(Patch<'a>),
+    Apply(Value),
+}
+
+impl HttpServer {
+    pub(super) async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
+        let object = match verb {
+            "get" => self.inner.api.get(key, false).await?,
+            _ => self.write_scale(call, key, verb, &body::read(body).await?).await?,
+        };
+        Ok(respond::json(StatusCode::OK, &scale_of(key.kind, &object)?))
+    }
+
+    /// Returns the scaled object.
+    async fn write_scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, raw: &[u8]) -> Result<Value, ApiError> {
+        let gvk = Gvk::new("autoscaling", "v1", "Scale");
+        let change = match (verb, media_type(&call.headers)) {
+            ("patch", apply::MEDIA_TYPE) => Change::Apply(apply::configuration(call, key, &gvk, raw)?),
+            ("patch", format) => Change::Patch(Patch::parse(format, raw)?),
+            _ => Change::Replace(body::plain(&call.headers, raw)?),
+        };
+        let options = WriteOptions { is_apply: matches!(change, Change::Apply(_)), ..write_options(call, "scale")? };
+        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+            let mut object = self.inner.api.get(key, false).await?;
+            let present = scale_of(key.kind, &object)?;
+            let mut wanted = match &change {
+                Change::Replace(scale) => scale.clone(),
+                Change::Patch(patch) => patch.apply(&present, &gvk)?,
+                Change::Apply(applied) => merge(key.kind, &mut object, applied, &options, flag(&call.query, "force"))?,
+            };
+            check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
+            if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
+                break;
+            }
+            let options =
+                self.inner.api.admit(Operation::Update, key, options.clone(), Some(&present), &mut wanted).await?;
+            key.kind.strategy.apply_scale(&mut object, &wanted)?;
+            // The object keeps its resource version, so this fails if admission has seen an outdated Scale.
+            match self.inner.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
+                Err(error) if error.code == 409 => {}
+                written => return written,
+            }
+        }
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+}
+
+/// Applies a Scale as a configuration of the object that has nothing but replicas, so that its managers compete with those of
+/// the object. Updates the object's managed fields, and returns the new Scale.
+fn merge(
+    kind: &Kind,
+    object: &mut Value,
+    applied: &Value,
+    options: &WriteOptions,
+    force: bool,
+) -> Result<Value, ApiError> {
+    let (api_version, now) = (kind.api_version(), clock::context(&options.user).now);
+    let mut configuration =
+        json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": meta(object, "name")}});
+    if !applied["spec"]["replicas"].is_null() {
+        configuration["spec"] = json!({});
+        kind.strategy.apply_scale(&mut configuration, applied)?;
+    }
+    let writer = options.writer(kind, &api_version, &now);
+    let merged = kontiki_schema::apply::apply(kind.type_ref(), Some(object), &configuration, &writer, force)?;
+    set_meta(object, "managedFields", merged["metadata"].get("managedFields").cloned());
+    let mut scale = scale_of(kind, object)?;
+    // Replicas that their last owner gives up are gone, which for a Scale means zero.
+    scale["spec"]["replicas"] = kind.strategy.scale(&merged).map_or(json!(0), |new| new["spec"]["replicas"].clone());
+    if let Some(version) = applied["metadata"].get("resourceVersion") {
+        set_meta(&mut scale, "resourceVersion", Some(version.clone()));
+    }
+    Ok(scale)
+}
+
+fn scale_of(kind: &Kind, object: &Value) -> Result<Value, ApiError> {
+    kind.strategy.scale(object).ok_or_else(|| ApiError::internal(format!("{} has no scale", kind.kind)))
+}

@@ -1,0 +1,136 @@
+//! Queues requests until [`crate::apiserver::fairness`] assigns them a seat.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use http::Response;
+use http_body::{Frame, SizeHint};
+use kontiki_kinds::catalog::User;
+use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::apiserver::fairness::{Outcome, Seats, Ticket, classify};
+use crate::auth::authorization::Attributes;
+use crate::limits;
+
+/// The seats, and the requests that wait for one.
+pub struct SeatQueue {
+    state: Mutex<State>,
+    started: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    seats: Seats,
+    waiting: HashMap<u64, oneshot::Sender<()>>,
+}
+
+impl Default for SeatQueue {
+    fn default() -> Self {
+        Self { state: Mutex::default(), started: Instant::now() }
+    }
+}
+
+/// A seat or queue position, released on drop.
+pub struct Seat {
+    queue: Arc<SeatQueue>,
+    ticket: Ticket,
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut state = self.queue.state.lock();
+        state.waiting.remove(&self.ticket.number());
+        if let Some(next) = state.seats.leave(&self.ticket, self.queue.started.elapsed())
+            && let Some(next) = state.waiting.remove(&next)
+        {
+            // If that request has just timed out, dropping its `Seat` releases the seat again.
+            let _ = next.send(());
+        }
+    }
+}
+
+impl SeatQueue {
+    /// Waits for a seat. `None` for requests that are exempt.
+    ///
+    /// # Errors
+    /// 429 if the queue is full, or after a timeout.
+    pub async fn take(self: &Arc<Self>, user: &User, request: &Attributes<'_>) -> Result<Option<Seat>, ApiError> {
+        let Some(flow) = classify(user, request) else { return Ok(None) };
+        let (seat, called) = {
+            let mut state = self.state.lock();
+            let seat = |ticket| Seat { queue: self.clone(), ticket };
+            match state.seats.arrive(flow, self.started.elapsed()) {
+                Outcome::Run(ticket) => return Ok(Some(seat(ticket))),
+                Outcome::Refused { retry_after_s } => return Err(ApiError::too_many_requests(retry_after_s)),
+                Outcome::Wait(ticket) => {
+                    let (call, called) = oneshot::channel();
+                    state.waiting.insert(ticket.number(), call);
+                    (seat(ticket), called)
+                }
+            }
+        };
+        match tokio::time::timeout(limits::SEAT_WAIT, called).await {
+            Ok(_) => Ok(Some(seat)),
+            Err(_) => Err(ApiError::too_many_requests(1)),
+        }
+    }
+}
+
+/// Requests with unbounded responses release their seat when the response starts.
+pub fn is_long_running(request: &Attributes<'_>) -> bool {
+    match request {
+        Attributes::Resource(resource) => {
+            resource.verb == "watch"
+                || matches!(resource.subresource, "attach" | "exec" | "log" | "portforward" | "proxy")
+        }
+        Attributes::Path { .. } => false,
+    }
+}
+
+/// Large responses keep their seat until they are sent, because seats limit memory use.
+pub fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
+    let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64;
+    match seat {
+        Some(seat) if is_large => holding(answer, seat),
+        _ => answer,
+    }
+}
+
+/// Keeps `held` until the response is sent.
+pub fn holding<T: Send + Unpin + 'static>(answer: Response<Body>, held: T) -> Response<Body> {
+    answer.map(|body| Body::new(Holding { body, _held: held }))
+}
+
+struct Holding<T> {
+    body: Body,
+    _held: T,
+}
+
+impl<T: Unpin> HttpBody for Holding<T> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

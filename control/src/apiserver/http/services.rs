@@ -1,0 +1,122 @@
+//! Finds a server behind a Service, for proxies, webhooks and aggregated APIs.
+//!
+//! Anybody who may write a Service or its endpoints can make them name any host. So [`HttpServer::pod_of_service`], which
+//! `services/proxy` uses, leads only to pods. [`HttpServer::server_of_service`] leads anywhere, but only administrators
+//! can configure what uses it.
+
+#![allow(clippy::disallowed_methods, reason = "draws random numbers")]
+
+use std::net::IpAddr;
+
+use kontiki_kinds::catalog::json_fields::{integer, items, text};
+use kontiki_kinds::catalog::kind;
+use kontiki_kinds::verbs::meta;
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
+use rand::seq::IndexedRandom as _;
+use serde_json::Value;
+
+use super::HttpServer;
+use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::apiserver::watch_cache::Filter;
+
+/// The label by which an EndpointSlice belongs to a Service.
+pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+
+/// What listens on a port of a Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Server {
+    /// By name, in the namespace of the Service.
+    Pod(String),
+    /// A DNS name or an address.
+    Host(String),
+}
+
+impl HttpServer {
+    /// A random ready pod of a Service, and its port. `port` is the name or the number of the Service's.
+    pub(super) async fn pod_of_service(&self, key: ObjectKey<'_>, port: &str) -> Result<(Value, u16), ApiError> {
+        let service = self.inner.api.get(key, false).await?;
+        let pods = self.endpoints(&service, port).await?.into_iter().filter_map(|(server, port)| match server {
+            Server::Pod(name) => Some((name, port)),
+            Server::Host(_) => None,
+        });
+        let (name, port) = random(&pods.collect::<Vec<_>>(), key.name)?;
+        Ok((self.inner.api.get(ObjectKey { kind: core_kind("pods"), name: &name, ..key }, false).await?, port))
+    }
+
+    /// The external name or a random ready endpoint of a Service, and its port.
+    pub(super) async fn server_of_service(&self, key: ObjectKey<'_>, port: u16) -> Result<(Server, u16), ApiError> {
+        let service = self.inner.api.get(key, false).await?;
+        if text(&service, "/spec/type") == "ExternalName" {
+            return Ok((Server::Host(text(&service, "/spec/externalName").to_owned()), port));
+        }
+        random(&self.endpoints(&service, &port.to_string()).await?, key.name)
+    }
+
+    async fn endpoints(&self, service: &Value, port: &str) -> Result<Vec<(Server, u16)>, ApiError> {
+        let (namespace, name) = (meta(service, "namespace"), meta(service, "name"));
+        let port_name = match port.parse::<i64>() {
+            Err(_) => port,
+            Ok(number) => {
+                let found = items(service, "/spec/ports").iter().find(|port| port["port"] == number);
+                let why = || unavailable(format!("no service port {number} found for service {name:?}"));
+                text(found.ok_or_else(why)?, "/name")
+            }
+        };
+        let cache = self.inner.api.cache(kind("discovery.k8s.io", "endpointslices"));
+        cache.wait_ready().await?;
+        let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={name}"))?;
+        let filter = Filter { namespace: Some(namespace), labels: &labels, fields: &FieldSelector::default() };
+        let slices = cache.snapshot(&filter, "", 0).items;
+        Ok(slices.iter().flat_map(|slice| ready_endpoints(&slice.object(), port_name)).collect())
+    }
+}
+
+fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
+    let port = items(slice, "/ports").iter().find(|port| text(port, "/name") == port_name);
+    let Some(port) = port.and_then(|port| u16::try_from(integer(port, "/port")?).ok()) else { return Vec::new() };
+    let server = |endpoint: &Value| {
+        let target = &endpoint["targetRef"];
+        if target["kind"] == "Pod" && ["", meta(slice, "namespace")].contains(&text(target, "/namespace")) {
+            return Some(Server::Pod(text(target, "/name").to_owned()));
+        }
+        // Services do not route to the names in slices of the type FQDN either.
+        text(endpoint, "/addresses/0").parse().ok().map(|address: IpAddr| Server::Host(address.to_string()))
+    };
+    let ready = items(slice, "/endpoints").iter().filter(|endpoint| endpoint["conditions"]["ready"] != false);
+    ready.filter_map(server).map(|server| (server, port)).collect()
+}
+
+fn random<T: Clone>(endpoints: &[T], service: &str) -> Result<T, ApiError> {
+    let chosen = endpoints.choose(&mut rand::rng()).cloned();
+    chosen.ok_or_else(|| unavailable(format!("no endpoints available for service {service:?}")))
+}
+
+fn unavailable(why: String) -> ApiError {
+    ApiError::new(503, "ServiceUnavailable", why)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn endpoints_are_ready_pods_of_the_namespace_or_addresses() {
+        let pod = |namespace: &str| json!({"kind": "Pod", "namespace": namespace, "name": "web"});
+        let slice = json!({
+            "metadata": {"namespace": "own"},
+            "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}],
+            "endpoints": [
+                {"addresses": ["10.0.0.1"], "targetRef": pod("own")},
+                {"addresses": ["10.0.0.2"], "targetRef": pod("other")},
+                {"addresses": ["10.0.0.3"], "conditions": {"ready": false}},
+                {"addresses": ["localhost.example"]},
+            ],
+        });
+        let expected = [(Server::Pod("web".to_owned()), 443), (Server::Host("10.0.0.2".to_owned()), 443)];
+        assert_eq!(ready_endpoints(&slice, "https"), expected);
+        assert_eq!(ready_endpoints(&slice, ""), []);
+    }
+}

@@ -1,0 +1,140 @@
+//! Subresources of objects.
+
+use axum::body::Body;
+use http::StatusCode;
+use kontiki_kinds::admission::{Operation, pod_topology_labels};
+use kontiki_kinds::catalog::Context;
+use kontiki_kinds::catalog::core::{namespace, pod};
+use kontiki_kinds::verbs::{Target, group_version, meta};
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::objects::{response_format, write_options};
+use super::{Call, HandlerResult, HttpServer, body, respond};
+use crate::apiserver::admission::node_restriction;
+use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
+use crate::auth::authentication::token_request;
+use crate::clock;
+
+impl HttpServer {
+    pub(super) async fn subresource(
+        &self,
+        call: Call,
+        key: ObjectKey<'_>,
+        subresource: &str,
+        verb: &str,
+        body: Body,
+    ) -> HandlerResult {
+        let kind = key.kind;
+        let served = kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
+        if subresource != "proxy" && !served.verbs.iter().any(|served| served == verb) {
+            return Err(ApiError::method_not_allowed());
+        }
+        if let Some(target) = Target::of_subresource(subresource) {
+            return match verb {
+                "update" => self.replace(&call, key, target, body).await,
+                "patch" => self.patch(&call, key, target, body).await,
+                _ => self.get(&call, key).await,
+            };
+        }
+        match (subresource, verb) {
+            ("finalize", _) => self.finalize(&call, key, body).await,
+            ("binding", _) => self.bind(&call, key.namespace, Some(key.name), body).await,
+            ("eviction", _) => self.evict(&call, key, body).await,
+            ("scale", _) => self.scale(&call, key, verb, body).await,
+            ("token", _) => self.token(&call, key, body).await,
+            ("log", _) => self.log(&call, key).await,
+            ("exec" | "attach" | "portforward", _) => self.connect(&call, key, subresource).await,
+            ("proxy", _) => self.proxy(&call, key, body).await,
+            _ => Err(ApiError::method_not_allowed()),
+        }
+    }
+
+    async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+        let document = body::plain(&call.headers, &body::read(body).await?)?;
+        let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
+        let object = self.inner.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
+    }
+
+    /// Runs policies and webhooks on the body or the options of a request to a subresource.
+    pub(super) async fn admit_request(
+        &self,
+        call: &Call,
+        operation: Operation,
+        key: ObjectKey<'_>,
+        subresource: &str,
+        request: &mut Value,
+    ) -> Result<WriteOptions, ApiError> {
+        let served = key.kind.subresource(subresource).ok_or_else(ApiError::unknown_resource)?;
+        let fields = request.as_object_mut().ok_or_else(|| ApiError::bad_request("the body must be an object"))?;
+        fields.insert("kind".to_owned(), served.kind.as_str().into());
+        fields.insert("apiVersion".to_owned(), group_version(&served.group, &served.version).into());
+        if operation != Operation::Connect
+            && let Value::Object(metadata) = fields.entry("metadata").or_insert(json!({}))
+        {
+            metadata.entry("name").or_insert(key.name.into());
+            metadata.insert("namespace".to_owned(), key.namespace.into());
+        }
+        let options = match operation {
+            // The query is for the container or the proxied server, so `dryRun` means nothing here.
+            Operation::Connect => call.write_options(subresource),
+            _ => write_options(call, subresource)?,
+        };
+        self.inner.api.admit(operation, key, options, None, request).await
+    }
+
+    /// Binds a pod to a node. Without a `name`, the Binding names the pod.
+    pub(super) async fn bind(
+        &self,
+        call: &Call,
+        namespace: Option<&str>,
+        name: Option<&str>,
+        body: Body,
+    ) -> HandlerResult {
+        let mut binding = body::created(call, core_kind("bindings"), body).await?;
+        let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
+        let key = ObjectKey { kind: core_kind("pods"), namespace, name };
+        let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
+        pod_topology_labels::copy_labels(&mut binding, "/target/name", &self.inner.api);
+        let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
+        self.inner.api.modify(key, Target::Exact, &options, edit).await?;
+        Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
+    }
+
+    async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+        let mut request = body::plain(&call.headers, &body::read(body).await?)?;
+        self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
+        let namespace = key.namespace.unwrap_or_default();
+        let reference = &request["spec"]["boundObjectRef"];
+        let (account, bound) = tokio::join!(self.inner.api.get(key, false), self.bound_object(namespace, reference));
+        let (account, bound) = (account?, bound?);
+        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
+        let audiences = bound.as_ref().map(|pod| self.driver_audiences(pod)).unwrap_or_default();
+        node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
+        token_request::check_account(key.name, reference, bound.as_ref())?;
+        let bound = bound.map(|object| meta(&object, "uid").to_owned());
+        let signing_key = &self.inner.access.signing_key;
+        let answer = token_request::respond(
+            signing_key,
+            &request,
+            subject,
+            bound.as_deref(),
+            clock::unix_s(),
+            &clock::new_uid(),
+        )?;
+        Ok(respond::json(StatusCode::CREATED, &answer))
+    }
+
+    /// The object to which a token is bound.
+    async fn bound_object(&self, namespace: &str, reference: &Value) -> Result<Option<Value>, ApiError> {
+        let (resource, namespace) = match reference["kind"].as_str() {
+            Some("Pod") => ("pods", Some(namespace)),
+            Some("Secret") => ("secrets", Some(namespace)),
+            Some("Node") => ("nodes", None),
+            _ => return Ok(None),
+        };
+        let name = reference["name"].as_str().unwrap_or_default();
+        self.inner.api.get(ObjectKey { kind: core_kind(resource), namespace, name }, false).await.map(Some)
+    }
+}

@@ -1,0 +1,244 @@
+//! Watches: streams of newline-separated JSON events.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::{Bytes, BytesMut};
+use futures::Stream;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Response, StatusCode};
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::list::WatchOptions;
+use kontiki_kinds::verbs::table;
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+use tokio::time::{Interval, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use super::negotiate::Format;
+use super::objects::{response_format, watch_options};
+use super::protobuf::IsWatch;
+use super::{Call, HandlerResult, HttpServer, respond};
+use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher};
+use crate::auth::authentication::Credentials;
+use crate::clock;
+use crate::limits;
+
+/// State of an open watch.
+struct WatchResponse {
+    kind: Arc<Kind>,
+    format: Format,
+    watcher: Watcher,
+    initial: std::vec::IntoIter<Arc<Entry>>,
+    /// Whether to mark the end of the initial objects with a bookmark.
+    initial_end: bool,
+    bookmarks: Option<Interval>,
+    last_bookmark: i64,
+    /// Both are kept between events: registering them again takes locks that all watches share.
+    ends: Pin<Box<Sleep>>,
+    shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Set for token credentials, which may be revoked during the watch.
+    token: Option<(HttpServer, Credentials)>,
+    /// Column definitions are only sent with the first Table.
+    columns_sent: bool,
+    done: bool,
+}
+
+impl HttpServer {
+    pub(super) async fn watch(
+        &self,
+        call: &Call,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> HandlerResult {
+        let options = watch_options(call, kind, name)?;
+        let format = response_format(call)?;
+        let start = match self.inner.api.watch(kind, namespace, &options).await {
+            Ok(start) => start,
+            // Clients expect this error as an event.
+            Err(error) if error.code == 410 => return Ok(streamed(Body::from(error_event(&error)))),
+            Err(error) => return Err(error),
+        };
+        let mut initial = start.initial;
+        initial.sort_by_key(|entry| entry.revision);
+        let bookmarks = options.bookmarks.then(|| {
+            let mut interval = tokio::time::interval(limits::BOOKMARK_INTERVAL);
+            interval.reset();
+            interval
+        });
+        let token = call.credentials.clone().filter(|credentials| credentials.token.is_some());
+        let response = WatchResponse {
+            kind: kind.clone(),
+            format,
+            watcher: start.watcher,
+            initial: initial.into_iter(),
+            initial_end: options.mark_initial_end,
+            bookmarks,
+            last_bookmark: 0,
+            ends: Box::pin(tokio::time::sleep(timeout(&options))),
+            shutdown: Box::pin(self.inner.shutdown.clone().cancelled_owned()),
+            token: token.map(|credentials| (self.clone(), credentials)),
+            columns_sent: false,
+            done: false,
+        };
+        Ok(streamed(Body::from_stream(chunks(response))))
+    }
+}
+
+fn timeout(options: &WatchOptions) -> Duration {
+    let spread = || rand::random_range(limits::WATCH_TIMEOUT_MIN_S..limits::WATCH_TIMEOUT_MIN_S * 2);
+    Duration::from_secs(options.timeout_s.filter(|s| *s > 0).unwrap_or_else(spread))
+}
+
+fn streamed(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::OK;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.extensions_mut().insert(IsWatch);
+    response
+}
+
+fn chunks(response: WatchResponse) -> impl Stream<Item = Result<Bytes, std::convert::Infallible>> {
+    futures::stream::unfold(Box::new(response), |mut response| async move {
+        let chunk = response.next_chunk().await?;
+        // Checked before each chunk, so that no events are sent after the token is revoked.
+        response.is_authenticated().then_some((Ok(chunk), response))
+    })
+}
+
+impl WatchResponse {
+    fn is_authenticated(&self) -> bool {
+        self.token.as_ref().is_none_or(|(server, credentials)| server.cached_user(credentials).is_some())
+    }
+
+    /// Encodes the next events. `None` at the end of the watch.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        if self.done {
+            return None;
+        }
+        let mut out = BytesMut::new();
+        for entry in self.initial.by_ref() {
+            let object = encode_object(&self.kind, self.format, &entry, entry.revision, &mut self.columns_sent);
+            write_event(&mut out, "ADDED", &object);
+            if out.len() >= limits::WATCH_CHUNK_SIZE {
+                return Some(out.freeze());
+            }
+        }
+        if std::mem::take(&mut self.initial_end) {
+            self.bookmark(&mut out, true);
+        }
+        if !out.is_empty() {
+            return Some(out.freeze());
+        }
+        loop {
+            tokio::select! {
+                () = &mut self.shutdown => return None,
+                () = &mut self.ends => {
+                    self.done = true;
+                    if self.bookmarks.is_some() && self.bookmark(&mut out, false) {
+                        return Some(out.freeze());
+                    }
+                    return None;
+                }
+                () = tick(&mut self.bookmarks) => {
+                    if self.bookmark(&mut out, false) {
+                        return Some(out.freeze());
+                    }
+                }
+                events = self.watcher.next() => match events {
+                    Ok(events) => {
+                        events.iter().for_each(|event| self.write_change(&mut out, event));
+                        return Some(out.freeze());
+                    }
+                    // The kind is gone or has changed. Clients start again where they were.
+                    Err(error) if error.code == 503 => return None,
+                    Err(error) => {
+                        self.done = true;
+                        return Some(error_event(&error));
+                    }
+                }
+            }
+        }
+    }
+
+    fn write_change(&mut self, out: &mut BytesMut, event: &WatchEvent) {
+        let (kind, entry, revision) = match event {
+            WatchEvent::Added(entry) => ("ADDED", entry, entry.revision),
+            WatchEvent::Modified(entry) => ("MODIFIED", entry, entry.revision),
+            WatchEvent::Deleted(entry, revision) => ("DELETED", entry, *revision),
+        };
+        let object = encode_object(&self.kind, self.format, entry, revision, &mut self.columns_sent);
+        write_event(out, kind, &object);
+    }
+
+    /// Writes a bookmark, unless the revision is unchanged.
+    fn bookmark(&mut self, out: &mut BytesMut, initial_end: bool) -> bool {
+        let revision = self.watcher.revision();
+        if revision <= self.last_bookmark && !initial_end {
+            return false;
+        }
+        self.last_bookmark = revision;
+        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        if initial_end {
+            metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
+        }
+        let object = match self.format {
+            Format::Table(version, _) => {
+                json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata,
+                       "columnDefinitions": [], "rows": []})
+            }
+            Format::Partial(version) => json!({
+                "kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata,
+            }),
+            Format::Json | Format::Yaml => {
+                json!({"kind": &self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata})
+            }
+        };
+        write_event(out, "BOOKMARK", &respond::encoded(&object));
+        true
+    }
+}
+
+async fn tick(interval: &mut Option<Interval>) {
+    match interval {
+        Some(interval) => {
+            interval.tick().await;
+        }
+        None => std::future::pending().await,
+    }
+}
+
+fn encode_object(kind: &Kind, format: Format, entry: &Entry, revision: i64, columns_sent: &mut bool) -> Bytes {
+    let json = entry.json_at(revision);
+    let object = || -> Value { serde_json::from_slice(&json).expect("encoded by the cache") };
+    match format {
+        Format::Json | Format::Yaml => json,
+        Format::Partial(version) => respond::encoded(&table::partial(&object(), version)),
+        Format::Table(version, include) => {
+            let metadata = json!({"resourceVersion": revision.to_string()});
+            let mut made = table::table(kind, version, metadata, &[object()], include, &clock::now());
+            if std::mem::replace(columns_sent, true) {
+                made["columnDefinitions"] = Value::Array(Vec::new());
+            }
+            respond::encoded(&made)
+        }
+    }
+}
+
+fn write_event(out: &mut BytesMut, kind: &str, object: &[u8]) {
+    out.reserve(object.len() + r#"{"type":"MODIFIED","object":} "#.len());
+    out.extend_from_slice(b"{\"type\":\"");
+    out.extend_from_slice(kind.as_bytes());
+    out.extend_from_slice(b"\",\"object\":");
+    out.extend_from_slice(object);
+    out.extend_from_slice(b"}\n");
+}
+
+fn error_event(error: &ApiError) -> Bytes {
+    let mut out = BytesMut::new();
+    write_event(&mut out, "ERROR", &respond::encoded(&error.to_status()));
+    out.freeze()
+}

@@ -1,0 +1,204 @@
+//! Keeps a cache up to date: lists once, then watches. Resumes a broken watch, and lists again if its revision has been
+//! compacted.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kontiki_api::mvccpb;
+use tokio_util::sync::CancellationToken;
+
+use super::{Change, Entry, WatchCache};
+use crate::apiserver::etcd::{StoreFailure, StoreWatch, Stored, WatchError};
+use crate::limits;
+
+/// What to do after a watch has ended.
+enum Next {
+    /// Watch from the next revision.
+    Resume,
+    /// Events are missing: list again.
+    Relist,
+}
+
+/// Ends the cache's watchers on drop.
+struct EndGuard<'a>(&'a WatchCache);
+
+impl Drop for EndGuard<'_> {
+    fn drop(&mut self) {
+        self.0.has_ended.store(true, Ordering::SeqCst);
+        self.0.reached.send_modify(|_| {});
+    }
+}
+
+impl WatchCache {
+    /// Runs until `shutdown`.
+    pub async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
+        let _ended = EndGuard(&self);
+        let mut pause = Duration::from_millis(5);
+        let mut next = Next::Relist;
+        while !shutdown.is_cancelled() {
+            let begun = Instant::now();
+            let outcome = tokio::select! {
+                () = shutdown.cancelled() => return,
+                outcome = self.follow(next) => outcome,
+            };
+            next = match outcome {
+                Ok(next) => next,
+                Err(failure) => {
+                    tracing::debug!(resource = &self.kind.resource, %failure, "cannot read the store, retrying");
+                    if let StoreFailure::Conversion(_) = &failure {
+                        self.obstacle.send_replace(Some(failure));
+                    }
+                    if self.revision() > 0 { Next::Resume } else { Next::Relist }
+                }
+            };
+            // Back off only while watches keep failing at once.
+            if begun.elapsed() > Duration::from_secs(1) {
+                pause = Duration::from_millis(5);
+            }
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+            pause = (pause * 2).min(Duration::from_millis(500));
+        }
+    }
+
+    /// Lists all objects at one revision.
+    async fn load(&self) -> Result<(), StoreFailure> {
+        let prefix = self.prefix();
+        let mut items = BTreeMap::new();
+        let mut start = prefix.clone();
+        let mut revision = 0;
+        loop {
+            let page = self.storage.range(&prefix, &start, limits::STORE_PAGE, revision).await?;
+            if revision == 0 {
+                revision = page.revision;
+            }
+            let entries = self.converter.entries(&self.kind, &page.items).await?;
+            for (stored, entry) in page.items.iter().zip(entries) {
+                let key = String::from_utf8_lossy(&stored.key).into_owned();
+                start = format!("{key}\0");
+                if let Some(entry) = entry {
+                    items.insert(key[prefix.len()..].into(), Arc::new(entry));
+                }
+            }
+            if page.remaining == 0 {
+                break;
+            }
+        }
+        self.replace(items, revision);
+        Ok(())
+    }
+
+    /// Opens the watch: either after the cached revision, or from now on, followed by a list.
+    ///
+    /// The watch comes before the list, because a watch from a past revision replays events. During such a replay, etcd
+    /// before 3.4.25 and 3.5.8 answers progress requests with the store's current revision, and the cache would skip
+    /// the remaining events. A resumed watch cannot avoid the replay and relies on a fixed etcd.
+    async fn open(&self, next: Next) -> Result<Option<StoreWatch>, StoreFailure> {
+        let prefix = self.prefix();
+        match next {
+            Next::Resume => self.storage.watch(&prefix, self.revision() + 1).await.map(Some),
+            Next::Relist => {
+                let mut watch = self.storage.watch(&prefix, 0).await?;
+                if !watch.next().await.is_ok_and(|first| first.is_created) {
+                    return Ok(None);
+                }
+                self.load().await?;
+                Ok(Some(watch))
+            }
+        }
+    }
+
+    /// Applies the events of one watch until it ends.
+    async fn follow(&self, next: Next) -> Result<Next, StoreFailure> {
+        let prefix = self.prefix();
+        let Some(mut watch) = self.open(next).await? else {
+            self.storage.leave_current_endpoint();
+            return Ok(Next::Relist);
+        };
+        // The list already contains events up to this revision.
+        let listed = self.revision();
+        let mut pending = Vec::new();
+        // On older etcd a progress response may overtake earlier events. The first response therefore only proves that
+        // they have been sent; a second one, requested after it, arrives behind them.
+        let mut progress_requests = 0_u32;
+        loop {
+            let batch = tokio::select! {
+                () = self.progress_wanted.notified(), if progress_requests == 0 => {
+                    watch.request_progress();
+                    progress_requests = 1;
+                    continue;
+                }
+                batch = watch.next() => batch,
+                () = tokio::time::sleep(Duration::from_secs(1)), if progress_requests > 0 => {
+                    // A store that ignores progress requests only sends periodic notifications.
+                    progress_requests = 0;
+                    continue;
+                }
+            };
+            let batch = match batch {
+                Ok(batch) => batch,
+                Err(WatchError::Compacted(_)) => return Ok(Next::Relist),
+                Err(WatchError::Ended(why)) => {
+                    tracing::debug!(resource = &self.kind.resource, why, "the watch on the store ended");
+                    self.storage.leave_current_endpoint();
+                    return Ok(Next::Resume);
+                }
+            };
+            pending
+                .extend(batch.events.into_iter().filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)));
+            let Some(complete_to) = batch.complete_to else { continue };
+            if batch.is_progress && confirm(&watch, &mut progress_requests) {
+                continue;
+            }
+            let mut changes = Vec::new();
+            for event in std::mem::take(&mut pending) {
+                changes.extend(self.change(&prefix, event).await?);
+            }
+            self.apply(changes, complete_to);
+        }
+    }
+
+    async fn change(&self, prefix: &str, event: mvccpb::Event) -> Result<Option<(String, Change)>, StoreFailure> {
+        let deleted = event.r#type() == mvccpb::event::EventType::Delete;
+        let Some(kv) = event.kv else { return Ok(None) };
+        let below = String::from_utf8_lossy(&kv.key)[prefix.len()..].to_owned();
+        let revision = kv.mod_revision;
+        if deleted {
+            // Prefer the cached state. The store's copy is the fallback.
+            let previous = match (self.get(&below), event.prev_kv) {
+                (None, Some(stored)) => self.entry(stored).await?,
+                (held, _) => held,
+            };
+            return Ok(Some((below, Change { revision, current: None, previous })));
+        }
+        let current = self.entry(kv).await?;
+        Ok(current.map(|current| (below, Change { revision, current: Some(current), previous: None })))
+    }
+
+    async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Option<Arc<Entry>>, StoreFailure> {
+        let stored = Stored { key: kv.key, value: kv.value, mod_revision: kv.mod_revision };
+        let entries = self.converter.entries(&self.kind, std::slice::from_ref(&stored)).await?;
+        Ok(entries.into_iter().flatten().next().map(Arc::new))
+    }
+}
+
+/// Whether to request a second progress notification before trusting the first.
+fn confirm(watch: &StoreWatch, progress_requests: &mut u32) -> bool {
+    match *progress_requests {
+        1 => {
+            watch.request_progress();
+            *progress_requests = 2;
+            true
+        }
+        _ => {
+            *progress_requests = 0;
+            false
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! An in-memory cache of all objects of a resource, fed by a single watch on the store.
+//!
+//! It serves lists and watches, so the number of clients does not affect the store. Objects are kept as encoded JSON
+//! with a small header (name, labels, selectable fields), and are not re-encoded per client. A watcher is a cursor into
+//! a shared, bounded history: a slow one gets 410 and delays nobody. For consistent reads, the reader asks the store
+//! for its revision and waits until the feed has reached it.
+
+mod entry;
+mod feed;
+mod watcher;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use tokio::sync::{Notify, watch};
+
+pub use entry::{Entry, complete, encode, parse};
+pub use watcher::{WatchEvent, Watcher};
+
+use super::conversion::Converter;
+use super::etcd::{Storage, StoreFailure};
+use crate::limits;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
+
+/// A change to an object.
+#[derive(Debug)]
+pub struct Change {
+    pub revision: i64,
+    /// The new object; `None` for a deletion.
+    pub current: Option<Arc<Entry>>,
+    /// The previous object at its own revision; `None` for a creation.
+    pub previous: Option<Arc<Entry>>,
+}
+
+/// Cheap to share.
+pub struct WatchCache {
+    kind: Arc<Kind>,
+    storage: Storage,
+    converter: Converter,
+    state: RwLock<State>,
+    /// The revision that the feed has reached; 0 before the first list.
+    reached: watch::Sender<i64>,
+    /// Why the first list fails for now, although the store answers.
+    obstacle: watch::Sender<Option<StoreFailure>>,
+    /// Notified when a reader waits for a revision: the feed then requests a progress notification.
+    progress_wanted: Notify,
+    /// Set when the feed stops for good. Watchers are then woken through `reached`.
+    has_ended: AtomicBool,
+}
+
+impl std::fmt::Debug for WatchCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WatchCache").field("resource", &self.kind.resource).finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// By key relative to the resource's prefix: `namespace/name` or `name`.
+    items: BTreeMap<Box<str>, Arc<Entry>>,
+    history: VecDeque<Arc<Change>>,
+    history_bytes: usize,
+    /// Position of `history[0]` in the sequence of all changes.
+    first_position: u64,
+    /// The history is complete after this revision.
+    complete_after: i64,
+    /// Incremented when a new list replaces the history, which invalidates all cursors.
+    epoch: u64,
+}
+
+/// Objects at a single revision.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub revision: i64,
+    pub items: Vec<Arc<Entry>>,
+    /// The last key and the number of objects after it, if `limit` truncated the list.
+    pub truncated: Option<(String, usize)>,
+}
+
+/// Selects objects of a resource.
+#[derive(Debug)]
+pub struct Filter<'a> {
+    pub namespace: Option<&'a str>,
+    pub labels: &'a LabelSelector,
+    pub fields: &'a FieldSelector,
+}
+
+impl Filter<'_> {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.labels.is_empty() && self.fields.is_empty()
+    }
+
+    #[must_use]
+    pub fn accepts(&self, entry: &Entry) -> bool {
+        self.namespace.is_none_or(|n| n == &*entry.namespace)
+            && (self.labels.is_empty() || self.labels.matches(|key| entry.label(key)))
+            && (self.fields.is_empty() || self.fields.matches(|field| entry.field(field)))
+    }
+}
+
+impl WatchCache {
+    #[must_use]
+    pub fn new(kind: Arc<Kind>, storage: Storage, converter: Converter) -> Self {
+        let (reached, _) = watch::channel(0);
+        let (obstacle, _) = watch::channel(None);
+        Self {
+            kind,
+            storage,
+            converter,
+            state: RwLock::new(State::default()),
+            reached,
+            obstacle,
+            progress_wanted: Notify::new(),
+            has_ended: AtomicBool::new(false),
+        }
+    }
+
+    #[must_use]
+    pub fn kind(&self) -> &Arc<Kind> {
+        &self.kind
+    }
+
+    /// Key prefix of the resource in the store.
+    #[must_use]
+    pub fn prefix(&self) -> String {
+        format!("/registry/{}/", &self.kind.storage_prefix)
+    }
+
+    /// Changes whenever an object does.
+    #[must_use]
+    pub fn version(&self) -> (u64, u64) {
+        let state = self.state.read();
+        (state.epoch, state.first_position + state.history.len() as u64)
+    }
+
+    /// The revision that the cache has reached.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        *self.reached.borrow()
+    }
+
+    /// Looks up an object by its key relative to the prefix. May be stale.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<Arc<Entry>> {
+        self.state.read().items.get(key).cloned()
+    }
+
+    /// Waits until the cache has reached the store's current revision.
+    pub async fn wait_for_latest(&self) -> Result<(), ApiError> {
+        let revision = self.storage.revision().await?;
+        self.wait_for(revision).await
+    }
+
+    /// Waits for the first list.
+    pub async fn wait_ready(&self) -> Result<(), ApiError> {
+        let mut obstacle = self.obstacle.subscribe();
+        tokio::select! {
+            biased;
+            ready = self.wait_until(1, limits::STORE_DEADLINE) => {
+                if ready { Ok(()) } else { Err(ApiError::unavailable("the watch cache is not ready yet", 1)) }
+            }
+            Ok(failure) = obstacle.wait_for(Option::is_some) => {
+                Err(failure.clone().expect("waited for").into())
+            }
+        }
+    }
+
+    /// Whether the first list has neither succeeded nor met an obstacle outside the store.
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.revision() == 0 && self.obstacle.borrow().is_none()
+    }
+
+    /// Waits until the cache has reached `revision`. 504 after a timeout.
+    pub async fn wait_for(&self, revision: i64) -> Result<(), ApiError> {
+        let reached = self.wait_until(revision.max(1), limits::CACHE_WAIT).await;
+        if reached { Ok(()) } else { Err(ApiError::too_large_resource_version(revision, self.revision())) }
+    }
+
+    async fn wait_until(&self, revision: i64, patience: Duration) -> bool {
+        let mut reached = self.reached.subscribe();
+        if *reached.borrow_and_update() >= revision {
+            return true;
+        }
+        let deadline = tokio::time::sleep(patience);
+        tokio::pin!(deadline);
+        loop {
+            // Repeated, because a request is lost if its watch breaks.
+            self.progress_wanted.notify_one();
+            let again = tokio::time::sleep(Duration::from_millis(100));
+            tokio::select! {
+                changed = reached.wait_for(|r| *r >= revision) => return changed.is_ok(),
+                () = again => {}
+                () = &mut deadline => return false,
+            }
+        }
+    }
+
+    /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0 for all).
+    #[must_use]
+    pub fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
+        let scope = filter.namespace.map(|n| format!("{n}/")).unwrap_or_default();
+        let from = if start > scope.as_str() { start } else { scope.as_str() };
+        let state = self.state.read();
+        let revision = self.revision();
+        // A pinned name allows a direct lookup.
+        if let Some(name) = filter.fields.pinned("metadata.name")
+            && (filter.namespace.is_some() || !self.kind.namespaced)
+        {
+            let found = state.items.get(format!("{scope}{name}").as_str()).filter(|e| filter.accepts(e)).cloned();
+            return Snapshot { revision, items: found.into_iter().collect(), truncated: None };
+        }
+        let mut items = Vec::new();
+        let mut last = None;
+        let mut range = state
+            .items
+            .range::<str, _>((Bound::Included(from), Bound::Unbounded))
+            .take_while(|(key, _)| key.starts_with(&scope));
+        for (key, entry) in range.by_ref() {
+            if !filter.accepts(entry) {
+                continue;
+            }
+            if limit > 0 && items.len() == limit {
+                let rest = 1 + range.count();
+                return Snapshot { revision, items, truncated: last.map(|key: &str| (key.to_owned(), rest)) };
+            }
+            items.push(entry.clone());
+            last = Some(&**key);
+        }
+        Snapshot { revision, items, truncated: None }
+    }
+
+    #[must_use]
+    pub fn object_count(&self) -> usize {
+        self.state.read().items.len()
+    }
+
+    /// All objects of the resource.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<Entry>> {
+        self.state.read().items.values().cloned().collect()
+    }
+
+    /// Applies the changes of complete revisions, in order.
+    fn apply(&self, changes: Vec<(String, Change)>, complete_to: i64) {
+        let mut state = self.state.write();
+        for (key, mut change) in changes {
+            // Prefer the shared cached entry to the store's separate copy.
+            let before = match &change.current {
+                Some(entry) => state.items.insert(key.into(), entry.clone()),
+                None => state.items.remove(key.as_str()),
+            };
+            if before.is_some() {
+                change.previous = before;
+            }
+            if change.current.is_none() && change.previous.is_none() {
+                continue;
+            }
+            state.history_bytes += change_size(&change);
+            state.history.push_back(Arc::new(change));
+        }
+        while state.history.len() > limits::HISTORY_CHANGES_MAX || state.history_bytes > limits::HISTORY_BYTES_MAX {
+            let Some(oldest) = state.history.pop_front() else { break };
+            state.history_bytes -= change_size(&oldest);
+            state.first_position += 1;
+            state.complete_after = oldest.revision;
+        }
+        // Under the lock, so that readers never see objects newer than the revision.
+        self.reached.send_if_modified(|reached| {
+            let newer = complete_to > *reached;
+            *reached = (*reached).max(complete_to);
+            newer
+        });
+    }
+
+    /// Replaces all objects by a list at `revision`. Existing watchers get 410.
+    fn replace(&self, items: BTreeMap<Box<str>, Arc<Entry>>, revision: i64) {
+        let mut state = self.state.write();
+        state.items = items;
+        state.first_position += state.history.len() as u64;
+        state.history.clear();
+        state.history_bytes = 0;
+        state.complete_after = revision;
+        state.epoch += 1;
+        self.reached.send_modify(|reached| *reached = revision);
+    }
+}
+
+fn change_size(change: &Change) -> usize {
+    let size = |entry: &Option<Arc<Entry>>| entry.as_ref().map_or(0, |e| e.json.len());
+    size(&change.current) + size(&change.previous) + 128
+}

@@ -1,0 +1,470 @@
+//! The controllers' local view of the cluster: a cache for each kind, the ownership graph and the heartbeats of nodes.
+//!
+//! The driver owns the only instance. [`Watched`] is its input; [`Changed`] describes the resulting changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController,
+    ResourceQuota, Secret, Service, ServiceAccount,
+};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
+use serde_json::Value;
+
+use super::{gateway, pods, volumes};
+use crate::informers::cache::{Change, Index, ObjectCache, WatchEvent};
+use crate::informers::object::{self, Custom, Object};
+use crate::informers::ownership::{OwnerGraph, Vertex};
+use crate::informers::resource::{Key, Resource, Served};
+
+#[cfg(test)]
+pub(crate) mod fixture;
+
+/// Calls a macro with all kinds that are cached in full: variant, field, type, resource.
+macro_rules! with_kinds {
+    ($callback:ident $($more:tt)*) => {
+        $callback! {
+            $($more)*
+            Pod, pods, Pod, Resource::POD;
+            Node, nodes, Node, Resource::NODE;
+            Lease, leases, Lease, Resource::LEASE;
+            Namespace, namespaces, Namespace, Resource::NAMESPACE;
+            ReplicationController, replication_controllers, ReplicationController, Resource::REPLICATION_CONTROLLER;
+            ReplicaSet, replica_sets, ReplicaSet, Resource::REPLICA_SET;
+            Deployment, deployments, Deployment, Resource::DEPLOYMENT;
+            StatefulSet, stateful_sets, StatefulSet, Resource::STATEFUL_SET;
+            DaemonSet, daemon_sets, DaemonSet, Resource::DAEMON_SET;
+            ControllerRevision, revisions, ControllerRevision, Resource::CONTROLLER_REVISION;
+            PersistentVolumeClaim, claims, PersistentVolumeClaim, Resource::PERSISTENT_VOLUME_CLAIM;
+            PersistentVolume, volumes, PersistentVolume, Resource::PERSISTENT_VOLUME;
+            StorageClass, storage_classes, StorageClass, Resource::STORAGE_CLASS;
+            VolumeAttributesClass, attributes_classes, VolumeAttributesClass, Resource::VOLUME_ATTRIBUTES_CLASS;
+            CSINode, csi_nodes, CSINode, Resource::CSI_NODE;
+            CSIDriver, csi_drivers, CSIDriver, Resource::CSI_DRIVER;
+            VolumeAttachment, attachments, VolumeAttachment, Resource::VOLUME_ATTACHMENT;
+            Job, jobs, Job, Resource::JOB;
+            CronJob, cron_jobs, CronJob, Resource::CRON_JOB;
+            PodDisruptionBudget, budgets, PodDisruptionBudget, Resource::POD_DISRUPTION_BUDGET;
+            HorizontalPodAutoscaler, autoscalers, HorizontalPodAutoscaler, Resource::HORIZONTAL_POD_AUTOSCALER;
+            Service, services, Service, Resource::SERVICE;
+            Endpoints, endpoints, Endpoints, Resource::ENDPOINTS;
+            EndpointSlice, endpoint_slices, EndpointSlice, Resource::ENDPOINT_SLICE;
+            Ingress, ingresses, Ingress, Resource::INGRESS;
+            IngressClass, ingress_classes, IngressClass, Resource::INGRESS_CLASS;
+            ResourceQuota, quotas, ResourceQuota, Resource::RESOURCE_QUOTA;
+            ServiceAccount, service_accounts, ServiceAccount, Resource::SERVICE_ACCOUNT;
+            ClusterRole, cluster_roles, ClusterRole, Resource::CLUSTER_ROLE;
+            CertificateSigningRequest, certificate_requests, CertificateSigningRequest,
+                Resource::CERTIFICATE_SIGNING_REQUEST;
+        }
+    };
+}
+pub(crate) use with_kinds;
+
+/// Like [`with_kinds`], plus the kinds of which a field selector chooses the cached objects.
+macro_rules! with_caches {
+    ($callback:ident) => {
+        with_kinds! {
+            $callback
+            RootCa, root_cas, ConfigMap, Resource::CONFIG_MAP;
+            TokenSecret, token_secrets, Secret, Resource::SECRET;
+            JoinToken, join_tokens, Secret, Resource::SECRET;
+            TlsSecret, tls_secrets, Secret, Resource::SECRET;
+            GatewaySecret, gateway_secrets, Secret, Resource::SECRET;
+        }
+    };
+}
+#[cfg(test)]
+use with_caches;
+
+macro_rules! define_messages {
+    ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+        /// A watch event of any kind.
+        #[derive(Clone, Debug)]
+        pub enum Watched {
+            $($variant(WatchEvent<$type>),)*
+            Custom(Resource, WatchEvent<Custom>),
+            /// Kinds that are only in the ownership graph.
+            Other(Resource, WatchEvent<ObjectMeta>),
+            /// All kinds that the server offers now.
+            Kinds(Vec<Served>),
+            /// What all running pods use.
+            Usage(BTreeMap<Key, PodUsage>),
+        }
+
+        /// A change caused by a watch event or a write.
+        #[derive(Clone, Debug)]
+        pub enum Changed {
+            $($variant(Change<$type>),)*
+            Custom(Change<Custom>),
+            /// An object of any kind, as the ownership graph has it.
+            Vertex(Change<Vertex>),
+        }
+    };
+}
+with_caches!(define_messages);
+
+impl Changed {
+    /// The namespace, if an object is new or gone in one.
+    #[must_use]
+    pub fn created_or_deleted_in(&self) -> Option<&str> {
+        let Self::Vertex(Change { old, new }) = self else { return None };
+        Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str()).filter(|namespace| !namespace.is_empty())
+    }
+}
+
+/// What a pod used recently.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PodUsage {
+    pub at: Timestamp,
+    /// Length of the measurement.
+    pub window: Duration,
+    /// Thousandths of each resource, by container and resource.
+    pub containers: BTreeMap<String, BTreeMap<String, i64>>,
+}
+
+impl PodUsage {
+    /// Usage of one container, or of all.
+    #[must_use]
+    pub fn of(&self, resource: &str, container: Option<&str>) -> Option<i64> {
+        let counted = self.containers.iter().filter(|(name, _)| container.is_none_or(|only| only == name.as_str()));
+        counted.map(|(_, usage)| usage.get(resource).copied()).sum()
+    }
+}
+
+/// The last sign of life of a node.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Heartbeat {
+    /// Timestamps by the agent's clock, which may be wrong: they are only compared with each other.
+    lease: Option<Timestamp>,
+    status: Option<Timestamp>,
+    /// When one of them last changed, by our clock.
+    pub seen_at: Timestamp,
+}
+
+#[derive(Debug)]
+#[cfg_attr(test, derive(Clone))]
+pub struct Cluster {
+    pub pods: ObjectCache<Pod>,
+    pub nodes: ObjectCache<Node>,
+    pub leases: ObjectCache<Lease>,
+    pub namespaces: ObjectCache<Namespace>,
+    pub replication_controllers: ObjectCache<ReplicationController>,
+    pub replica_sets: ObjectCache<ReplicaSet>,
+    pub deployments: ObjectCache<Deployment>,
+    pub stateful_sets: ObjectCache<StatefulSet>,
+    pub daemon_sets: ObjectCache<DaemonSet>,
+    pub revisions: ObjectCache<ControllerRevision>,
+    pub claims: ObjectCache<PersistentVolumeClaim>,
+    pub volumes: ObjectCache<PersistentVolume>,
+    pub storage_classes: ObjectCache<StorageClass>,
+    pub attributes_classes: ObjectCache<VolumeAttributesClass>,
+    pub csi_nodes: ObjectCache<CSINode>,
+    pub csi_drivers: ObjectCache<CSIDriver>,
+    pub attachments: ObjectCache<VolumeAttachment>,
+    pub jobs: ObjectCache<Job>,
+    pub cron_jobs: ObjectCache<CronJob>,
+    pub budgets: ObjectCache<PodDisruptionBudget>,
+    pub autoscalers: ObjectCache<HorizontalPodAutoscaler>,
+    pub services: ObjectCache<Service>,
+    pub endpoints: ObjectCache<Endpoints>,
+    pub endpoint_slices: ObjectCache<EndpointSlice>,
+    pub ingresses: ObjectCache<Ingress>,
+    pub ingress_classes: ObjectCache<IngressClass>,
+    pub quotas: ObjectCache<ResourceQuota>,
+    pub service_accounts: ObjectCache<ServiceAccount>,
+    pub cluster_roles: ObjectCache<ClusterRole>,
+    pub certificate_requests: ObjectCache<CertificateSigningRequest>,
+    pub root_cas: ObjectCache<ConfigMap>,
+    pub token_secrets: ObjectCache<Secret>,
+    pub join_tokens: ObjectCache<Secret>,
+    pub tls_secrets: ObjectCache<Secret>,
+    pub gateway_secrets: ObjectCache<Secret>,
+    /// The kinds of the Gateway API, once they are installed.
+    pub customs: BTreeMap<Resource, ObjectCache<Custom>>,
+    /// Kinds that are only in the graph, and whether they have been listed.
+    others: BTreeMap<Resource, bool>,
+    pub graph: OwnerGraph,
+    /// The kinds of which a namespace can have objects; `None` until they are known.
+    pub namespaced_kinds: Option<Vec<Resource>>,
+    pub usage: BTreeMap<Key, PodUsage>,
+    heartbeats: BTreeMap<String, Heartbeat>,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        let mut graph = OwnerGraph::default();
+        macro_rules! register {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(graph.add_kind(&$resource);)* };
+        }
+        with_kinds!(register);
+        Self {
+            pods: ObjectCache::new(pod_index),
+            nodes: ObjectCache::default(),
+            leases: ObjectCache::default(),
+            namespaces: ObjectCache::default(),
+            replication_controllers: ObjectCache::default(),
+            replica_sets: ObjectCache::default(),
+            deployments: ObjectCache::default(),
+            stateful_sets: ObjectCache::default(),
+            daemon_sets: ObjectCache::default(),
+            revisions: ObjectCache::default(),
+            claims: ObjectCache::default(),
+            volumes: ObjectCache::new(volumes::index),
+            storage_classes: ObjectCache::default(),
+            attributes_classes: ObjectCache::default(),
+            csi_nodes: ObjectCache::default(),
+            csi_drivers: ObjectCache::default(),
+            attachments: ObjectCache::new(super::attach_detach::index),
+            jobs: ObjectCache::default(),
+            cron_jobs: ObjectCache::default(),
+            budgets: ObjectCache::default(),
+            autoscalers: ObjectCache::default(),
+            services: ObjectCache::default(),
+            endpoints: ObjectCache::default(),
+            endpoint_slices: ObjectCache::default(),
+            ingresses: ObjectCache::default(),
+            ingress_classes: ObjectCache::default(),
+            quotas: ObjectCache::default(),
+            service_accounts: ObjectCache::default(),
+            cluster_roles: ObjectCache::default(),
+            certificate_requests: ObjectCache::default(),
+            root_cas: ObjectCache::default(),
+            token_secrets: ObjectCache::default(),
+            join_tokens: ObjectCache::default(),
+            tls_secrets: ObjectCache::default(),
+            gateway_secrets: ObjectCache::default(),
+            customs: BTreeMap::new(),
+            others: BTreeMap::new(),
+            graph,
+            namespaced_kinds: None,
+            usage: BTreeMap::new(),
+            heartbeats: BTreeMap::new(),
+        }
+    }
+}
+
+fn pod_index(pod: &Pod) -> Vec<Index> {
+    let node = pods::node_name(pod).map(|n| Index::Node(n.to_owned()));
+    let controller = pod.controller().map(|o| Index::Controller(o.uid.clone()));
+    let claims = volumes::claims_of(pod).map(|(_, claim)| Index::Claim(claim));
+    node.into_iter().chain(controller).chain(claims).collect()
+}
+
+impl Cluster {
+    /// Starts to cache the metadata of new kinds, and drops the objects of those that are gone.
+    fn set_kinds(&mut self, served: &[Served]) -> Vec<Changed> {
+        let deletable = served.iter().filter(|kind| kind.deletable && kind.resource.namespaced);
+        self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
+        let is_served = |resource: &Resource| served.iter().any(|kind| kind.resource == *resource && kind.watchable);
+        self.customs.retain(|resource, _| is_served(resource));
+        let mut removed = Vec::new();
+        for (resource, _) in self.others.extract_if(.., |resource, _| !is_served(resource)) {
+            removed.extend(self.graph.remove_kind(&resource).into_iter().map(Changed::Vertex));
+        }
+        for resource in served.iter().filter(|kind| kind.watchable).map(|kind| &kind.resource) {
+            if gateway::reads(resource) {
+                self.customs.entry(resource.clone()).or_default();
+            }
+            // The graph has the kinds that are cached in full from the start.
+            if self.graph.add_kind(resource) {
+                self.others.entry(resource.clone()).or_default();
+            }
+        }
+        removed
+    }
+
+    /// Whether all kinds have been listed.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.is_ready() && self.others.values().all(|is_listed| *is_listed)
+    }
+
+    /// Whether all kinds that are cached in full have been listed, which suffices for most controllers.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        let mut listed = self.namespaced_kinds.is_some();
+        macro_rules! all_listed {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(listed &= self.$field.is_listed();)* };
+        }
+        with_caches!(all_listed);
+        listed
+    }
+
+    /// Applies a watch event.
+    pub fn feed(&mut self, watched: Watched, now: Timestamp) -> Vec<Changed> {
+        macro_rules! dispatch {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                match watched {
+                    $(Watched::$variant(event) => self.$field.feed(event).into_iter().map(Changed::$variant).collect(),)*
+                    Watched::Kinds(served) => self.set_kinds(&served),
+                    Watched::Usage(usage) => {
+                        self.usage = usage;
+                        Vec::new()
+                    }
+                    Watched::Custom(resource, event) => {
+                        let changes = self.customs.get_mut(&resource).map(|cache| cache.feed(event));
+                        changes.into_iter().flatten().map(Changed::Custom).collect()
+                    }
+                    Watched::Other(resource, event) => {
+                        if let (WatchEvent::InitDone, Some(is_listed)) = (&event, self.others.get_mut(&resource)) {
+                            *is_listed = true;
+                        }
+                        self.graph.feed(&resource, event).into_iter().map(Changed::Vertex).collect()
+                    }
+                }
+            };
+        }
+        let changed: Vec<Changed> = with_caches!(dispatch);
+        self.update_derived(changed, now)
+    }
+
+    /// Applies the response to our own write. Responses of another kind are ignored.
+    pub fn record_write(&mut self, resource: &Resource, object: Value, now: Timestamp) -> Vec<Changed> {
+        fn read<K: serde::de::DeserializeOwned>(object: Value) -> Option<Arc<K>> {
+            serde_json::from_value(object).ok().map(Arc::new)
+        }
+        macro_rules! dispatch {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                $(if *resource == $resource {
+                    let changes = read::<$type>(object).map(|object| self.$field.record_write(object, now));
+                    changes.into_iter().flatten().map(Changed::$variant).collect()
+                } else)* if *resource == Resource::CONFIG_MAP {
+                    let object = read::<ConfigMap>(object).filter(|o| o.name() == ROOT_CA);
+                    let changes = object.map(|object| self.root_cas.record_write(object, now));
+                    changes.into_iter().flatten().map(Changed::RootCa).collect()
+                } else if *resource == Resource::SECRET {
+                    let object = read::<Secret>(object).filter(|o| o.type_.as_deref() == Some(TOKEN_SECRET));
+                    let changes = object.map(|object| self.token_secrets.record_write(object, now));
+                    changes.into_iter().flatten().map(Changed::TokenSecret).collect()
+                } else {
+                    Vec::new()
+                }
+            };
+        }
+        let changed: Vec<Changed> = with_kinds!(dispatch);
+        self.update_derived(changed, now)
+    }
+
+    /// Applies a deletion of ours that removed the object.
+    pub fn record_removal(&mut self, resource: &Resource, key: &Key, uid: &str, now: Timestamp) -> Vec<Changed> {
+        macro_rules! dispatch {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                $(if *resource == $resource { self.$field.record_removal(key, uid).map(Changed::$variant) } else)* {
+                    self.graph.delete(uid).map(Changed::Vertex)
+                }
+            };
+        }
+        let changed: Vec<Changed> = with_kinds!(dispatch).into_iter().collect();
+        self.update_derived(changed, now)
+    }
+
+    /// Drops objects of our own writes that no watch event has confirmed in time.
+    pub fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Changed> {
+        let mut changed = Vec::new();
+        macro_rules! expire {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                $(changed.extend(self.$field.expire_unconfirmed(now).into_iter().map(Changed::$variant));)*
+            };
+        }
+        with_caches!(expire);
+        self.update_derived(changed, now)
+    }
+
+    /// When to call [`Self::expire_unconfirmed`].
+    #[must_use]
+    pub fn next_expiry(&self) -> Option<Timestamp> {
+        macro_rules! earliest {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                [$(self.$field.next_expiry(),)*].into_iter().flatten().min()
+            };
+        }
+        with_caches!(earliest)
+    }
+
+    /// All objects as unchanged, for a resync.
+    #[must_use]
+    pub fn all_objects(&self) -> Vec<Changed> {
+        let mut all = Vec::new();
+        macro_rules! collect {
+            ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                $(all.extend(self.$field.iter().map(|o| {
+                    Changed::$variant(Change { old: Some(Arc::clone(o)), new: Some(Arc::clone(o)) })
+                }));)*
+            };
+        }
+        with_caches!(collect);
+        let unchanged = |vertex| Change { old: Some(Arc::clone(vertex)), new: Some(Arc::clone(vertex)) };
+        all.extend(self.graph.iter().map(unchanged).map(Changed::Vertex));
+        all
+    }
+
+    #[must_use]
+    pub fn heartbeat(&self, node: &str) -> Option<&Heartbeat> {
+        self.heartbeats.get(node)
+    }
+
+    /// Updates the graph and the heartbeats, and appends the changes of the graph.
+    fn update_derived(&mut self, mut changed: Vec<Changed>, now: Timestamp) -> Vec<Changed> {
+        let mut vertices = Vec::new();
+        for change in &changed {
+            macro_rules! update_graph {
+                ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+                    match change {
+                        $(Changed::$variant(Change { new: Some(new), .. }) => self.graph.put(&$resource, &new.metadata),
+                        Changed::$variant(change) => self.graph.delete(change.object().uid()),)*
+                        _ => None,
+                    }
+                };
+            }
+            vertices.extend(with_kinds!(update_graph));
+            match change {
+                Changed::Lease(c) if c.object().namespace() == NODE_LEASES => {
+                    let renewed = c.new.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
+                    self.record_heartbeat(c.object().name(), renewed, None, now);
+                }
+                Changed::Node(Change { old: Some(old), new: None }) => {
+                    self.heartbeats.remove(old.name());
+                }
+                Changed::Node(c) => {
+                    let ready = object::node_condition(c.object(), "Ready");
+                    let beat = ready.and_then(|r| r.last_heartbeat_time.as_ref().map(|t| t.0));
+                    self.record_heartbeat(c.object().name(), None, beat, now);
+                }
+                _ => {}
+            }
+        }
+        changed.extend(vertices.into_iter().map(Changed::Vertex));
+        changed
+    }
+
+    fn record_heartbeat(&mut self, node: &str, lease: Option<Timestamp>, status: Option<Timestamp>, now: Timestamp) {
+        let first = Heartbeat { lease, status, seen_at: now };
+        let heartbeat = self.heartbeats.entry(node.to_owned()).or_insert(first);
+        let (lease, status) = (lease.or(heartbeat.lease), status.or(heartbeat.status));
+        // Any change counts, because the agent's clock may be set back.
+        if (lease, status) != (heartbeat.lease, heartbeat.status) {
+            *heartbeat = Heartbeat { lease, status, seen_at: now };
+        }
+    }
+}
+
+/// Name of the ConfigMap with the cluster's CA certificate.
+pub const ROOT_CA: &str = "kube-root-ca.crt";
+/// Type of Secrets with the token of a ServiceAccount.
+pub const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
+/// Namespace of the leases that serve as heartbeats.
+pub const NODE_LEASES: &str = "kube-node-lease";

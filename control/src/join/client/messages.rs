@@ -1,0 +1,76 @@
+//! JSON messages between a joining machine and an API server.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pki::ServerKeys;
+
+/// Prefix of the API server's paths that are not Kubernetes'.
+pub const PATH_PREFIX: &str = "/kontiki/v1/";
+
+/// `POST join`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// A bootstrap token: `id.secret`.
+    pub token: Secret,
+    #[serde(flatten)]
+    pub machine: Machine,
+}
+
+/// A string that is kept out of logs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// The joining machine.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "role", rename_all = "lowercase")]
+pub enum Machine {
+    Agent {
+        node_name: String,
+        /// Certificate signing request, PEM. The private key never leaves the machine.
+        request: String,
+    },
+    Server {
+        member_name: String,
+        peer_urls: Vec<String>,
+    },
+}
+
+/// Response to a node agent that joins or renews its certificate.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AgentGrant {
+    /// PEM, followed by the CA certificate.
+    pub certificate: String,
+    /// CA certificate, PEM.
+    pub authority: String,
+    /// The API servers' URLs.
+    pub servers: Vec<String>,
+}
+
+/// Response to a server that joins.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ServerGrant {
+    pub keys: ServerKeys,
+    /// The store's members, including the new one: `name=url,…`.
+    pub initial_cluster: String,
+}
+
+/// `POST renew`, authenticated by the current certificate.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RenewRequest {
+    pub request: String,
+}
+
+/// `GET servers`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Servers {
+    pub servers: Vec<String>,
+}

@@ -1,0 +1,266 @@
+//! Client side of joining: requests credentials and keys from an API server.
+//!
+//! A machine with only a token connects to servers whose certificate chain contains the CA that the token names
+//! ([`pinned`]), and sends nothing, not even the secret, to any other. After joining it uses its client certificate.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+pub mod messages;
+mod pinned;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HOST, HeaderValue};
+use http::{Method, Request, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use rustls::crypto::ring::default_provider;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::join::JoinToken;
+use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
+use crate::pki::{API_SERVER_NAME, Identity, PkiError, request};
+use messages::{AgentGrant, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers};
+
+/// Default port of API servers.
+pub const API_PORT: u16 = 6443;
+
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    #[error("{0:?} is not an API server's URL, such as https://10.0.0.1:6443")]
+    Url(String),
+    /// Worth a retry.
+    #[error("cannot reach {url}: {reason}")]
+    Unreachable { url: String, reason: String },
+    #[error(
+        "the server at {url} cannot prove that it belongs to this cluster: the token is for another one, or the \
+         connection is intercepted; nothing was sent ({reason})"
+    )]
+    Untrusted { url: String, reason: String },
+    /// The server's own message.
+    #[error("{message}")]
+    Refused { code: u16, message: String },
+    #[error("unexpected response from {url}: {reason}")]
+    Response { url: String, reason: String },
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+impl JoinError {
+    /// Whether a retry may succeed.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Refused { code: 429 | 500..=599, .. })
+    }
+}
+
+/// A node agent's credentials.
+#[derive(Clone, Debug)]
+pub struct Joined {
+    pub identity: Identity,
+    /// CA certificate, PEM.
+    pub authority: String,
+    /// The API servers' URLs.
+    pub servers: Vec<String>,
+}
+
+/// Requests a certificate for a node agent.
+///
+/// # Errors
+/// When the server is unreachable, untrusted, or rejects the request.
+pub async fn join_agent(url: &str, token: &JoinToken, node_name: &str) -> Result<Joined, JoinError> {
+    let (key_pem, request) = request()?;
+    let machine = Machine::Agent { node_name: node_name.to_owned(), request };
+    let grant: AgentGrant = join(url, token, machine).await?;
+    Ok(joined(grant, key_pem, &[url.to_owned()]))
+}
+
+/// Requests the cluster's keys, and adds the server's member to the store.
+///
+/// # Errors
+/// As [`join_agent`].
+pub async fn join_server(
+    url: &str,
+    token: &JoinToken,
+    member_name: &str,
+    peer_urls: &[String],
+) -> Result<ServerGrant, JoinError> {
+    join(url, token, Machine::Server { member_name: member_name.to_owned(), peer_urls: peer_urls.to_vec() }).await
+}
+
+async fn join<T: DeserializeOwned>(url: &str, token: &JoinToken, machine: Machine) -> Result<T, JoinError> {
+    let tls = pinned::tls(token.authority).map_err(PkiError::from)?;
+    let request = JoinRequest { token: Secret(token.bootstrap()), machine };
+    send(url, Arc::new(tls), Method::POST, "join", Some(&request)).await
+}
+
+/// The client of a joined node agent.
+pub struct Agent<'a>(pub &'a Joined);
+
+impl Agent<'_> {
+    /// Requests a new certificate for a new key.
+    ///
+    /// # Errors
+    /// When no server is reachable, or one rejects the request.
+    pub async fn renew(&self) -> Result<Joined, JoinError> {
+        let (key_pem, request) = request()?;
+        let grant: AgentGrant = self.send(Method::POST, "renew", Some(&RenewRequest { request })).await?;
+        Ok(joined(grant, key_pem, &self.0.servers))
+    }
+
+    /// The URLs of the running API servers.
+    ///
+    /// # Errors
+    /// As [`Agent::renew`].
+    pub async fn servers(&self) -> Result<Vec<String>, JoinError> {
+        let answer: Servers = self.send(Method::GET, "servers", None::<&()>).await?;
+        Ok(answer.servers)
+    }
+
+    /// Tries the servers in turn until one is reachable.
+    async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        what: &str,
+        body: Option<&impl Serialize>,
+    ) -> Result<T, JoinError> {
+        let tls = Arc::new(own_tls(self.0)?);
+        let mut last = JoinError::Url(String::new());
+        for url in &self.0.servers {
+            match send(url, tls.clone(), method.clone(), what, body).await {
+                Err(error) if error.is_temporary() => last = error,
+                other => return other,
+            }
+        }
+        Err(last)
+    }
+}
+
+/// Keeps the known servers if none is registered yet, as while a cluster starts.
+fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
+    let AgentGrant { certificate, authority, mut servers } = grant;
+    if servers.is_empty() {
+        servers = known.to_vec();
+    }
+    Joined { identity: Identity { cert_pem: certificate, key_pem }, authority, servers }
+}
+
+fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(joined.authority.as_bytes())?)?;
+    let chain = CertificateDer::pem_slice_iter(joined.identity.cert_pem.as_bytes()).collect::<Result<_, _>>()?;
+    Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(joined.identity.key_pem.as_bytes())?)?)
+}
+
+async fn send<T: DeserializeOwned>(
+    url: &str,
+    tls: Arc<ClientConfig>,
+    method: Method,
+    what: &str,
+    body: Option<&impl Serialize>,
+) -> Result<T, JoinError> {
+    let answer = |reason: String| JoinError::Response { url: url.to_owned(), reason };
+    let body = body.map(|body| serde_json::to_vec(body).expect("messages serialize to JSON")).unwrap_or_default();
+    let request = Request::builder()
+        .method(method)
+        .uri(format!("{PATH_PREFIX}{what}"))
+        .header(CONTENT_TYPE, "application/json")
+        .body(Full::new(Bytes::from(body)))
+        .map_err(|error| answer(error.to_string()))?;
+    let answered = tokio::time::timeout(JOIN_TIMEOUT, exchange(url, tls, request)).await;
+    let (status, body) = answered.unwrap_or_else(|_| Err(unreachable(url, "timed out")))?;
+    if status == StatusCode::OK {
+        return serde_json::from_slice(&body).map_err(|error| answer(error.to_string()));
+    }
+    let said = serde_json::from_slice::<Value>(&body).ok();
+    let message = said.and_then(|status| status["message"].as_str().map(str::to_owned));
+    Err(match message {
+        Some(message) => JoinError::Refused { code: status.as_u16(), message },
+        None => answer(status.to_string()),
+    })
+}
+
+/// Sends a request on a new connection.
+async fn exchange(
+    url: &str,
+    tls: Arc<ClientConfig>,
+    mut request: Request<Full<Bytes>>,
+) -> Result<(StatusCode, Bytes), JoinError> {
+    let (host, port) = host_and_port(url).ok_or_else(|| JoinError::Url(url.to_owned()))?;
+    if let Ok(host) = HeaderValue::from_str(&format!("{host}:{port}")) {
+        request.headers_mut().insert(HOST, host);
+    }
+    let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
+    let stream = stream.map_err(|error| unreachable(url, error))?;
+    let name = ServerName::try_from(API_SERVER_NAME).expect("a valid name");
+    let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| handshake_error(url, &error))?;
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = handshake.map_err(|error| unreachable(url, error))?;
+    // Ends with the sender. Its errors also fail the request.
+    tokio::spawn(connection);
+    let response = sender.send_request(request).await.map_err(|error| unreachable(url, error))?;
+    let status = response.status();
+    let body = Limited::new(response.into_body(), REQUEST_BODY_SIZE_MAX).collect().await;
+    Ok((status, body.map_err(|error| unreachable(url, error))?.to_bytes()))
+}
+
+fn unreachable(url: &str, reason: impl std::fmt::Display) -> JoinError {
+    JoinError::Unreachable { url: url.to_owned(), reason: reason.to_string() }
+}
+
+/// Distinguishes an untrusted certificate from a broken connection.
+fn handshake_error(url: &str, error: &std::io::Error) -> JoinError {
+    let (url, reason) = (url.to_owned(), error.to_string());
+    let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+    match tls {
+        Some(rustls::Error::InvalidCertificate(_)) => JoinError::Untrusted { url, reason },
+        _ => JoinError::Unreachable { url, reason },
+    }
+}
+
+/// Host and port of `https://host[:port]`.
+fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let uri: Uri = url.trim().trim_end_matches('/').parse().ok()?;
+    if uri.scheme_str() != Some("https") || !matches!(uri.path(), "" | "/") {
+        return None;
+    }
+    Some((uri.host()?.to_owned(), uri.port_u16().unwrap_or(API_PORT)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_keep_known_servers_if_none_is_registered() {
+        let known = ["https://a:6443".to_owned()];
+        let granted = |servers: &[&str]| {
+            let servers = servers.iter().map(|url| (*url).to_owned()).collect();
+            let grant = AgentGrant { certificate: String::new(), authority: String::new(), servers };
+            joined(grant, String::new(), &known).servers
+        };
+        assert_eq!(granted(&[]), known);
+        assert_eq!(granted(&["https://b:6443"]), ["https://b:6443"]);
+    }
+
+    #[test]
+    fn urls_are_parsed_into_host_and_port() {
+        let all =
+            ["https://10.0.0.1", "https://a.example:7000/", "https://[::1]:1"].map(|url| host_and_port(url).unwrap());
+        assert_eq!(all, [("10.0.0.1".to_owned(), 6443), ("a.example".to_owned(), 7000), ("[::1]".to_owned(), 1)]);
+        for wrong in ["", "10.0.0.1:6443", "http://10.0.0.1:6443", "https://a/b"] {
+            assert_eq!(host_and_port(wrong), None, "{wrong}");
+        }
+    }
+}

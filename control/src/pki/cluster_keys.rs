@@ -1,0 +1,142 @@
+//! The keys that all servers of a cluster share. Kept in the store and cached on disk.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use kontiki_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
+};
+use rcgen::KeyPair;
+use serde::{Deserialize, Serialize};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codegen::{Body as HttpBody, Bytes, StdError};
+
+use super::ca::CaKeyPair;
+use super::keys::private_folder;
+use super::kubeconfig::write_private;
+use super::{CLUSTER_CA_NAME, PkiError};
+
+const CA_CERT: &str = "ca.crt";
+const CA_KEY: &str = "ca.key";
+const SERVICE_ACCOUNT_KEY: &str = "sa.key";
+const PREFIX: &str = "/kontiki/pki/";
+
+/// A transport for a [`KvClient`].
+pub trait StoreTransport:
+    GrpcService<
+        Body,
+        Error: Into<StdError>,
+        ResponseBody: HttpBody<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+    >
+{
+}
+
+impl<T> StoreTransport for T where
+    T: GrpcService<
+            Body,
+            Error: Into<StdError>,
+            ResponseBody: HttpBody<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+        >
+{
+}
+
+/// All PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ClusterKeys {
+    pub(super) ca_cert: String,
+    pub(super) ca_key: String,
+    pub(super) service_account_key: String,
+}
+
+impl ClusterKeys {
+    fn named(&self) -> [(&'static str, &String); 3] {
+        let Self { ca_cert, ca_key, service_account_key } = self;
+        [(CA_CERT, ca_cert), (CA_KEY, ca_key), (SERVICE_ACCOUNT_KEY, service_account_key)]
+    }
+
+    pub(super) fn create() -> Result<Self, PkiError> {
+        let CaKeyPair { cert, key } = CaKeyPair::create(CLUSTER_CA_NAME)?;
+        Ok(Self { ca_cert: cert, ca_key: key, service_account_key: KeyPair::generate()?.serialize_pem() })
+    }
+
+    /// Reads the keys in a folder. `None` unless they are complete.
+    pub(super) fn cached(folder: &Path) -> Result<Option<Self>, PkiError> {
+        let read = |name| read(folder, name);
+        let keys = (read(CA_CERT)?, read(CA_KEY)?, read(SERVICE_ACCOUNT_KEY)?);
+        let (Some(ca_cert), Some(ca_key), Some(service_account_key)) = keys else { return Ok(None) };
+        Ok(Some(Self { ca_cert, ca_key, service_account_key }))
+    }
+
+    pub(super) fn cache(&self, folder: &Path) -> Result<(), PkiError> {
+        private_folder(folder)?;
+        for (name, pem) in self.named() {
+            write_private(&folder.join(name), pem)?;
+        }
+        Ok(())
+    }
+
+    /// Stores these keys unless the store already has some, and returns the stored ones.
+    pub(super) async fn store_if_absent<T: StoreTransport>(self, mut store: KvClient<T>) -> Result<Self, PkiError> {
+        let answer = store.txn(self.create_if_absent()).await?.into_inner();
+        if answer.succeeded { Ok(self) } else { stored_keys(answer) }
+    }
+
+    fn create_if_absent(&self) -> TxnRequest {
+        let absent = Compare {
+            key: path(CA_CERT),
+            target: CompareTarget::Create.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Compare::default()
+        };
+        let put = |(name, pem): (&str, &String)| {
+            let value = Bytes::from(pem.clone());
+            request_op::Request::RequestPut(PutRequest { key: path(name), value, ..PutRequest::default() })
+        };
+        let op = |request| RequestOp { request: Some(request) };
+        TxnRequest { compare: vec![absent], success: self.named().map(put).map(op).to_vec(), failure: reads() }
+    }
+}
+
+/// Reads a file, if it exists.
+pub(super) fn read(folder: &Path, name: &str) -> Result<Option<String>, PkiError> {
+    match fs::read_to_string(folder.join(name)) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(PkiError::File { path: folder.join(name), source }),
+    }
+}
+
+/// Reads the keys from the store.
+pub(super) async fn fetch<T: StoreTransport>(mut store: KvClient<T>) -> Result<ClusterKeys, PkiError> {
+    let read = TxnRequest { success: reads(), ..TxnRequest::default() };
+    stored_keys(store.txn(read).await?.into_inner())
+}
+
+fn reads() -> Vec<RequestOp> {
+    let range =
+        |name: &str| request_op::Request::RequestRange(RangeRequest { key: path(name), ..RangeRequest::default() });
+    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY].map(|name| RequestOp { request: Some(range(name)) }).to_vec()
+}
+
+fn path(name: &str) -> Bytes {
+    Bytes::from(format!("{PREFIX}{name}"))
+}
+
+fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
+    let mut values = answer.responses.into_iter().map(|op| match op.response {
+        Some(response_op::Response::ResponseRange(range)) => {
+            let kv = range.kvs.into_iter().next()?;
+            String::from_utf8(kv.value.to_vec()).ok()
+        }
+        _ => None,
+    });
+    let mut next = |name| values.next().flatten().ok_or(PkiError::Incomplete(name));
+    Ok(ClusterKeys { ca_cert: next(CA_CERT)?, ca_key: next(CA_KEY)?, service_account_key: next(SERVICE_ACCOUNT_KEY)? })
+}

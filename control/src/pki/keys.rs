@@ -1,0 +1,77 @@
+//! All secret keys that the servers of a cluster share, as files and as sent to joining servers.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::fmt;
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use super::ca::CaKeyPair;
+use super::cluster_keys::{ClusterKeys, read};
+use super::{PkiError, write_private};
+
+pub(super) const STORE_CA_CERT: &str = "store-ca.crt";
+const STORE_CA_KEY: &str = "store-ca.key";
+
+/// Both CAs and the ServiceAccount signing key. They give full control of the cluster.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ServerKeys {
+    pub(super) cluster: ClusterKeys,
+    pub(super) store: CaKeyPair,
+}
+
+impl fmt::Debug for ServerKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerKeys").finish_non_exhaustive()
+    }
+}
+
+impl ServerKeys {
+    /// Reads the keys in a folder. `None` unless they are complete.
+    ///
+    /// # Errors
+    /// When a file cannot be read.
+    pub fn read(folder: &Path) -> Result<Option<Self>, PkiError> {
+        Ok(ClusterKeys::cached(folder)?.zip(store_keys(folder)?).map(|(cluster, store)| Self { cluster, store }))
+    }
+
+    /// Reads the keys in a folder, and creates the missing ones.
+    ///
+    /// # Errors
+    /// When the folder cannot be read or written.
+    pub fn open(folder: &Path) -> Result<Self, PkiError> {
+        if let Some(keys) = Self::read(folder)? {
+            return Ok(keys);
+        }
+        let cluster = ClusterKeys::cached(folder)?.map_or_else(ClusterKeys::create, Ok)?;
+        let store = store_keys(folder)?.map_or_else(|| CaKeyPair::create("kontiki-store-ca"), Ok)?;
+        let keys = Self { cluster, store };
+        keys.write(folder)?;
+        Ok(keys)
+    }
+
+    /// Writes the keys, readable by the owner only.
+    ///
+    /// # Errors
+    /// When the folder cannot be written.
+    pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
+        self.cluster.cache(folder)?;
+        write_private(&folder.join(STORE_CA_CERT), &self.store.cert)?;
+        write_private(&folder.join(STORE_CA_KEY), &self.store.key)
+    }
+}
+
+fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
+    let pair = read(folder, STORE_CA_CERT)?.zip(read(folder, STORE_CA_KEY)?);
+    Ok(pair.map(|(cert, key)| CaKeyPair { cert, key }))
+}
+
+/// Creates a folder that only its owner can access, or restricts an existing one.
+pub fn private_folder(folder: &Path) -> Result<(), PkiError> {
+    let failed = |source| PkiError::File { path: folder.to_owned(), source };
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700)).map_err(failed)
+}

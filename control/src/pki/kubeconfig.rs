@@ -1,0 +1,79 @@
+//! Self-contained kubeconfig files, and writing files that only their owner can read.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_schema::yaml;
+use serde_json::{Value, json};
+
+use super::{API_SERVER_NAME, Identity, PkiError};
+use crate::auth::authentication::user;
+
+/// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …), because kubectl uses
+/// one server per cluster. The first is current.
+#[must_use]
+pub fn kubeconfig(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> String {
+    yaml::to_string(&value(ca_pem, user, identity, servers))
+}
+
+/// A node agent's kubeconfig. It verifies API servers by their common name, so any address works.
+#[must_use]
+pub fn agent_kubeconfig(ca_pem: &str, node_name: &str, identity: &Identity, servers: &[String]) -> String {
+    let mut config = value(ca_pem, &user::of_node(node_name), identity, servers);
+    for entry in config["clusters"].as_array_mut().into_iter().flatten() {
+        entry["cluster"]["tls-server-name"] = API_SERVER_NAME.into();
+    }
+    yaml::to_string(&config)
+}
+
+fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> Value {
+    let context = |at: usize| if at == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", at + 1) };
+    let embedded = |pem: &str| STANDARD.encode(pem);
+    let clusters: Vec<Value> = servers
+        .iter()
+        .enumerate()
+        .map(|(at, server)| {
+            json!({"name": context(at), "cluster": {"server": server, "certificate-authority-data": embedded(ca_pem)}})
+        })
+        .collect();
+    let contexts: Vec<Value> = (0..servers.len())
+        .map(|at| json!({"name": context(at), "context": {"cluster": context(at), "user": user}}))
+        .collect();
+    let credentials = json!({
+        "client-certificate-data": embedded(&identity.cert_pem),
+        "client-key-data": embedded(&identity.key_pem),
+    });
+    json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "preferences": {},
+        "clusters": clusters,
+        "users": [{"name": user, "user": credentials}],
+        "contexts": contexts,
+        "current-context": context(0),
+    })
+}
+
+/// Atomically writes a file that only its owner can read.
+pub fn write_private(path: &Path, contents: &str) -> Result<(), PkiError> {
+    let mut part = path.as_os_str().to_owned();
+    part.push(format!(".{}", std::process::id()));
+    let part = Path::new(&part);
+    let write = || {
+        // May be left over from a crashed process with the same id, with other permissions.
+        if part.exists() {
+            fs::remove_file(part)?;
+        }
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(part)?;
+        file.write_all(contents.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(part, path)
+    };
+    write().map_err(|source| PkiError::File { path: path.to_owned(), source })
+}

@@ -1,0 +1,251 @@
+//! Keys and certificates: the CAs that all servers share, and the certificates they issue.
+//!
+//! There are two CAs. The cluster CA signs certificates of API servers, administrators and nodes. Its key and the
+//! ServiceAccount signing key are stored under `/kontiki/pki/`; the first server creates them, so that all servers
+//! accept the same credentials. They are also cached in the data directory, from which a new store is seeded after the
+//! old one is lost. The store's own CA ([`store`]) exists only on the servers' disks.
+
+mod ca;
+mod cluster_keys;
+mod keys;
+mod kubeconfig;
+mod renewing;
+mod requested;
+pub mod store;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_api::etcdserverpb::kv_client::KvClient;
+use rcgen::ExtendedKeyUsagePurpose;
+use rustls::crypto::ring::default_provider;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+
+use self::signer::Signer;
+use crate::auth::authentication::Authenticator;
+use crate::auth::authentication::token::{KeyError, SigningKey};
+use crate::auth::authentication::user::{self, MASTERS, NODES};
+use ca::{CaKeyPair, CertificateAuthority, Subject};
+use cluster_keys::ClusterKeys;
+
+pub use ca::{expiry, renewal_time, request};
+pub use cluster_keys::StoreTransport;
+pub use keys::{ServerKeys, private_folder};
+pub use kubeconfig::{agent_kubeconfig, kubeconfig, write_private};
+pub use renewing::RenewingCertificate;
+
+/// Cluster IP of `default/kubernetes`, the first of the default range.
+const SERVICE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
+const CLUSTER_CA_NAME: &str = "kontiki-ca";
+/// A DNS name in every API server's certificate and in no other. Nodes and joining machines verify it at any address.
+pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
+
+/// Why keys or certificates are unavailable.
+#[derive(Debug, thiserror::Error)]
+pub enum PkiError {
+    #[error("store: {0}")]
+    Store(#[from] tonic::Status),
+    #[error("store: {0} is missing or not text")]
+    Incomplete(&'static str),
+    #[error("{path}: {source}")]
+    File { path: PathBuf, source: std::io::Error },
+    #[error("certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+    #[error("invalid certificate")]
+    Unreadable,
+    #[error("pem: {0}")]
+    Pem(#[from] rustls_pki_types::pem::Error),
+    #[error("tls: {0}")]
+    Tls(#[from] rustls::Error),
+    #[error("tls: {0}")]
+    ClientVerifier(#[from] rustls::server::VerifierBuilderError),
+    #[error(transparent)]
+    SigningKey(#[from] KeyError),
+}
+
+/// A certificate chain and its private key, both PEM.
+#[derive(Clone)]
+pub struct Identity {
+    pub cert_pem: String,
+    pub key_pem: String,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Identity").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
+    }
+}
+
+/// The keys that all servers of a cluster share.
+#[derive(Debug)]
+pub struct ClusterPki {
+    ca: Arc<CertificateAuthority>,
+    signing_key: Arc<SigningKey>,
+}
+
+impl ClusterPki {
+    /// Reads the keys from the store, or creates them on the first server, and caches them in `folder`. Issued
+    /// certificates are valid for `lifetime`.
+    pub async fn open<T: StoreTransport>(
+        store: KvClient<T>,
+        folder: &Path,
+        lifetime: Duration,
+    ) -> Result<Self, PkiError> {
+        let proposal = match ClusterKeys::cached(folder)? {
+            Some(keys) => keys,
+            None => ClusterKeys::create()?,
+        };
+        let keys = proposal.store_if_absent(store).await?;
+        keys.cache(folder)?;
+        Self::from_keys(keys, lifetime)
+    }
+
+    /// Reads the keys from the store without caching them on disk.
+    pub async fn fetch<T: StoreTransport>(store: KvClient<T>, lifetime: Duration) -> Result<Self, PkiError> {
+        Self::from_keys(cluster_keys::fetch(store).await?, lifetime)
+    }
+
+    /// Reads the keys cached in a server's `pki` folder, if any.
+    pub fn cached(folder: &Path, lifetime: Duration) -> Result<Option<Self>, PkiError> {
+        ClusterKeys::cached(folder)?.map(|keys| Self::from_keys(keys, lifetime)).transpose()
+    }
+
+    fn from_keys(keys: ClusterKeys, lifetime: Duration) -> Result<Self, PkiError> {
+        let signing_key = Arc::new(SigningKey::from_pem(&keys.service_account_key)?);
+        let ca = CertificateAuthority::new(&CaKeyPair { cert: keys.ca_cert, key: keys.ca_key }, lifetime)?;
+        Ok(Self { ca: Arc::new(ca), signing_key })
+    }
+
+    /// The CA certificate, PEM.
+    #[must_use]
+    pub fn ca_pem(&self) -> &str {
+        &self.ca.cert_pem
+    }
+
+    /// The key for ServiceAccount tokens.
+    #[must_use]
+    pub fn signing_key(&self) -> Arc<SigningKey> {
+        Arc::clone(&self.signing_key)
+    }
+
+    /// Signs certificates for controllers.
+    #[must_use]
+    pub fn signer(&self) -> Signer {
+        let ca = Arc::clone(&self.ca);
+        Signer::new(move |order| ca.fill(order).map_err(|error| error.to_string()))
+    }
+
+    /// An authenticator that uses these keys.
+    #[must_use]
+    pub fn authenticator(&self) -> Authenticator {
+        Authenticator::new(self.signing_key())
+    }
+
+    /// CN=kubernetes-admin, O=system:masters.
+    pub fn issue_admin(&self) -> Result<Identity, PkiError> {
+        issue_client(&self.ca, "kubernetes-admin")
+    }
+
+    /// `CN=system:node:NAME, O=system:nodes`: client certificate of a node agent, also used by its HTTPS server.
+    pub fn issue_agent(&self, node_name: &str) -> Result<Identity, PkiError> {
+        as_agent(node_name, |subject| self.ca.issue(subject))
+    }
+
+    /// Like [`Self::issue_agent`], for a key that never leaves the agent's machine. `request_pem` is the signing
+    /// request.
+    pub fn grant_agent(&self, node_name: &str, request_pem: &str) -> Result<String, PkiError> {
+        as_agent(node_name, |subject| self.ca.grant(subject, request_pem))
+    }
+
+    /// A node agent's kubeconfig, for `kontiki dev`.
+    pub fn agent_kubeconfig(&self, node_name: &str, servers: &[String]) -> Result<String, PkiError> {
+        Ok(agent_kubeconfig(self.ca_pem(), node_name, &self.issue_agent(node_name)?, servers))
+    }
+
+    /// The cluster administrator's kubeconfig.
+    pub fn admin_kubeconfig(&self, servers: &[String]) -> Result<String, PkiError> {
+        Ok(kubeconfig(self.ca_pem(), "kubernetes-admin", &self.issue_admin()?, servers))
+    }
+
+    /// Server TLS of an API server, for these names and the standard ones. The certificate renews itself.
+    pub fn api_tls(&self, hostnames: Vec<String>, addresses: Vec<IpAddr>) -> Result<ServerConfig, PkiError> {
+        let ca = self.ca.clone();
+        self.server_tls(RenewingCertificate::new(move || issue_server(&ca, &hostnames, &addresses))?)
+    }
+
+    /// Client TLS for connections to node agents, which accept [`AGENT_CLIENT_NAME`]. The certificate renews itself.
+    pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
+        let ca = self.ca.clone();
+        self.client_tls(RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?)
+    }
+
+    /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
+    fn server_tls(&self, serving: Arc<RenewingCertificate>) -> Result<ServerConfig, PkiError> {
+        let provider = Arc::new(default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), Arc::clone(&provider))
+            .allow_unauthenticated()
+            .build()?;
+        let mut tls = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(serving);
+        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(tls)
+    }
+
+    fn client_tls(&self, identity: Arc<RenewingCertificate>) -> Result<ClientConfig, PkiError> {
+        Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(self.roots()?)
+            .with_client_cert_resolver(identity))
+    }
+
+    fn roots(&self) -> Result<RootCertStore, PkiError> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(self.ca_pem().as_bytes())?)?;
+        Ok(roots)
+    }
+}
+
+/// Common name of the API servers' client certificate for node agents.
+pub const AGENT_CLIENT_NAME: &str = "kube-apiserver-kubelet-client";
+
+/// The DNS name in a node agent's certificate. It has a separate domain, because the cluster CA also signs API servers:
+/// an agent chooses its node name, and must not obtain a certificate for an API server's name.
+#[must_use]
+pub fn agent_server_name(node_name: &str) -> String {
+    format!("{node_name}.node.kontiki.internal")
+}
+
+fn issue_server(ca: &CertificateAuthority, hostnames: &[String], addresses: &[IpAddr]) -> Result<Identity, PkiError> {
+    let own = ["localhost", "kubernetes", "kubernetes.default", API_SERVER_NAME];
+    let mut dns_names: Vec<String> = own.iter().map(|name| (*name).to_owned()).collect();
+    dns_names.push("kubernetes.default.svc.cluster.local".to_owned());
+    dns_names.extend(hostnames.iter().cloned());
+    let own = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST), SERVICE_ADDRESS];
+    let addresses: Vec<IpAddr> = own.iter().chain(addresses).copied().collect();
+    let usages = &[ExtendedKeyUsagePurpose::ServerAuth];
+    let subject = Subject { name: "kube-apiserver", dns_names: &dns_names, addresses: &addresses, usages, groups: &[] };
+    ca.issue(&subject)
+}
+
+/// An administrator's client certificate.
+fn issue_client(ca: &CertificateAuthority, name: &str) -> Result<Identity, PkiError> {
+    let usages = &[ExtendedKeyUsagePurpose::ClientAuth];
+    ca.issue(&Subject { name, groups: &[MASTERS], usages, ..Subject::default() })
+}
+
+fn as_agent<T>(node_name: &str, sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>) -> Result<T, PkiError> {
+    let usages = &[ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+    let (name, dns_names) = (user::of_node(node_name), [agent_server_name(node_name)]);
+    sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses: &[], usages })
+}
+
+pub mod signer;
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,0 @@
-//! Cluster DNS: what the name of a Service means, by the Kubernetes specification of DNS-based service discovery.
-//!
-//! [`message`] reads queries and writes answers, [`zone`] finds the records, and [`cache`] keeps answers of other
-//! servers. All of it is pure; [`io::dns`](crate::io::dns) has the sockets.
-
-pub mod cache;
-pub mod message;
-pub mod zone;

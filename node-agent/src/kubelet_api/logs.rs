@@ -1,0 +1,162 @@
+//! `/containerLogs`: the log of a container.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+
+use std::collections::HashMap;
+
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::Served;
+use super::log_file::{self, Instance, LogOptions};
+use crate::io::files::Files;
+use crate::limits::LOG_CHUNKS_IN_FLIGHT;
+use crate::pod::status::all_containers;
+
+type LogPath = (String, String, String);
+
+pub async fn read(
+    State(served): State<Served>,
+    Path((namespace, name, container)): Path<LogPath>,
+    Query(query): Query<HashMap<String, String>>,
+) -> Response {
+    let Some((pod, status)) = served.pod_table.find(&namespace, &name) else {
+        return (StatusCode::NOT_FOUND, format!("pod \"{name}\" not found")).into_response();
+    };
+    let (options, previous) = match parse_query(&query, Timestamp::now()) {
+        Ok(options) => options,
+        Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
+    };
+    let attempt = attempt(&status.borrow(), &name, &container, previous);
+    match attempt {
+        Ok(attempt) => stream(&served.files, &pod, Instance { container, attempt }, options, status),
+        Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
+    }
+}
+
+fn stream(
+    files: &Files,
+    pod: &Pod,
+    instance: Instance,
+    options: LogOptions,
+    status: watch::Receiver<PodStatus>,
+) -> Response {
+    let path = files.log(pod, &instance.container, u32::try_from(instance.attempt).unwrap_or(0));
+    let (sink, chunks) = mpsc::channel(LOG_CHUNKS_IN_FLIGHT);
+    if !path.exists() {
+        let text =
+            format!("failed to try resolving symlinks in path \"{}\": no such file or directory", path.display());
+        return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
+    }
+    tokio::spawn(log_file::read(path, options, instance, status, sink));
+    ([("content-type", "text/plain")], Body::from_stream(ReceiverStream::new(chunks))).into_response()
+}
+
+/// Parses the query. The flag is `previous`: whether to read the log of the previous instance.
+fn parse_query(query: &HashMap<String, String>, now: Timestamp) -> Result<(LogOptions, bool), String> {
+    let flag = |name: &str| query.get(name).is_some_and(|value| matches!(value.as_str(), "true" | "1" | ""));
+    let number = |name: &str| -> Result<Option<u64>, String> {
+        let parse = |text: &String| text.parse::<u64>().map_err(|_| format!("invalid value for \"{name}\": {text:?}"));
+        query.get(name).filter(|text| !text.is_empty()).map(parse).transpose()
+    };
+    let since_time = query
+        .get("sinceTime")
+        .map(|text| text.parse::<Timestamp>().map_err(|_| format!("invalid value for \"sinceTime\": {text:?}")));
+    let since = match (number("sinceSeconds")?, since_time.transpose()?) {
+        (Some(seconds), _) => {
+            now.checked_sub(SignedDuration::from_secs(i64::try_from(seconds).unwrap_or(i64::MAX))).ok()
+        }
+        (None, time) => time,
+    };
+    let options = LogOptions {
+        follow: flag("follow"),
+        tail_lines: number("tailLines")?,
+        since,
+        timestamps: flag("timestamps"),
+        limit_bytes: number("limitBytes")?,
+    };
+    Ok((options, flag("previous")))
+}
+
+/// Selects the attempt whose log to read. Errors are worded as by the kubelet.
+fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Result<i32, String> {
+    let Some(own) = all_containers(status).find(|status| status.name == container) else {
+        return Err(format!("container \"{container}\" in pod \"{pod}\" is not available"));
+    };
+    let has_last = own.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+    let waiting = own.state.as_ref().and_then(|state| state.waiting.as_ref());
+    match (waiting, previous, has_last) {
+        (_, true, false) => Err(format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")),
+        // While the next instance is waiting, the last one is current.
+        (Some(_), _, true) => Ok(own.restart_count),
+        (None, true, true) => Ok(own.restart_count - 1),
+        (None, false, _) => Ok(own.restart_count),
+        (Some(waiting), false, false) => {
+            let reason = match waiting.reason.as_deref().unwrap_or_default() {
+                "ErrImagePull" => "trying and failing to pull image",
+                "ImagePullBackOff" => "image can't be pulled",
+                reason => reason,
+            };
+            Err(format!("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check(container: serde_json::Value, previous: bool) -> Result<i32, String> {
+        let status: PodStatus = serde_json::from_value(json!({"containerStatuses": [container]})).unwrap();
+        attempt(&status, "p", "c", previous)
+    }
+
+    fn container(restarts: i32, state: serde_json::Value, last: serde_json::Value) -> serde_json::Value {
+        json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": restarts, "state": state, "lastState": last})
+    }
+
+    #[test]
+    fn the_attempt_depends_on_the_container_state() {
+        let ended = json!({"terminated": {"exitCode": 1}});
+        assert_eq!(check(container(0, json!({"running": {}}), json!({})), false), Ok(0));
+        assert_eq!(check(container(2, json!({"running": {}}), ended.clone()), true), Ok(1));
+        assert_eq!(
+            check(container(2, json!({"waiting": {"reason": "CrashLoopBackOff"}}), ended.clone()), false),
+            Ok(2)
+        );
+        assert_eq!(check(container(2, json!({"waiting": {"reason": "CrashLoopBackOff"}}), ended.clone()), true), Ok(2));
+        assert_eq!(
+            check(container(0, ended, json!({})), true),
+            Err("previous terminated container \"c\" in pod \"p\" not found".into())
+        );
+        let creating = container(0, json!({"waiting": {"reason": "ContainerCreating"}}), json!({}));
+        assert_eq!(
+            check(creating, false),
+            Err("container \"c\" in pod \"p\" is waiting to start: ContainerCreating".into())
+        );
+    }
+
+    #[test]
+    fn query_parameters_are_parsed() {
+        let query = |text: &str| {
+            text.split('&')
+                .map(|pair| pair.split_once('=').unwrap())
+                .map(|(key, value)| (key.into(), value.into()))
+                .collect()
+        };
+        let now: Timestamp = "2026-01-01T00:01:00Z".parse().unwrap();
+        let (found, previous) =
+            parse_query(&query("follow=true&tailLines=5&sinceSeconds=60&timestamps=true&previous=true"), now).unwrap();
+        let since = Some("2026-01-01T00:00:00Z".parse().unwrap());
+        assert_eq!(found, LogOptions { follow: true, tail_lines: Some(5), since, timestamps: true, limit_bytes: None });
+        assert!(previous);
+        assert_eq!(parse_query(&query("tailLines=x"), now).unwrap_err(), "invalid value for \"tailLines\": \"x\"");
+    }
+}

@@ -1,0 +1,215 @@
+//! The agent's HTTPS server: what API servers request from a kubelet.
+//!
+//! All paths, even `/healthz`, require [`access`]. Responses match the kubelet's, including the errors in plain text,
+//! which the API server returns to the user.
+
+pub mod access;
+mod containers;
+mod exec;
+mod idle;
+pub mod log_file;
+mod logs;
+mod port_forward;
+pub mod session;
+mod spdy;
+pub mod streaming;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, delete, get};
+use futures::FutureExt as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::service::TowerToHyperService;
+use kontiki_connections::{Gate, Place, Timeouts};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use crate::agent::{AgentError, ClusterAccess};
+use crate::io::files::Files;
+use crate::limits::{
+    GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, HANDSHAKES, TLS_HANDSHAKE_TIMEOUT,
+};
+use crate::node::usage::driver::UsageMonitor;
+use crate::pod::driver::pod_table::PodTable;
+use access::{Guest, Reviewer};
+use session::Sessions;
+
+pub struct KubeletApi {
+    listener: TcpListener,
+    access: watch::Receiver<ClusterAccess>,
+    acceptor: TlsAcceptor,
+    router: Router,
+    address: SocketAddr,
+}
+
+#[derive(Clone)]
+struct Served {
+    pod_table: Arc<PodTable>,
+    files: Files,
+    sessions: Arc<dyn Sessions>,
+    usage: Arc<UsageMonitor>,
+}
+
+impl KubeletApi {
+    pub async fn bind(
+        listen: SocketAddr,
+        mut access: watch::Receiver<ClusterAccess>,
+        pod_table: Arc<PodTable>,
+        files: Files,
+        sessions: Arc<dyn Sessions>,
+        usage: Arc<UsageMonitor>,
+    ) -> Result<Self, AgentError> {
+        let io = |source| AgentError::Io { what: format!("cannot listen on {listen}"), source };
+        let listener = TcpListener::bind(listen).await.map_err(io)?;
+        let address = listener.local_addr().map_err(io)?;
+        let tls = tls(&access.borrow_and_update()).map_err(|what| AgentError::Config {
+            what: format!("cannot use the certificates of the agent's server: {what}"),
+        })?;
+        let router = Router::new()
+            .route("/healthz", get(|| async { "ok" }))
+            .route("/pods", get(pods))
+            .route("/pods/{uid}/timeline", get(timeline))
+            .route("/metrics", get(usage::metrics))
+            .route("/metrics/{page}", get(usage::metrics))
+            .route("/stats/summary", get(usage::summary))
+            .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::read))
+            .route("/exec/{namespace}/{pod}/{container}", any(streams::exec))
+            .route("/attach/{namespace}/{pod}/{container}", any(streams::attach))
+            .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
+            .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
+            .route("/volumes/{name}", delete(remove_volume))
+            .with_state(Served { pod_table, files, sessions, usage });
+        Ok(Self { listener, access, acceptor: TlsAcceptor::from(Arc::new(tls)), router, address })
+    }
+
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Serves until dropped, with one task per connection.
+    pub async fn serve(mut self, reviewer: Reviewer) {
+        let (reviewer, handshakes, guests) = (Arc::new(reviewer), Gate::new(HANDSHAKES), Gate::new(GUEST_CONNECTIONS));
+        let mut connections = tokio::task::JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = self.listener.accept() => match accepted {
+                    Ok((stream, peer)) => {
+                        let Some(place) = handshakes.enter(Some(peer.ip())) else { continue };
+                        self.renew();
+                        let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
+                        connections.spawn(serve_one(stream, place, acceptor, router, reviewer.clone(), guests.clone()));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "the agent's server cannot accept a connection");
+                        tokio::time::sleep(crate::limits::API_RETRY_FIRST).await;
+                    }
+                },
+                Some(_) = connections.join_next(), if !connections.is_empty() => {}
+            }
+        }
+    }
+
+    /// Switches to the agent's new certificate after a renewal.
+    fn renew(&mut self) {
+        if !self.access.has_changed().unwrap_or(false) {
+            return;
+        }
+        match tls(&self.access.borrow_and_update()) {
+            Ok(tls) => self.acceptor = TlsAcceptor::from(Arc::new(tls)),
+            Err(error) => tracing::error!(error, "cannot use the new certificate in the agent's server"),
+        }
+    }
+}
+
+async fn serve_one(
+    stream: TcpStream,
+    handshake: Arc<Place>,
+    acceptor: TlsAcceptor,
+    router: Router,
+    reviewer: Arc<Reviewer>,
+    guests: Arc<Gate>,
+) {
+    let _ = stream.set_nodelay(true);
+    let address = stream.peer_addr().ok().map(|peer| peer.ip());
+    let accepted = tokio::select! {
+        accepted = acceptor.accept(stream) => accepted,
+        () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
+    };
+    let Ok(stream) = accepted else { return };
+    let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));
+    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    // Anyone can connect, but nobody may crowd out the API servers.
+    let (router, must_close) = if user.as_ref().is_some_and(access::is_trusted) {
+        (router, std::future::pending().boxed())
+    } else {
+        let Some(place) = guests.enter(address) else { return };
+        server.http1().max_buf_size(GUEST_BUFFER_BYTES as usize);
+        server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(GUEST_BUFFER_BYTES);
+        let guest = Guest { user, reviewer, place: place.clone() };
+        (router.layer(from_fn_with_state(Arc::new(guest), access::check)), place.must_close(GUEST_TIMEOUTS).boxed())
+    };
+    let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
+    tokio::select! {
+        ended = serving => if let Err(error) = ended {
+            tracing::debug!(%error, "a connection to the agent's server failed");
+        },
+        () = must_close => {}
+    }
+}
+
+fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(&access.client_authority) {
+        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+    }
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+        .allow_unauthenticated()
+        .build()
+        .map_err(|error| error.to_string())?;
+    let chain = CertificateDer::pem_slice_iter(&access.certificate)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| error.to_string())?;
+    let key = PrivateKeyDer::from_pem_slice(&access.key).map_err(|error| error.to_string())?;
+    let mut config = ServerConfig::builder()
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(chain, key)
+        .map_err(|error| error.to_string())?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// Deletes a persistent volume of the built-in provisioner.
+async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
+    let removed = tokio::task::spawn_blocking(move || served.files.remove_persistent(&name)).await;
+    match removed.map_err(std::io::Error::other).flatten() {
+        Ok(()) => {
+            axum::Json(serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"})).into_response()
+        }
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn pods(State(served): State<Served>) -> Response {
+    let list =
+        serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": served.pod_table.all()});
+    axum::Json(list).into_response()
+}
+
+async fn timeline(State(served): State<Served>, Path(uid): Path<String>) -> Response {
+    served.pod_table.timeline(&uid).map(axum::Json).ok_or((StatusCode::NOT_FOUND, "pod does not exist")).into_response()
+}

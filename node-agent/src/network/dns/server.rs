@@ -1,0 +1,252 @@
+//! The node's DNS server: answers about the cluster itself, and forwards the rest to the node's own resolvers.
+//!
+//! It listens on the gateway address of the node's pods, to which the address of cluster DNS leads. So pods need no
+//! other machine to find their neighbours.
+
+#![allow(clippy::disallowed_methods, reason = "draws random numbers, reads the clock and spawns tasks")]
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use rand::Rng as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::cache::Cache;
+use super::message::{Code, DATAGRAM_SIZE_DEFAULT, Data, Foreign, Name, Query, Record, Sections, refusal};
+use super::zone::{Outcome, Zone};
+use crate::io::machine;
+use crate::limits::{
+    DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX, DNS_QUERIES_MAX, DNS_ROUNDS, DNS_SERVER_TIMEOUT,
+};
+use crate::network::services::Backend;
+use crate::network::services::driver::Services;
+
+const PORT: u16 = 53;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Transport {
+    Datagram,
+    Stream,
+}
+
+/// Sockets that do not answer yet.
+#[derive(Debug)]
+pub struct DnsListener {
+    datagrams: Arc<UdpSocket>,
+    streams: TcpListener,
+    address: IpAddr,
+}
+
+impl DnsListener {
+    /// Listens on port 53, or if another program has it, on a free one: clients are led to either.
+    pub async fn bind(address: IpAddr) -> io::Result<Self> {
+        let datagrams = match UdpSocket::bind((address, PORT)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => UdpSocket::bind((address, 0)).await?,
+            result => result?,
+        };
+        let streams = match TcpListener::bind((address, PORT)).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => TcpListener::bind((address, 0)).await?,
+            result => result?,
+        };
+        Ok(Self { datagrams: Arc::new(datagrams), streams, address })
+    }
+
+    /// Where it listens, over UDP and TCP.
+    pub fn backends(&self) -> io::Result<(Backend, Backend)> {
+        let backend = |port| Backend { address: self.address, port };
+        Ok((backend(self.datagrams.local_addr()?.port()), backend(self.streams.local_addr()?.port())))
+    }
+
+    /// Answers queries. Never returns. Those that arrive before the Services are known have to wait.
+    pub async fn serve(self, services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) {
+        services.complete().await;
+        let resolv_conf = resolv_conf.unwrap_or(Path::new(machine::RESOLV_CONF)).to_owned();
+        let forwarder = Forwarder { resolv_conf, cache: Mutex::default(), started: Instant::now() };
+        let resolver = Arc::new(Resolver { services, zone: Zone::new(domain), forwarder });
+        tokio::join!(serve_datagrams(self.datagrams, resolver.clone()), serve_streams(self.streams, resolver));
+    }
+}
+
+async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
+    let queries = Arc::new(Semaphore::new(DNS_QUERIES_MAX));
+    let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
+    loop {
+        // Errors are about earlier answers, whose clients are gone.
+        let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+        // The client asks again.
+        let Ok(permit) = queries.clone().try_acquire_owned() else { continue };
+        let (socket, resolver, query) = (socket.clone(), resolver.clone(), buffer[..length].to_vec());
+        tokio::spawn(async move {
+            if let Some(answer) = resolver.answer(&query, Transport::Datagram).await {
+                let _ = socket.send_to(&answer, client).await;
+            }
+            drop(permit);
+        });
+    }
+}
+
+async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
+    let connections = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
+    loop {
+        let permit = connections.clone().acquire_owned().await.expect("invariant: the semaphore is never closed");
+        let (mut stream, _) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // For lack of file descriptors, say.
+                tracing::debug!(%error, "cannot accept a DNS connection");
+                tokio::time::sleep(DNS_SERVER_TIMEOUT).await;
+                continue;
+            }
+        };
+        let resolver = resolver.clone();
+        tokio::spawn(async move {
+            while let Ok(Ok(query)) = timeout(DNS_IDLE_TIMEOUT, receive(&mut stream)).await {
+                let Some(answer) = resolver.answer(&query, Transport::Stream).await else { break };
+                if !matches!(timeout(DNS_IDLE_TIMEOUT, send(&mut stream, &answer)).await, Ok(Ok(()))) {
+                    break;
+                }
+            }
+            drop(permit);
+        });
+    }
+}
+
+/// Over TCP, each message follows its length.
+async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut message = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
+}
+
+struct Resolver {
+    services: Arc<Services>,
+    zone: Zone,
+    forwarder: Forwarder,
+}
+
+impl Resolver {
+    /// `None` if the message deserves no answer.
+    async fn answer(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let query = match Query::parse(bytes) {
+            Ok(query) => query,
+            Err(code) => return code.map(|code| refusal(bytes, code)),
+        };
+        let size_max = match transport {
+            Transport::Datagram => query.datagram_size(),
+            Transport::Stream => usize::from(u16::MAX),
+        };
+        let negative = || Sections { authority: vec![self.zone.authority()], ..Sections::default() };
+        let (code, sections) = match self.find(&query.name, query.kind) {
+            Outcome::Found { answers, .. } if answers.is_empty() => (Code::Success, negative()),
+            Outcome::Found { mut answers, additional } => {
+                // Many clients use the first address only.
+                let first = usize::from(query.id) % answers.len();
+                answers.rotate_left(first);
+                (Code::Success, Sections { answers, additional, authority: Vec::new() })
+            }
+            Outcome::NoSuchName => (Code::NoSuchName, negative()),
+            Outcome::Alias(target) => match self.follow(&query, target).await {
+                Some(answers) => (Code::Success, Sections { answers, ..Sections::default() }),
+                None => (Code::Failure, Sections::default()),
+            },
+            Outcome::Elsewhere => match self.forwarder.ask(bytes, transport).await {
+                Some(answer) => return Some(answer),
+                None => (Code::Failure, Sections::default()),
+            },
+        };
+        Some(query.answer(code, &sections, size_max))
+    }
+
+    fn find(&self, name: &Name, kind: u16) -> Outcome {
+        self.services.read(|objects| self.zone.find(objects, name, kind))
+    }
+
+    /// The alias and the addresses of its target, since the resolvers in pods do not look it up themselves.
+    async fn follow(&self, query: &Query, target: Name) -> Option<Vec<Record>> {
+        let record = |name: &Name, ttl_s, data| Record { name: name.clone(), ttl_s, data };
+        let ttl_s = self.zone.authority().ttl_s;
+        let mut answers = vec![record(&query.name, ttl_s, Data::Alias(target.clone()))];
+        match self.find(&target, query.kind) {
+            Outcome::Found { answers: found, .. } => answers.extend(found),
+            // Aliases of aliases may form a circle.
+            Outcome::NoSuchName | Outcome::Alias(_) => {}
+            Outcome::Elsewhere => {
+                let question = query.about(&target);
+                let answer = self.forwarder.ask(&question, Transport::Stream).await?;
+                let found = Foreign::parse(answer, &question)?;
+                answers
+                    .extend(found.addresses().map(|(address, ttl_s)| record(&target, ttl_s, Data::Address(address))));
+            }
+        }
+        Some(answers)
+    }
+}
+
+struct Forwarder {
+    resolv_conf: PathBuf,
+    cache: Mutex<Cache>,
+    started: Instant,
+}
+
+impl Forwarder {
+    /// Asks the node's resolvers in turn. `None` if none of them answers.
+    async fn ask(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        if let Some(answer) = self.cache.lock().get(query, self.started.elapsed()) {
+            return Some(answer);
+        }
+        // Read each time, because laptops change networks.
+        let servers = crate::pod::name_resolution::nameservers(&machine::read(&self.resolv_conf));
+        for server in std::iter::repeat_n(&servers, DNS_ROUNDS).flatten() {
+            let server = SocketAddr::new(*server, PORT);
+            match timeout(DNS_SERVER_TIMEOUT, ask(server, query, transport)).await {
+                Ok(Ok(answer)) => {
+                    let id = u16::from_be_bytes([query[0], query[1]]);
+                    let bytes = answer.aged(id, 0);
+                    // A long answer over TCP would not fit if the same question comes over UDP.
+                    if transport == Transport::Datagram || bytes.len() <= DATAGRAM_SIZE_DEFAULT {
+                        self.cache.lock().insert(query, answer, self.started.elapsed());
+                    }
+                    return Some(bytes);
+                }
+                Ok(Err(error)) => tracing::debug!(%server, %error, "cannot ask a DNS server"),
+                Err(_) => tracing::debug!(%server, "a DNS server does not answer"),
+            }
+        }
+        None
+    }
+}
+
+/// Sends the query with an id of its own and from a new port, which makes answers hard to forge.
+async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Foreign> {
+    let mut query = query.to_vec();
+    query[..2].copy_from_slice(&rand::rng().random::<[u8; 2]>());
+    if transport == Transport::Stream {
+        let mut stream = TcpStream::connect(server).await?;
+        send(&mut stream, &query).await?;
+        let answer = Foreign::parse(receive(&mut stream).await?, &query);
+        return answer.ok_or_else(|| io::Error::other("the answer is malformed"));
+    }
+    let any: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(&query).await?;
+    let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        if let Some(answer) = Foreign::parse(buffer[..length].to_vec(), &query) {
+            return Ok(answer);
+        }
+    }
+}

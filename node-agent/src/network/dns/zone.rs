@@ -1,0 +1,250 @@
+//! The records of the cluster's domain, derived from Services and EndpointSlices when someone asks.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use super::message::{ANY, Data, Name, Record, SRV};
+use crate::network::services::ServiceName;
+use crate::network::services::objects::{Entry, Objects};
+
+/// Lifetime of a record, as with kubeadm's settings for CoreDNS.
+const TTL_S: u32 = 30;
+const SCHEMA_VERSION: &str = "1.1.0";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The name exists. Without records, it has none of the wanted type.
+    Found {
+        answers: Vec<Record>,
+        additional: Vec<Record>,
+    },
+    NoSuchName,
+    /// The name is an alias, and the addresses of its target belong into the answer.
+    Alias(Name),
+    /// Other servers know.
+    Elsewhere,
+}
+
+impl Outcome {
+    fn found(answers: Vec<Record>) -> Self {
+        Self::Found { answers, additional: Vec::new() }
+    }
+}
+
+/// The cluster's domain, e.g. `cluster.local`.
+#[derive(Debug, Clone)]
+pub struct Zone {
+    domain: Name,
+}
+
+impl Zone {
+    #[must_use]
+    pub fn new(domain: &str) -> Self {
+        Self { domain: Name::new(domain) }
+    }
+
+    /// Which server is responsible for the domain. Negative answers contain it.
+    #[must_use]
+    pub fn authority(&self) -> Record {
+        let name = |host: &str| Name::new(&format!("{host}.{}", self.domain));
+        let data = Data::Authority { server: name("ns.dns"), contact: name("hostmaster"), negative_ttl_s: TTL_S };
+        Record { name: self.domain.clone(), ttl_s: TTL_S, data }
+    }
+
+    #[must_use]
+    pub fn find(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
+        if let Some(address) = reversed(name.as_str()) {
+            let names = self.names_of(objects, address);
+            let answers = names.into_iter().map(|target| record(name, Data::Pointer(Name::new(&target))));
+            let answers: Vec<Record> = answers.collect();
+            return if answers.is_empty() { Outcome::Elsewhere } else { Outcome::found(answers) };
+        }
+        let Some(inside) = name.as_str().strip_suffix(self.domain.as_str()) else { return Outcome::Elsewhere };
+        let mut labels: Vec<&str> = match inside.strip_suffix('.') {
+            Some(labels) => labels.split('.').collect(),
+            None if inside.is_empty() => Vec::new(),
+            // Only ends with the same letters.
+            None => return Outcome::Elsewhere,
+        };
+        labels.reverse();
+        match labels[..] {
+            [] | ["svc" | "pod"] => Outcome::found(Vec::new()),
+            ["dns-version"] => of_kind(kind, vec![record(name, Data::Text(SCHEMA_VERSION.to_owned()))]),
+            ["svc" | "pod", namespace] => {
+                let exists = objects.iter().any(|(service, _)| service.namespace == namespace);
+                if exists { Outcome::found(Vec::new()) } else { Outcome::NoSuchName }
+            }
+            ["pod", _, address] => match dashed(address) {
+                Some(address) => of_kind(kind, vec![record(name, Data::Address(address))]),
+                None => Outcome::NoSuchName,
+            },
+            ["svc", namespace, service, ref rest @ ..] => {
+                let service = ServiceName { namespace: namespace.to_owned(), name: service.to_owned() };
+                let found = objects.get(&service).and_then(|entry| Some((entry, entry.service.as_ref()?)));
+                found.map_or(Outcome::NoSuchName, |(entry, object)| {
+                    let base = Name::new(&format!("{}.{}.svc.{}", service.name, service.namespace, self.domain));
+                    Answerer { name, kind, base, entry, service: object }.answer(rest)
+                })
+            }
+            _ => Outcome::NoSuchName,
+        }
+    }
+
+    /// The names of a Service's own address, or of an endpoint of headless Services.
+    fn names_of(&self, objects: &Objects, address: IpAddr) -> BTreeSet<String> {
+        let text = address.to_string();
+        let mut names = BTreeSet::new();
+        for (service, entry) in objects.iter() {
+            let Some(spec) = entry.service.as_ref().and_then(|service| service.spec.as_ref()) else { continue };
+            let base = format!("{}.{}.svc.{}", service.name, service.namespace, self.domain);
+            if !is_headless(spec) {
+                if spec.cluster_ip.as_ref() == Some(&text) || spec.cluster_ips.iter().flatten().any(|ip| *ip == text) {
+                    names.insert(base);
+                }
+                continue;
+            }
+            let mut endpoints = entry.slices.values().flat_map(ready_endpoints);
+            if let Some((endpoint, _)) = endpoints.find(|(_, found)| *found == address) {
+                names.insert(format!("{}.{base}", host_name(endpoint, address)));
+            }
+        }
+        names
+    }
+}
+
+/// Answers a query about one Service, at or below its name `base`.
+struct Answerer<'a> {
+    name: &'a Name,
+    kind: u16,
+    base: Name,
+    entry: &'a Entry,
+    service: &'a Service,
+}
+
+impl Answerer<'_> {
+    /// `rest` are the labels before those of the Service, the last one first.
+    fn answer(&self, rest: &[&str]) -> Outcome {
+        let Some(spec) = &self.service.spec else { return Outcome::NoSuchName };
+        if spec.type_.as_deref() == Some("ExternalName") {
+            let target = spec.external_name.as_deref().filter(|_| rest.is_empty());
+            return target.map_or(Outcome::NoSuchName, |target| Outcome::Alias(Name::new(target)));
+        }
+        match rest {
+            [] if self.kind == SRV => self.ports(spec, |_| true),
+            [] => of_kind(self.kind, self.addresses(spec, None)),
+            [protocol, port] if protocol.starts_with('_') && port.starts_with('_') => {
+                let is_wanted = |found: &ServicePort| {
+                    let name = found.name.as_deref().unwrap_or_default();
+                    let found = found.protocol.as_deref().unwrap_or("TCP");
+                    !name.is_empty() && name == &port[1..] && found.eq_ignore_ascii_case(&protocol[1..])
+                };
+                match spec.ports.iter().flatten().any(is_wanted) {
+                    true if self.kind == SRV || self.kind == ANY => self.ports(spec, is_wanted),
+                    true => Outcome::found(Vec::new()),
+                    false => Outcome::NoSuchName,
+                }
+            }
+            [host] if is_headless(spec) => match self.addresses(spec, Some(host)) {
+                none if none.is_empty() => Outcome::NoSuchName,
+                addresses => of_kind(self.kind, addresses),
+            },
+            _ => Outcome::NoSuchName,
+        }
+    }
+
+    /// The Service's own addresses, or those of the endpoints with a host name.
+    fn addresses(&self, spec: &ServiceSpec, host: Option<&str>) -> Vec<Record> {
+        let addresses: BTreeSet<IpAddr> = match is_headless(spec) {
+            true => {
+                let endpoints = self.entry.slices.values().flat_map(ready_endpoints);
+                let wanted = endpoints
+                    .filter(|(endpoint, address)| host.is_none_or(|host| host_name(endpoint, *address) == host));
+                wanted.map(|(_, address)| address).collect()
+            }
+            false => cluster_addresses(spec),
+        };
+        addresses.into_iter().map(|address| record(self.name, Data::Address(address))).collect()
+    }
+
+    /// `SRV` records, and the addresses of their targets.
+    fn ports(&self, spec: &ServiceSpec, is_wanted: impl Fn(&ServicePort) -> bool) -> Outcome {
+        let mut targets: BTreeSet<(u16, String, IpAddr)> = BTreeSet::new();
+        for port in spec.ports.iter().flatten().filter(|port| is_wanted(port)) {
+            if !is_headless(spec) {
+                let number = u16::try_from(port.port).unwrap_or(0);
+                let addresses = cluster_addresses(spec).into_iter();
+                targets.extend(addresses.map(|address| (number, self.base.to_string(), address)));
+                continue;
+            }
+            for slice in self.entry.slices.values() {
+                let same = slice.ports.iter().flatten().find(|found| {
+                    found.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
+                });
+                let Some(number) = same.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
+                targets.extend(ready_endpoints(slice).map(|(endpoint, address)| {
+                    (number, format!("{}.{}", host_name(endpoint, address), self.base), address)
+                }));
+            }
+        }
+        let services: BTreeSet<(u16, &str)> = targets.iter().map(|(port, name, _)| (*port, name.as_str())).collect();
+        let weight = u16::try_from(100 / services.len().max(1)).unwrap_or(1).max(1);
+        let service = |(port, target): &(u16, &str)| Data::Service { weight, port: *port, target: Name::new(target) };
+        let answers = services.iter().map(|target| record(self.name, service(target))).collect();
+        let addresses: BTreeSet<(&str, IpAddr)> = targets.iter().map(|(_, name, ip)| (name.as_str(), *ip)).collect();
+        let additional = addresses.into_iter().map(|(name, address)| record(&Name::new(name), Data::Address(address)));
+        Outcome::Found { answers, additional: additional.collect() }
+    }
+}
+
+fn record(name: &Name, data: Data) -> Record {
+    Record { name: name.clone(), ttl_s: TTL_S, data }
+}
+
+fn of_kind(kind: u16, records: Vec<Record>) -> Outcome {
+    Outcome::found(records.into_iter().filter(|record| kind == ANY || record.data.kind() == kind).collect())
+}
+
+fn is_headless(spec: &ServiceSpec) -> bool {
+    spec.cluster_ip.as_deref() == Some("None")
+}
+
+fn cluster_addresses(spec: &ServiceSpec) -> BTreeSet<IpAddr> {
+    let all = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
+    all.filter_map(|address| address.parse().ok()).collect()
+}
+
+fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (&Endpoint, IpAddr)> {
+    let is_ready =
+        |endpoint: &&Endpoint| endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
+    let endpoints = slice.endpoints.iter().flatten().filter(is_ready);
+    endpoints.filter_map(|endpoint| Some((endpoint, endpoint.addresses.first()?.parse().ok()?)))
+}
+
+/// Endpoints without a host name are called by their address.
+fn host_name(endpoint: &Endpoint, address: IpAddr) -> String {
+    let name = endpoint.hostname.as_ref().filter(|name| !name.is_empty());
+    name.cloned().unwrap_or_else(|| address.to_string().replace(['.', ':'], "-"))
+}
+
+/// `10-1-2-3` or `fd00--1`.
+fn dashed(text: &str) -> Option<IpAddr> {
+    text.replace('-', ".").parse().or_else(|_| text.replace('-', ":").parse()).ok()
+}
+
+/// The address in a name of `in-addr.arpa` or `ip6.arpa`.
+fn reversed(name: &str) -> Option<IpAddr> {
+    if let Some(octets) = name.strip_suffix(".in-addr.arpa") {
+        let octets: Vec<&str> = octets.split('.').rev().collect();
+        return octets.join(".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
+    }
+    let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
+    let is_complete = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
+    let bits = u128::from_str_radix(&digits.concat(), 16).ok().filter(|_| is_complete)?;
+    Some(IpAddr::V6(Ipv6Addr::from_bits(bits)))
+}
+
+#[cfg(test)]
+mod tests;

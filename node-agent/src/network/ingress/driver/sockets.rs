@@ -1,0 +1,131 @@
+//! Opens the proxy's ports while they are needed, and reports them in the Node, from which the cluster sets the status of
+//! Ingresses.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use kontiki_rules::ingress::SOCKETS_ANNOTATION;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, Client};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Served;
+use crate::agent::AgentConfig;
+use crate::limits::{INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
+use crate::network::ingress::server::{self, Proxy};
+
+pub struct Sockets {
+    client: Client,
+    node_name: String,
+    node_address: IpAddr,
+    proxy: Arc<Proxy>,
+    ports: Vec<Port>,
+    reported: Option<(Option<String>, Instant)>,
+}
+
+struct Port {
+    address: SocketAddr,
+    tls: Option<TlsAcceptor>,
+    open: Option<Open>,
+    /// The last failure to open it, which is logged only once.
+    failure: Option<String>,
+}
+
+struct Open {
+    address: SocketAddr,
+    _serving: AbortOnDropHandle<()>,
+}
+
+impl Sockets {
+    pub fn new(client: Client, config: &AgentConfig, proxy: Arc<Proxy>, tls: TlsAcceptor) -> Self {
+        let port =
+            |address: Option<SocketAddr>, tls| address.map(|address| Port { address, tls, open: None, failure: None });
+        let ports = [port(config.ingress_http, None), port(config.ingress_https, Some(tls))];
+        let (node_name, node_address) = (config.node_name.clone(), config.address);
+        Self { client, node_name, node_address, proxy, ports: ports.into_iter().flatten().collect(), reported: None }
+    }
+
+    /// Never returns.
+    pub async fn keep_open(mut self, mut served: watch::Receiver<Served>) {
+        // Until then, the Node says what an earlier agent has served.
+        let _ = served.changed().await;
+        loop {
+            let is_needed = !served.borrow_and_update().is_empty();
+            for port in &mut self.ports {
+                match is_needed {
+                    true => port.open(&self.proxy).await,
+                    false => port.open = None,
+                }
+            }
+            let is_reported = self.report().await;
+            let is_done = is_reported && self.ports.iter().all(|port| port.open.is_some() == is_needed);
+            let pause = if is_done { INGRESS_REPORT_INTERVAL } else { INGRESS_LISTEN_RETRY };
+            tokio::select! {
+                _ = served.changed() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Writes the open sockets to the Node, unless it has them. Returns whether it has them now.
+    async fn report(&mut self) -> bool {
+        let open = self.ports.iter().filter_map(|port| port.open.as_ref());
+        let sockets: Vec<String> = open.map(|open| reachable(open.address, self.node_address).to_string()).collect();
+        let sockets = if sockets.is_empty() { None } else { Some(sockets.join(",")) };
+        if self.reported.as_ref().is_some_and(|(old, at)| *old == sockets && at.elapsed() < INGRESS_REPORT_INTERVAL) {
+            return true;
+        }
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {SOCKETS_ANNOTATION: sockets}}}));
+        let nodes = Api::<Node>::all(self.client.clone());
+        match nodes.patch_metadata(&self.node_name, &PatchParams::default(), &patch).await {
+            Ok(_) => self.reported = Some((sockets, Instant::now())),
+            Err(error) => {
+                tracing::warn!(%error, "cannot report where Ingresses are served, retrying");
+                self.reported = None;
+            }
+        }
+        self.reported.is_some()
+    }
+}
+
+impl Port {
+    async fn open(&mut self, proxy: &Arc<Proxy>) {
+        if self.open.is_some() {
+            return;
+        }
+        let listener = TcpListener::bind(self.address).await;
+        match listener.and_then(|listener| Ok((listener.local_addr()?, listener))) {
+            Ok((address, listener)) => {
+                tracing::info!(%address, "serving Ingresses");
+                let serving = tokio::spawn(server::serve(listener, self.tls.clone(), proxy.clone()));
+                self.open = Some(Open { address, _serving: AbortOnDropHandle::new(serving) });
+                self.failure = None;
+            }
+            Err(error) => {
+                let failure = error.to_string();
+                if self.failure.as_ref() != Some(&failure) {
+                    tracing::warn!(
+                        address = %self.address, %error,
+                        "cannot serve Ingresses at this address, retrying; choose another one with --ingress-http-address \
+                         and --ingress-https-address, or use --no-ingress"
+                    );
+                }
+                self.failure = Some(failure);
+            }
+        }
+    }
+}
+
+/// Where clients find a socket that may be open on all addresses.
+fn reachable(listening: SocketAddr, node: IpAddr) -> SocketAddr {
+    let address = if listening.ip().is_unspecified() { node } else { listening.ip() };
+    SocketAddr::new(address, listening.port())
+}

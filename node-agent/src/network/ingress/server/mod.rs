@@ -1,0 +1,151 @@
+//! The Ingress proxy: accepts HTTP and HTTPS from outside, and passes requests on to pods.
+//!
+//! Each request uses the rules, endpoints and certificates of its moment. Connections outlive all changes of them, and even
+//! the port on which they arrived.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+mod pods;
+mod proxy;
+mod silence;
+#[cfg(test)]
+mod tests;
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use kontiki_connections::{GuardedIo, Place, Timeouts};
+use rustls::ServerConfig;
+use rustls::crypto::ring::default_provider;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use super::certificates::Certificates;
+use super::forwarding::Client;
+use super::gateway::GatewayPort;
+use crate::limits::{
+    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE,
+    TLS_HANDSHAKE_TIMEOUT,
+};
+pub use proxy::{Proxy, Rules};
+
+const TIMEOUTS: Timeouts =
+    Timeouts { first_request: INGRESS_FIRST_REQUEST_TIMEOUT, idle: Some(INGRESS_IDLE_TIMEOUT), unread: None };
+
+/// A certificate for hosts without one.
+pub fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
+    let made = rcgen::generate_simple_self_signed(["ingress.kontiki.invalid".to_owned()]).map_err(io::Error::other)?;
+    let key = made.signing_key.serialize_der().try_into().map_err(io::Error::other)?;
+    let certified = CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider());
+    Ok(Arc::new(certified.map_err(io::Error::other)?))
+}
+
+#[derive(Debug)]
+struct Resolver(watch::Receiver<Arc<Certificates>>);
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.borrow().find(client.server_name()))
+    }
+}
+
+#[derive(Debug)]
+struct GatewayResolver(watch::Receiver<GatewayPort>);
+
+impl ResolvesServerCert for GatewayResolver {
+    fn resolve(&self, client: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.borrow().certificate(client.server_name().unwrap_or_default())
+    }
+}
+
+/// Accepts HTTPS with the current certificates.
+#[must_use]
+pub fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
+    acceptor(Arc::new(Resolver(certificates)))
+}
+
+#[must_use]
+pub fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
+    acceptor(Arc::new(GatewayResolver(port)))
+}
+
+fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
+    let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(resolver);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    TlsAcceptor::from(Arc::new(config))
+}
+
+/// Accepts connections, with TLS if there is an acceptor. Never returns. When dropped, open connections go on.
+pub async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                let address = peer.ip().to_canonical();
+                // Closed at once if there is no room.
+                let Some(place) = proxy.gate.enter(Some(address)) else { continue };
+                tokio::spawn(connection(stream, address, tls.clone(), proxy.clone(), place));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the Ingress proxy cannot accept a connection");
+                tokio::time::sleep(API_RETRY_FIRST).await;
+            }
+        }
+    }
+}
+
+async fn connection(
+    stream: TcpStream,
+    address: IpAddr,
+    tls: Option<TlsAcceptor>,
+    proxy: Arc<Proxy>,
+    place: Arc<Place>,
+) {
+    let _ = stream.set_nodelay(true);
+    let stream = GuardedIo::new(stream, place.clone());
+    let client = Client { address, is_encrypted: tls.is_some() };
+    let Some(tls) = tls else { return requests(stream, client, proxy, place).await };
+    let handshake = tokio::select! {
+        handshake = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)) => handshake,
+        () = place.clone().must_close(TIMEOUTS) => return,
+    };
+    match handshake {
+        Ok(Ok(stream)) => requests(stream, client, proxy, place).await,
+        Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake with the Ingress proxy failed"),
+        Err(_) => tracing::debug!("a TLS handshake with the Ingress proxy timed out"),
+    }
+}
+
+async fn requests<I>(stream: I, client: Client, proxy: Arc<Proxy>, place: Arc<Place>)
+where
+    I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let service = {
+        let (proxy, place) = (proxy.clone(), place.clone());
+        service_fn(move |request| {
+            let response = proxy.clone().answer(request, client, place.clone());
+            async move { Ok::<_, Infallible>(response.await) }
+        })
+    };
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    // This timeout also runs between requests.
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(INGRESS_IDLE_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(INGRESS_KEEP_ALIVE)
+        .keep_alive_timeout(INGRESS_KEEP_ALIVE);
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    if let Err(error) = place.drive_by(connection, shut_down, TIMEOUTS, proxy.shutdown.clone(), CLOSE_LINGER).await {
+        tracing::debug!(%error, "a connection to the Ingress proxy failed");
+    }
+}

@@ -1,0 +1,277 @@
+//! The proxy between real clients and servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::runtime::watcher::Event;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::*;
+use crate::network::ingress::table::Table;
+use crate::network::services::driver::Services;
+use crate::network::services::objects::Objects;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A proxy for the Ingress `shop.org`, whose pods have loopback addresses.
+struct World {
+    http: SocketAddr,
+    https: SocketAddr,
+    table: watch::Sender<Arc<Table>>,
+    certificate: Arc<CertifiedKey>,
+    serving: Vec<AbortOnDropHandle<()>>,
+}
+
+impl World {
+    /// `pods` are the last bytes of their addresses.
+    async fn start(port: u16, pods: &[u8], app_protocol: Option<&str>) -> Self {
+        let backend = json!({"service": {"name": "kubernetes", "port": {"number": 80}}});
+        let ingress: Ingress = serde_json::from_value(json!({
+            "metadata": {"name": "shop", "namespace": "default"},
+            "spec": {
+                "rules": [{"host": "shop.org", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}],
+                "tls": [{"hosts": ["shop.org"], "secretName": "shop"}],
+            },
+        }))
+        .unwrap();
+        let certificate = certificate("shop.org");
+        let secrets = BTreeMap::from([(("default".to_owned(), "shop".to_owned()), certificate.clone())]);
+        let certificates = Certificates::new([&ingress], &secrets, fallback_certificate().unwrap());
+        let table = watch::Sender::new(Arc::new(Table::new([&ingress])));
+        let services = Services::of(objects(port, pods, app_protocol));
+        let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services, CancellationToken::new());
+        let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
+        let (mut addresses, mut serving) = (Vec::new(), Vec::new());
+        for tls in [None, Some(tls)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            addresses.push(listener.local_addr().unwrap());
+            serving.push(AbortOnDropHandle::new(tokio::spawn(serve(listener, tls, proxy.clone()))));
+        }
+        Self { http: addresses[0], https: addresses[1], table, certificate, serving }
+    }
+
+    /// Sends one request as text, and returns the response as text.
+    async fn ask(&self, request: &str) -> String {
+        let mut stream = TcpStream::connect(self.http).await.unwrap();
+        ask(&mut stream, request).await
+    }
+
+    async fn connect_tls(&self, host: &str, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate.cert[0].clone()).unwrap();
+        let provider = Arc::new(default_provider());
+        let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let mut config = config.with_root_certificates(roots).with_no_client_auth();
+        config.alpn_protocols = vec![protocol.into()];
+        let stream = TcpStream::connect(self.https).await.unwrap();
+        TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(host.to_owned()).unwrap(), stream).await
+    }
+}
+
+fn certificate(host: &str) -> Arc<CertifiedKey> {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let key = made.signing_key.serialize_der().try_into().unwrap();
+    Arc::new(CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider()).unwrap())
+}
+
+/// No other Service may have endpoints at loopback addresses.
+fn objects(port: u16, pods: &[u8], app_protocol: Option<&str>) -> Objects {
+    let service = json!({
+        "metadata": {"name": "kubernetes", "namespace": "default"},
+        "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 80, "appProtocol": app_protocol}]},
+    });
+    let endpoints: Vec<Value> = pods.iter().map(|pod| json!({"addresses": [format!("127.0.0.{pod}")]})).collect();
+    let slice = json!({
+        "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
+        "addressType": "IPv4", "ports": [{"port": port}], "endpoints": endpoints,
+    });
+    let (mut objects, mut changed) = (Objects::default(), BTreeSet::new());
+    objects.apply_service(Event::Apply(serde_json::from_value(service).unwrap()), &mut changed);
+    objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    objects
+}
+
+async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &str) -> String {
+    stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
+    let mut response = Vec::new();
+    // Without `close_notify`, the end of a TLS connection is an error.
+    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut response)).await.unwrap();
+    String::from_utf8(response).unwrap().replace('\r', "")
+}
+
+type Reply = Response<BoxBody<Bytes, Infallible>>;
+
+/// A pod at 127.0.0.1 that describes each request. Returns its port.
+async fn pod() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let builder = auto::Builder::new(TokioExecutor::new());
+                let service = service_fn(async |request| Ok::<_, Infallible>(reply(request).await));
+                let _ = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await;
+            });
+        }
+    });
+    port
+}
+
+async fn reply(mut request: Request<Incoming>) -> Reply {
+    if request.headers().contains_key("upgrade") {
+        let upgraded = hyper::upgrade::on(&mut request);
+        tokio::spawn(async move {
+            let (mut reading, mut writing) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
+            tokio::io::copy(&mut reading, &mut writing).await
+        });
+        let response = Response::builder().status(101).header("connection", "upgrade").header("upgrade", "echo");
+        return response.body(Empty::new().boxed()).unwrap();
+    }
+    let header = |name: &str| request.headers().get(name).map_or("-", |value| value.to_str().unwrap()).to_owned();
+    let seen = format!(
+        "{} {} {:?} from {} by {} to {}",
+        request.method(),
+        request.uri().path(),
+        request.version(),
+        header("x-forwarded-for"),
+        header("x-forwarded-proto"),
+        header("x-forwarded-host"),
+    );
+    let body = request.into_body().collect().await.unwrap().to_bytes();
+    let text = Bytes::from(format!("{seen}: {}\n", String::from_utf8_lossy(&body)));
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", "0".parse().unwrap());
+    if seen.contains("HTTP/2.0") {
+        let frames = [Frame::data(text), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
+        return Response::new(StreamBody::new(futures::stream::iter(frames)).boxed());
+    }
+    Response::new(Full::new(text).boxed())
+}
+
+/// The status and the body of a response.
+fn summary(response: &str) -> String {
+    let (head, body) = response.split_once("\n\n").unwrap();
+    format!("{} {body}", head.split_whitespace().nth(1).unwrap())
+}
+
+#[tokio::test]
+async fn requests_reach_pods() {
+    // Nothing listens at the second address, so some requests are tried twice.
+    let world = World::start(pod().await, &[1, 2], None).await;
+    let seen = "by http to shop.org";
+    for _ in 0..8 {
+        let response = world.ask("GET /a?b HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
+        assert_eq!(summary(&response), format!("200 GET /a HTTP/1.1 from 127.0.0.1 {seen}: \n"));
+    }
+    let post = "POST / HTTP/1.1\nHost: shop.org\nConnection: close\nTransfer-Encoding: chunked\n\n5\nhello\n0\n\n";
+    assert_eq!(summary(&world.ask(post).await), format!("200 POST / HTTP/1.1 from 127.0.0.1 {seen}: hello\n"));
+    let head = world.ask("HEAD / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
+    assert!(head.contains("content-length: ") && head.ends_with("\n\n"), "{head}");
+}
+
+#[tokio::test]
+async fn failures_are_explained() {
+    let world = World::start(pod().await, &[1], None).await;
+    let dead = World::start(1, &[1], None).await;
+    let idle = World::start(1, &[], None).await;
+    for (world, request, expected) in [
+        (&world, "GET / HTTP/1.1\nHost: else.org", "404 Not Found: no Ingress has a rule for this host and path"),
+        (&world, "GET /../x HTTP/1.1\nHost: shop.org", "400 Bad Request: the path has the segment . or .."),
+        (&world, "GET / HTTP/1.1", "400 Bad Request: the request names no host"),
+        (&world, "CONNECT shop.org:80 HTTP/1.1\nHost: shop.org", "405 Method Not Allowed: this is no forward proxy"),
+        (&dead, "GET / HTTP/1.1\nHost: shop.org", "502 Bad Gateway: the backend does not answer"),
+        (&idle, "GET / HTTP/1.1\nHost: shop.org", "503 Service Unavailable: the Service has no ready endpoint"),
+    ] {
+        let response = world.ask(&format!("{request}\nConnection: close\n\n")).await;
+        assert_eq!(response.split_once("\n\n").unwrap().1, format!("{expected}\n"), "{request}");
+    }
+}
+
+#[tokio::test]
+async fn the_certificate_belongs_to_the_host() {
+    let world = World::start(pod().await, &[1], None).await;
+    let mut stream = world.connect_tls("shop.org", "http/1.1").await.unwrap();
+    let response = ask(&mut stream, "GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
+    assert_eq!(summary(&response), "200 GET / HTTP/1.1 from 127.0.0.1 by https to shop.org: \n");
+    let error = world.connect_tls("else.org", "http/1.1").await.unwrap_err();
+    assert!(error.to_string().contains("certificate"), "{error}");
+}
+
+#[tokio::test]
+async fn grpc_passes_with_its_trailers() {
+    let world = World::start(pod().await, &[1], Some("kubernetes.io/h2c")).await;
+    let stream = world.connect_tls("shop.org", "h2").await.unwrap();
+    let (mut client, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    for _ in 0..2 {
+        let request = Request::post("https://shop.org/pkg.Service/Call").header("te", "trailers");
+        let response = client.send_request(request.body(Full::new(Bytes::from("ping"))).unwrap()).await.unwrap();
+        assert_eq!(response.status(), StatusCode::OK);
+        let body = response.into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+        let expected = "POST /pkg.Service/Call HTTP/2.0 from 127.0.0.1 by https to shop.org: ping\n";
+        assert_eq!(body.to_bytes(), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_upgraded_connection_survives_the_end_of_its_ingress() {
+    let mut world = World::start(pod().await, &[1], None).await;
+    let mut stream = world.connect_tls("shop.org", "http/1.1").await.unwrap();
+    let request = "GET / HTTP/1.1\r\nHost: shop.org\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    let head = String::from_utf8(head).unwrap();
+    assert!(head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: echo\r\n"), "{head}");
+    world.table.send_replace(Arc::default());
+    world.serving.clear();
+    for word in [b"one", b"two"] {
+        let mut echo = [0; 3];
+        stream.write_all(word).await.unwrap();
+        tokio::time::timeout(PATIENCE, stream.read_exact(&mut echo)).await.unwrap().unwrap();
+        assert_eq!(&echo, word);
+    }
+}
+
+/// Answers the first request of each connection, and closes it during the second one.
+async fn forgetful_pod() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut buffer = [0; 4096];
+            let _ = stream.read(&mut buffer).await;
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
+            let _ = stream.read(&mut buffer).await;
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn only_harmless_requests_are_repeated() {
+    for (method, second) in [("GET", "200 ok"), ("POST", "502 502 Bad Gateway: the backend does not answer\n")] {
+        let world = World::start(forgetful_pod().await, &[1], None).await;
+        let request = format!("{method} / HTTP/1.1\nHost: shop.org\nConnection: close\n\n");
+        assert_eq!(summary(&world.ask(&request).await), "200 ok");
+        assert_eq!(summary(&world.ask(&request).await), second, "{method}");
+    }
+}

@@ -1,0 +1,213 @@
+//! The rules that enforce NetworkPolicies on packets that the node forwards.
+//!
+//! Maps lead from the address of each isolated pod to a chain with what it may send, and to another with what it may
+//! receive. The chains look up their peers in sets of addresses. Pods that no policy selects have no entry and are free,
+//! and so is the traffic of the node itself, which it does not forward.
+//!
+//! Services are translated before. So the rules see the pod and port that a connection really goes to, and the address
+//! of the pod that it comes from.
+
+use std::io;
+
+use kontiki_rules::network::octets;
+
+use super::rules::{Direction, Peers, Ports, Rule};
+use super::table::{Chain, Changes, Element, Set};
+use crate::network::services::kernel::{commit, port_key, protocol_and_port, protocol_number};
+use crate::runtime::network::kernel_families;
+use crate::runtime::network::nftables::Side::{self, Destination, Source};
+use crate::runtime::network::nftables::{
+    ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket, Transaction, Value,
+    Verdict,
+};
+
+const INGRESS: &str = "ingress";
+const EGRESS: &str = "egress";
+const ITSELF: &str = "itself";
+const MEMBERS: &str = "members";
+const NAMED_PORTS: &str = "named-ports";
+
+/// One agent's tables, one for each address family. They exist only while a policy selects one of its pods.
+#[derive(Debug)]
+pub struct PolicyRules {
+    table: String,
+    socket: Option<Socket>,
+}
+
+impl PolicyRules {
+    /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
+    #[must_use]
+    pub fn new(bridge: &str) -> Self {
+        Self { table: format!("{}_policies", crate::runtime::network::table_name(bridge)), socket: None }
+    }
+
+    /// Replaces the whole table at once, including that of an earlier agent. Allowed connections continue.
+    ///
+    /// # Errors
+    /// If the kernel lacks a feature, or this process the permission.
+    pub fn replace(&mut self, contents: &Changes) -> io::Result<()> {
+        self.write(|transaction| {
+            transaction.delete_table();
+            transaction.create_table();
+            transaction.create_set(INGRESS, &[ADDRESS], &Value::Verdict);
+            transaction.create_set(EGRESS, &[ADDRESS], &Value::Verdict);
+            transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
+            transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
+            transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
+            // What one of them accepts continues with the other.
+            create_hook(transaction, "sent", EGRESS, Source);
+            create_hook(transaction, "received", INGRESS, Destination);
+            add(transaction, contents);
+        })
+    }
+
+    /// # Errors
+    /// If another program has changed the table. It has to be replaced then.
+    pub fn change(&mut self, changes: &Changes) -> io::Result<()> {
+        self.write(|transaction| {
+            add(transaction, changes);
+        })
+    }
+
+    /// Deletes the table if there is one.
+    ///
+    /// # Errors
+    /// If the kernel has no nf_tables, and so no rules either.
+    pub fn remove(&mut self) -> io::Result<()> {
+        self.write(|transaction| {
+            transaction.delete_table();
+        })
+    }
+
+    fn write(&mut self, fill: impl Fn(&mut Transaction<'_>)) -> io::Result<()> {
+        kernel_families().into_iter().try_for_each(|family| {
+            let mut transaction = Transaction::new(family, &self.table);
+            fill(&mut transaction);
+            commit(transaction, &mut self.socket)
+        })
+    }
+}
+
+fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
+    changes.new_chains.iter().for_each(|chain| create_chain(transaction, chain));
+    let family = transaction.family;
+    let entries = |all: &[Element]| Vec::from_iter(all.iter().filter(|element| element.family() == family).map(entry));
+    transaction.delete_elements(&entries(&changes.removed));
+    transaction.add_elements(&entries(&changes.added));
+    changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain)));
+}
+
+fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Side) {
+    let accept = [E::Verdict(Verdict::Accept)];
+    let forwarded = Hook { kind: "filter", point: libc::NF_INET_FORWARD, priority: libc::NF_IP_PRI_FILTER };
+    transaction.create_chain(name, Some(&forwarded));
+    // Packets of the client are always checked, so a connection ends when it is no longer allowed. Answers are not.
+    let is_answer = [E::Connection { key: libc::NFT_CT_DIRECTION, to: 0 }, E::Equal { from: 0, value: &[1] }];
+    transaction.add_rule(name, &[&is_answer[..], &accept].concat());
+    // Errors about a connection.
+    const RELATED: u32 = 1 << 2;
+    let is_related = [
+        E::Connection { key: libc::NFT_CT_STATE, to: 0 },
+        E::Mask { register: 0, mask: RELATED, flip: 0 },
+        E::Different { from: 0, value: &[0; 4] },
+    ];
+    transaction.add_rule(name, &[&is_related[..], &accept].concat());
+    let is_itself = [
+        E::Address(Source, 0),
+        E::Address(Destination, transaction.width()),
+        E::Lookup { set: ITSELF, from: 0, to: None },
+    ];
+    transaction.add_rule(name, &[&is_itself[..], &accept].concat());
+    transaction.add_rule(name, &[E::Address(pod, 0), E::Dispatch { map, from: 0 }]);
+}
+
+fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
+    let name = chain_name(chain);
+    transaction.create_chain(&name, None);
+    match chain {
+        Chain::Pods(direction, rules) => {
+            rules.iter().for_each(|rule| add_rule(transaction, &name, *direction, rule));
+            transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
+        }
+        Chain::Ports(ports) => ports.iter().for_each(|ports| add_ports(transaction, &name, ports)),
+    }
+}
+
+fn add_rule(transaction: &mut Transaction<'_>, chain: &str, direction: Direction, rule: &Rule) {
+    let peer = match direction {
+        Direction::Ingress => Source,
+        Direction::Egress => Destination,
+    };
+    let verdict = E::Verdict(match &rule.ports {
+        None => Verdict::Accept,
+        Some(ports) => Verdict::Jump(chain_name(&Chain::Ports(ports.clone()))),
+    });
+    match &rule.peers {
+        Peers::Anyone => transaction.add_rule(chain, &[verdict]),
+        Peers::Pods(group) => {
+            let id = Set::Pods(group.clone()).id().0;
+            let lookup = E::Lookup { set: MEMBERS, from: 0, to: None };
+            transaction.add_rule(chain, &[E::Constant { to: 0, value: &id }, E::Address(peer, 4), lookup, verdict]);
+        }
+        Peers::Block(block, _) if block.family() != transaction.family => {}
+        Peers::Block(block, except) => {
+            let outside = except.iter().map(|block| E::Outside(peer, *block));
+            let expressions: Vec<E<'_>> =
+                [E::Within(peer, *block)].into_iter().chain(outside).chain([verdict]).collect();
+            transaction.add_rule(chain, &expressions);
+        }
+    }
+}
+
+/// Accepts packets to these ports.
+fn add_ports(transaction: &mut Transaction<'_>, chain: &str, ports: &Ports) {
+    let accept = E::Verdict(Verdict::Accept);
+    match ports {
+        Ports::Range(protocol, first, last) => {
+            let (protocol, first, last) = (protocol_number(*protocol), first.to_be_bytes(), last.to_be_bytes());
+            let [load_protocol, load_port] = protocol_and_port(0);
+            let is_protocol = E::Equal { from: 0, value: &protocol[..1] };
+            let is_in_range = E::InRange { from: 1, first: &first, last: &last };
+            transaction.add_rule(chain, &[load_protocol, is_protocol, load_port, is_in_range, accept]);
+        }
+        Ports::Named(protocol, name) => {
+            let id = Set::Port(*protocol, name.clone()).id().0;
+            let [load_protocol, load_port] = protocol_and_port(4 + transaction.width());
+            let key = [E::Constant { to: 0, value: &id }, E::Address(Destination, 4), load_protocol, load_port];
+            let lookup = E::Lookup { set: NAMED_PORTS, from: 0, to: None };
+            transaction.add_rule(chain, &[&key[..], &[lookup, accept]].concat());
+        }
+    }
+}
+
+fn chain_name(chain: &Chain) -> String {
+    let kind = match chain {
+        Chain::Pods(direction, _) => map_of(*direction),
+        Chain::Ports(_) => "ports",
+    };
+    format!("{kind}-{:?}", chain.id())
+}
+
+fn map_of(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Ingress => INGRESS,
+        Direction::Egress => EGRESS,
+    }
+}
+
+fn entry(element: &Element) -> Entry {
+    let new = |set, key: Vec<u8>| Entry { set, key, value: ElementValue::Nothing };
+    match element {
+        Element::Isolated(direction, address, chain) => {
+            let map = map_of(*direction);
+            let value = ElementValue::Verdict(Verdict::Goto(format!("{map}-{chain:?}")));
+            Entry { set: map, key: octets(*address), value }
+        }
+        Element::Itself(address) => new(ITSELF, octets(*address).repeat(2)),
+        Element::Member(group, address) => new(MEMBERS, [&group.0[..], &octets(*address)].concat()),
+        Element::Port(port, address, protocol, number) => {
+            let rest = [&octets(*address)[..], &protocol_number(*protocol), &port_key(*number)].concat();
+            new(NAMED_PORTS, [&port.0[..], &rest].concat())
+        }
+    }
+}

@@ -1,0 +1,534 @@
+//! Which connections are possible. Each policy is followed by a table: source, destination, port, and whether they connect.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::objects::{Pod, Policy};
+use super::rules::{Direction, Peers, Ports};
+use super::table::{Chain, Changes, Element, Id, Needs, Set, Table};
+use crate::network::services::Protocol;
+
+/// Namespace, name, node, address, and ports.
+type PodRow = (&'static str, &'static str, u8, [u8; 4], &'static [(&'static str, &'static str, u16)]);
+
+/// Pods have their name as the label `app`.
+const PODS: &[PodRow] = &[
+    ("shop", "web", 1, [10, 1, 0, 2], &[("http", "TCP", 80)]),
+    ("shop", "api", 1, [10, 1, 0, 3], &[("http", "TCP", 8080), ("dns", "UDP", 53)]),
+    ("shop", "db", 2, [10, 2, 0, 2], &[("sql", "TCP", 5432)]),
+    ("bank", "card", 2, [10, 2, 0, 3], &[("http", "TCP", 9000)]),
+    ("bank", "web-bank", 1, [10, 1, 0, 4], &[("http", "TCP", 80)]),
+    ("ops", "log", 2, [10, 2, 0, 4], &[]),
+];
+
+const NAMESPACES: &[(&str, &str, &str)] =
+    &[("shop", "team", "retail"), ("bank", "team", "money"), ("ops", "admin", "yes")];
+
+/// Hosts outside of the cluster.
+const HOSTS: &[(&str, [u8; 4])] =
+    &[("office", [192, 0, 2, 10]), ("guest", [192, 0, 2, 200]), ("internet", [198, 51, 100, 7])];
+
+fn address(name: &str) -> IpAddr {
+    let pod = PODS.iter().find(|pod| pod.1 == name).map(|pod| pod.3);
+    let host = HOSTS.iter().find(|host| host.0 == name).map(|host| host.1);
+    pod.or(host).unwrap_or_else(|| panic!("nobody is called {name}")).into()
+}
+
+fn pod((namespace, name, _, address, ports): &PodRow) -> Pod {
+    let ports: Vec<Value> = ports
+        .iter()
+        .map(|(name, protocol, number)| json!({"name": name, "protocol": protocol, "containerPort": number}))
+        .collect();
+    let pod = json!({
+        "metadata": {"namespace": namespace, "name": name, "labels": {"app": name}},
+        "spec": {"containers": [{"name": "c", "ports": ports}]},
+        "status": {"phase": "Running", "podIPs": [{"ip": IpAddr::from(*address).to_string()}]},
+    });
+    Pod::elsewhere(&serde_json::from_value(pod).unwrap()).unwrap()
+}
+
+fn policy(namespace: &str, spec: &Value) -> Policy {
+    Policy::new(&serde_json::from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap())
+}
+
+/// The rules on one of the two nodes.
+fn table(node: u8, policies: &[(&str, Value)]) -> Table {
+    let mut table = Table::default();
+    for (number, (namespace, spec)) in policies.iter().enumerate() {
+        table.set_policy(&format!("{namespace}/{number}"), Some(policy(namespace, spec)));
+    }
+    for (name, key, value) in NAMESPACES {
+        let labels = [("kubernetes.io/metadata.name", name), (key, value)];
+        table.set_namespace(name, Some(labels.map(|(key, value)| (key.to_owned(), (*value).to_owned())).into()));
+    }
+    PODS.iter().for_each(|each| table.set_pod(each.1, pod(each), each.2 == node));
+    table.update();
+    table
+}
+
+#[derive(Clone, Copy)]
+struct Packet {
+    source: IpAddr,
+    destination: IpAddr,
+    /// `None` for ICMP.
+    port: Option<(Protocol, u16)>,
+}
+
+/// Does with the first packet of a connection what the kernel does with the contents of the table.
+struct Node {
+    contents: Changes,
+    chains: HashMap<Id, Chain>,
+}
+
+impl Node {
+    fn new(table: &Table) -> Self {
+        let contents = table.contents();
+        Self { chains: contents.new_chains.iter().map(|chain| (chain.id(), chain.clone())).collect(), contents }
+    }
+
+    fn has(&self, element: Element) -> bool {
+        self.contents.added.contains(&element)
+    }
+
+    fn forwards(&self, packet: Packet) -> bool {
+        let Packet { source, destination, .. } = packet;
+        let is_itself = source == destination && self.has(Element::Itself(source));
+        is_itself
+            || [(Direction::Egress, source), (Direction::Ingress, destination)].into_iter().all(|(direction, pod)| {
+                let chain = self.contents.added.iter().find_map(|element| match element {
+                    Element::Isolated(of, address, chain) if (*of, *address) == (direction, pod) => Some(chain),
+                    _ => None,
+                });
+                chain.is_none_or(|chain| self.accepts(&self.chains[chain], packet))
+            })
+    }
+
+    fn accepts(&self, chain: &Chain, packet: Packet) -> bool {
+        match chain {
+            Chain::Pods(direction, rules) => rules.iter().any(|rule| {
+                let peer = if *direction == Direction::Ingress { packet.source } else { packet.destination };
+                let is_peer = match &rule.peers {
+                    Peers::Anyone => true,
+                    Peers::Pods(group) => self.has(Element::Member(Set::Pods(group.clone()).id(), peer)),
+                    Peers::Block(block, except) => {
+                        block.contains(peer) && !except.iter().any(|block| block.contains(peer))
+                    }
+                };
+                let ports = rule.ports.clone().map(|ports| &self.chains[&Chain::Ports(ports).id()]);
+                is_peer && ports.is_none_or(|ports| self.accepts(ports, packet))
+            }),
+            Chain::Ports(ports) => packet.port.is_some_and(|(protocol, port)| {
+                ports.iter().any(|ports| match ports {
+                    Ports::Range(of, first, last) => *of == protocol && (*first..=*last).contains(&port),
+                    Ports::Named(of, name) => {
+                        let id = Set::Port(*of, name.clone()).id();
+                        self.has(Element::Port(id, packet.destination, protocol, port))
+                    }
+                })
+            }),
+        }
+    }
+}
+
+/// Compares `expected` with the verdicts of both nodes. Lines are `SOURCE DESTINATION PORT yes|no`.
+fn check(policies: &[(&str, Value)], expected: &str) {
+    let nodes = [1, 2].map(|node| Node::new(&table(node, policies)));
+    let lines = expected.lines().map(str::trim).filter(|line| !line.is_empty());
+    let actual = lines.clone().map(|line| {
+        let [source, destination, port, _] = line.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let (number, protocol) = port.split_once('/').unwrap_or((port, "TCP"));
+        let port = number.parse().ok().map(|number| (Protocol::parse(Some(protocol)), number));
+        let packet = Packet { source: address(source), destination: address(destination), port };
+        let verdict = if nodes.iter().all(|node| node.forwards(packet)) { "yes" } else { "no" };
+        format!("{} {verdict}", line.rsplit_once(' ').unwrap().0.trim_end())
+    });
+    let plain = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    let (actual, expected): (Vec<String>, Vec<String>) =
+        (actual.map(|line| plain(&line)).collect(), lines.map(plain).collect());
+    assert_eq!(actual.join("\n"), expected.join("\n"), "\nwith {policies:#?}");
+}
+
+fn app(name: &str) -> Value {
+    json!({"matchLabels": {"app": name}})
+}
+
+fn team(name: &str) -> Value {
+    json!({"matchLabels": {"team": name}})
+}
+
+#[test]
+fn without_policies_everyone_connects() {
+    check(
+        &[],
+        "web      db       5432    yes
+         card     db       5432    yes
+         internet web      80      yes
+         web      internet 443     yes
+         web      db       icmp    yes",
+    );
+}
+
+#[test]
+fn a_selected_pod_is_isolated_in_the_directions_of_the_policy() {
+    check(
+        &[("shop", json!({"podSelector": app("db")}))],
+        "web      db       5432    no
+         card     db       5432    no
+         internet db       5432    no
+         web      db       icmp    no
+         db       db       5432    yes
+         db       web      80      yes
+         db       internet 443     yes
+         card     web      80      yes",
+    );
+    check(
+        &[("shop", json!({"podSelector": app("db"), "policyTypes": ["Egress"]}))],
+        "web      db       5432    yes
+         db       web      80      no
+         db       card     9000    no
+         db       internet 443     no
+         db       db       5432    yes",
+    );
+    check(
+        &[("shop", json!({"podSelector": app("db"), "policyTypes": ["Ingress", "Egress"]}))],
+        "web      db       5432    no
+         db       web      80      no",
+    );
+    // Without `policyTypes`, rules for egress isolate in both directions.
+    check(
+        &[("shop", json!({"podSelector": app("db"), "egress": [{"to": [{"podSelector": app("web")}]}]}))],
+        "web      db       5432    no
+         db       web      80      yes
+         db       api      8080    no",
+    );
+}
+
+#[test]
+fn an_empty_selector_selects_the_namespace() {
+    check(
+        &[("shop", json!({"podSelector": {}, "ingress": []}))],
+        "web      db       5432    no
+         card     web      80      no
+         web      card     9000    yes
+         log      card     9000    yes",
+    );
+    check(
+        &[("shop", json!({"podSelector": {}, "ingress": [{}]}))],
+        "web      db       5432    yes
+         internet web      80      yes
+         web      db       icmp    yes",
+    );
+}
+
+#[test]
+fn peers_are_found_by_pod_and_namespace() {
+    // Only in the policy's namespace.
+    check(
+        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": {}}]}]}))],
+        "web      db       5432    yes
+         api      db       5432    yes
+         card     db       5432    no
+         internet db       5432    no",
+    );
+    check(
+        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": team("money")}]}]}))],
+        "card     db       5432    yes
+         web-bank db       5432    yes
+         web      db       5432    no
+         log      db       5432    no",
+    );
+    check(
+        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [{"namespaceSelector": {}}]}]}))],
+        "card     db       5432    yes
+         web      db       5432    yes
+         log      db       5432    yes
+         office   db       5432    no",
+    );
+    // Both at once: these pods in these namespaces.
+    let both = json!({"namespaceSelector": team("money"), "podSelector": app("card")});
+    check(
+        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": [both]}]}))],
+        "card     db       5432    yes
+         web-bank db       5432    no
+         web      db       5432    no",
+    );
+    // One after the other: either is enough.
+    let either = json!([{"namespaceSelector": team("money")}, {"podSelector": app("web")}]);
+    check(
+        &[("shop", json!({"podSelector": app("db"), "ingress": [{"from": either}]}))],
+        "card     db       5432    yes
+         web-bank db       5432    yes
+         web      db       5432    yes
+         api      db       5432    no",
+    );
+}
+
+#[test]
+fn selectors_have_all_operators() {
+    let of = |operator: &str, values: Value| {
+        let requirement = json!({"key": "team", "operator": operator, "values": values});
+        let from = json!([{"namespaceSelector": {"matchExpressions": [requirement]}}]);
+        [("shop", json!({"podSelector": app("db"), "ingress": [{"from": from}]}))]
+    };
+    check(
+        &of("In", json!(["money", "other"])),
+        "card     db       5432    yes
+         web      db       5432    no
+         log      db       5432    no",
+    );
+    check(
+        &of("NotIn", json!(["money"])),
+        "card     db       5432    no
+         web      db       5432    yes
+         log      db       5432    yes",
+    );
+    check(
+        &of("Exists", Value::Null),
+        "card     db       5432    yes
+         web      db       5432    yes
+         log      db       5432    no",
+    );
+    check(
+        &of("DoesNotExist", Value::Null),
+        "card     db       5432    no
+         web      db       5432    no
+         log      db       5432    yes",
+    );
+}
+
+#[test]
+fn blocks_have_exceptions() {
+    let office = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}});
+    check(
+        &[("shop", json!({"podSelector": app("web"), "ingress": [{"from": [office]}]}))],
+        "office   web      80      yes
+         guest    web      80      no
+         internet web      80      no
+         api      web      80      no",
+    );
+    let world = json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}});
+    check(
+        &[("shop", json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [world]}]}))],
+        "web      internet 443     yes
+         web      guest    443     yes
+         web      db       5432    no
+         web      internet icmp    yes",
+    );
+    // Pods have addresses, too. IPv6 matches none of them.
+    let blocks = json!([{"ipBlock": {"cidr": "10.2.0.3/32"}}, {"ipBlock": {"cidr": "::/0"}}]);
+    check(
+        &[("shop", json!({"podSelector": app("web"), "ingress": [{"from": blocks}]}))],
+        "card     web      80      yes
+         log      web      80      no
+         office   web      80      no",
+    );
+}
+
+#[test]
+fn ports_are_numbers_names_or_ranges() {
+    let ports = |ports: Value| [("shop", json!({"podSelector": {}, "ingress": [{"ports": ports}]}))];
+    check(
+        &ports(json!([{"port": 80}, {"port": 53, "protocol": "UDP"}, {"port": 7, "protocol": "SCTP"}])),
+        "card     web      80      yes
+         card     web      81      no
+         card     web      80/UDP  no
+         card     web      53/UDP  yes
+         card     web      53      no
+         card     web      7/SCTP  yes
+         card     web      7       no
+         card     web      icmp    no",
+    );
+    check(
+        &ports(json!([{"port": 8000, "endPort": 8080}])),
+        "card     web      7999    no
+         card     web      8000    yes
+         card     web      8040    yes
+         card     web      8080    yes
+         card     web      8081    no
+         card     web      8040/UDP no",
+    );
+    check(
+        &ports(json!([{"protocol": "UDP"}])),
+        "card     web      1/UDP   yes
+         card     web      65535/UDP yes
+         card     web      80      no
+         card     web      icmp    no",
+    );
+    // Every pod has its own port of this name, or none.
+    check(
+        &ports(json!([{"port": "http"}, {"port": "dns", "protocol": "UDP"}])),
+        "card     web      80      yes
+         card     web      8080    no
+         card     api      8080    yes
+         card     api      80      no
+         card     api      53/UDP  yes
+         card     api      53      no
+         card     db       5432    no",
+    );
+}
+
+#[test]
+fn ports_of_outgoing_connections_are_the_peers() {
+    let to = |to: Value, port: Value| {
+        let rule = json!({"to": to, "ports": [{"port": port}]});
+        [("shop", json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [rule]}))]
+    };
+    check(
+        &to(json!([{"podSelector": app("db")}]), json!(5432)),
+        "web      db       5432    yes
+         web      db       22      no
+         web      api      5432    no
+         api      db       22      yes",
+    );
+    check(
+        &to(json!([{"namespaceSelector": {}}]), json!("http")),
+        "web      api      8080    yes
+         web      api      80      no
+         web      card     9000    yes
+         web      card     80      no
+         web      db       5432    no
+         web      office   80      no",
+    );
+    check(
+        &to(json!([]), json!("http")),
+        "web      card     9000    yes
+         web      office   9000    no",
+    );
+}
+
+#[test]
+fn several_policies_add_up() {
+    let from = |name: &str, port: u16| {
+        let rule = json!({"from": [{"podSelector": app(name)}], "ports": [{"port": port}]});
+        ("shop", json!({"podSelector": app("db"), "ingress": [rule]}))
+    };
+    check(
+        &[("shop", json!({"podSelector": {}})), from("web", 5432), from("api", 22)],
+        "web      db       5432    yes
+         web      db       22      no
+         api      db       22      yes
+         api      db       5432    no
+         api      web      80      no",
+    );
+    // Policies select only pods of their own namespace.
+    check(
+        &[("bank", json!({"podSelector": {}}))],
+        "web      card     9000    no
+         log      web-bank 80      no
+         card     web      80      yes",
+    );
+}
+
+#[test]
+fn both_ends_have_to_allow_a_connection() {
+    let egress =
+        json!({"podSelector": app("web"), "policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": app("db")}]}]});
+    let ingress = json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("api")}]}]});
+    check(
+        &[("shop", egress.clone()), ("shop", ingress)],
+        "web      db       5432    no
+         api      db       5432    yes
+         web      api      8080    no",
+    );
+    let ingress = json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("web")}]}]});
+    check(
+        &[("shop", egress), ("shop", ingress)],
+        "web      db       5432    yes
+         api      db       5432    no",
+    );
+}
+
+#[test]
+fn a_new_pod_elsewhere_is_one_element() {
+    let spec =
+        json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": {}}], "ports": [{"port": 80}]}]});
+    let mut table = table(1, &[("shop", spec)]);
+    let new = Pod { addresses: vec![IpAddr::from([10, 2, 0, 9])], ..pod(&PODS[2]) };
+    table.set_pod("new", new.clone(), false);
+    let changes = table.update();
+    assert!(matches!(changes.added[..], [Element::Member(_, address)] if address == new.addresses[0]), "{changes:?}");
+    assert!(changes.new_chains.is_empty() && changes.removed.is_empty() && changes.old_chains.is_empty());
+    table.set_pod("new", new, false);
+    assert!(table.update().is_empty());
+    table.remove_pod("new");
+    assert_eq!(table.update().removed, changes.added);
+    assert!(table.update().is_empty());
+}
+
+#[test]
+fn changes_lead_to_the_same_rules_as_a_new_start() {
+    let deny = json!({"podSelector": {}});
+    let money = json!([{"namespaceSelector": team("money")}]);
+    let allow = json!({"podSelector": app("web"), "ingress": [{"from": money, "ports": [{"port": "http"}]}]});
+    let mut kernel = table(1, &[]);
+    let (mut chains, mut elements) = (Vec::new(), Vec::new());
+    let mut follow = |table: &mut Table| {
+        let changes = table.update();
+        for chain in &changes.old_chains {
+            chains.remove(chains.iter().position(|known| known == chain).expect("only known chains are deleted"));
+        }
+        for element in &changes.removed {
+            elements
+                .remove(elements.iter().position(|known| known == element).expect("only known elements are removed"));
+        }
+        chains.extend(changes.new_chains);
+        elements.extend(changes.added);
+        chains.sort_unstable();
+        elements.sort_unstable();
+        assert_eq!((&chains, &elements), (&table.contents().new_chains, &table.contents().added));
+    };
+    let same =
+        |kernel: &Table, policies: &[(&str, Value)]| assert_eq!(kernel.contents(), table(1, policies).contents());
+    kernel.set_policy("shop/0", Some(policy("shop", &deny)));
+    follow(&mut kernel);
+    same(&kernel, &[("shop", deny.clone())]);
+    kernel.set_policy("shop/1", Some(policy("shop", &allow)));
+    follow(&mut kernel);
+    same(&kernel, &[("shop", deny), ("shop", allow.clone())]);
+    kernel.set_policy("shop/0", None);
+    follow(&mut kernel);
+    same(&kernel, &[("shop", allow)]);
+    kernel.set_namespace("bank", None);
+    follow(&mut kernel);
+    assert!(!kernel.contents().added.iter().any(|element| matches!(element, Element::Member(..))));
+    kernel.set_policy("shop/1", None);
+    follow(&mut kernel);
+    assert!(kernel.is_empty() && kernel.contents().is_empty());
+}
+
+#[test]
+fn other_pods_and_namespaces_are_needed_only_by_rules_that_name_them() {
+    let needs = |spec: Value| table(1, &[("shop", spec)]).needs();
+    let [none, pods, all] =
+        [(false, false), (true, false), (true, true)].map(|(other_pods, namespaces)| Needs { other_pods, namespaces });
+    let from = |peer: Value| json!({"podSelector": app("web"), "ingress": [{"from": [peer]}]});
+    assert_eq!(needs(json!({"podSelector": {}})), none);
+    assert_eq!(needs(json!({"podSelector": {}, "ingress": [{"ports": [{"port": "http"}]}]})), none);
+    assert_eq!(needs(json!({"podSelector": {}, "egress": [{"ports": [{"port": "http"}]}]})), pods);
+    assert_eq!(needs(from(json!({"podSelector": {}}))), pods);
+    assert_eq!(needs(from(json!({"namespaceSelector": {}}))), all);
+    assert_eq!(
+        needs(json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": {}}]}]})),
+        none,
+        "on node 2"
+    );
+}
+
+#[test]
+fn only_pods_with_an_address_of_their_own_are_peers() {
+    let address = |change: Value| {
+        let mut pod = json!({"metadata": {}, "spec": {"containers": []}, "status": {"podIP": "10.1.0.2"}});
+        change
+            .as_object()
+            .unwrap()
+            .iter()
+            .for_each(|(pointer, value)| *pod.pointer_mut(pointer).unwrap() = value.clone());
+        Pod::elsewhere(&serde_json::from_value(pod).unwrap()).map(|pod| pod.addresses[0])
+    };
+    assert_eq!(address(json!({})), Some(IpAddr::from([10, 1, 0, 2])));
+    assert_eq!(address(json!({"/spec": {"containers": [], "hostNetwork": true}})), None);
+    assert_eq!(address(json!({"/status": {"podIP": "10.1.0.2", "phase": "Succeeded"}})), None);
+    assert_eq!(address(json!({"/status": {}})), None);
+}

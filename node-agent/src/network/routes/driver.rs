@@ -1,0 +1,222 @@
+//! Follows the cluster's nodes, and keeps the routes to their pods in step with them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, TcpStream};
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1;
+use kube::api::{Patch, PatchParams};
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Client, ResourceExt as _};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::echo;
+use super::kernel::{Links, PodRoutes};
+use super::link::Link;
+use super::objects::{Location, Node};
+use super::table::{self, Hop, Mode, OwnNode, PublicKey, Routes, routes};
+use super::{LINK, Network, Networks};
+use crate::agent::AgentConfig;
+use crate::client::api_backoff::{ApiBackoff, retry};
+use crate::limits::{
+    LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK, WATCH_TIMEOUT_S,
+};
+
+/// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
+/// program takes care of them.
+pub type Outcome = Option<Result<(), String>>;
+
+/// The other nodes by name.
+type Nodes = BTreeMap<String, Location>;
+
+/// Never returns. `own` is this node, and `pods` their range.
+pub async fn follow(
+    client: Client,
+    config: &AgentConfig,
+    own: &v1::Node,
+    pods: Networks,
+    outcome: &watch::Sender<Outcome>,
+) {
+    let watched = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
+    let events = watcher(Api::<Node>::all(client.clone()), watched).backoff(ApiBackoff::default());
+    let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
+    let (mut nodes, mut listed) = (None, Nodes::new());
+    let mut keeper = Keeper::new(config, own, pods);
+    loop {
+        tokio::select! {
+            Some(events) = events.next() => {
+                let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
+                let events = events.into_iter().filter_map(|event| event.inspect_err(log).ok());
+                let others = events.filter(|event| name(event).is_none_or(|name| name != config.node_name));
+                others.for_each(|event| apply(event, &mut nodes, &mut listed));
+            }
+            () = tokio::time::sleep(keeper.interval()) => {}
+        }
+        // With an incomplete list, connections to other nodes would break.
+        let Some(nodes) = &nodes else { continue };
+        keeper.write(nodes, outcome).await;
+        if keeper.finds_bad_link(nodes).await {
+            tracing::warn!("the link between the machines drops packets of pods: changing to VXLAN");
+            retry("publish that the link drops packets of pods", || withdraw_link(&client, &config.node_name)).await;
+            keeper.write(nodes, outcome).await;
+        }
+    }
+}
+
+fn name(event: &Event<Node>) -> Option<String> {
+    match event {
+        Event::Apply(node) | Event::InitApply(node) | Event::Delete(node) => Some(node.name_any()),
+        Event::Init | Event::InitDone => None,
+    }
+}
+
+/// `nodes` is the last complete state, and `listed` the part of a new list that has arrived.
+fn apply(event: Event<Node>, nodes: &mut Option<Nodes>, listed: &mut Nodes) {
+    match event {
+        Event::Init => listed.clear(),
+        Event::InitApply(node) => listed.extend(node.location().map(|location| (node.name_any(), location))),
+        Event::InitDone => *nodes = Some(std::mem::take(listed)),
+        Event::Apply(node) => {
+            let Some(nodes) = nodes else { return };
+            match node.location() {
+                Some(location) => drop(nodes.insert(node.name_any(), location)),
+                None => drop(nodes.remove(&node.name_any())),
+            }
+        }
+        Event::Delete(node) => {
+            if let Some(nodes) = nodes {
+                nodes.remove(&node.name_any());
+            }
+        }
+    }
+}
+
+/// Keeps the kernel's routes.
+struct Keeper {
+    mode: Mode,
+    address: IpAddr,
+    pods: Networks,
+    key: Option<PublicKey>,
+    kernel: Arc<Mutex<PodRoutes>>,
+    link: Link,
+    written: Routes,
+    tests: usize,
+}
+
+impl Keeper {
+    fn new(config: &AgentConfig, own: &v1::Node, pods: Networks) -> Self {
+        let link = match config.network {
+            Mode::Auto if has_bad_link(own) => Link::DropsPods,
+            Mode::Auto => Link::Untested { silences: 0 },
+            Mode::Routes | Mode::Vxlan | Mode::WireGuard | Mode::None | Mode::Cni => Link::CarriesPods,
+        };
+        let kernel = Arc::new(Mutex::new(PodRoutes::new(&config.bridge)));
+        Self {
+            mode: config.network,
+            address: config.address,
+            pods,
+            key: wireguard_key(config),
+            kernel,
+            link,
+            written: Routes::default(),
+            tests: 0,
+        }
+    }
+
+    fn interval(&self) -> std::time::Duration {
+        match self.link {
+            Link::Untested { .. } if self.neighbours().next().is_some() => LINK_TEST_INTERVAL,
+            _ => POD_ROUTES_CHECK,
+        }
+    }
+
+    /// Nodes that get packets directly.
+    fn neighbours(&self) -> impl Iterator<Item = Network> {
+        self.written.hops.iter().filter(|(_, hop)| matches!(hop, Hop::Direct(_))).map(|(range, _)| *range)
+    }
+
+    async fn write(&mut self, nodes: &Nodes, outcome: &watch::Sender<Outcome>) {
+        let (mode, address, pods, kernel) = (self.mode, self.address, self.pods, self.kernel.clone());
+        let (has_link, key) = (self.link != Link::DropsPods, self.key);
+        let others: Vec<table::Node> = nodes.values().map(|location| location.node.clone()).collect();
+        let write = move || {
+            let links = Links::read()?;
+            if address.is_ipv6() {
+                return Err(io::Error::other("the node needs an IPv4 address: set --address"));
+            }
+            if mode == Mode::WireGuard && key.is_none() {
+                return Err(io::Error::other("the kernel has no WireGuard, or UDP port 51820 is in use"));
+            }
+            let node = table::Node { address, pods, key, link: own_link(mode, &links, address).filter(|_| has_link) };
+            let own = OwnNode { mode, node, addresses: links.addresses() };
+            let wanted = routes(&own, &others);
+            kernel.lock().replace(&own, &wanted).map(|()| wanted)
+        };
+        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let written = written.map(|routes| self.written = routes).map_err(|error| error.to_string());
+        let new = (mode != Mode::None || written.is_err()).then_some(written);
+        outcome.send_if_modified(|old| {
+            let is_new = *old != new;
+            if let (true, Some(Err(error))) = (is_new, &new) {
+                tracing::error!(error, "pods may not reach those of other nodes, retrying");
+            }
+            *old = new;
+            is_new
+        });
+    }
+
+    /// Tests the link with one neighbour, until the result is certain. Returns whether it has just turned out to drop
+    /// packets of pods.
+    async fn finds_bad_link(&mut self, nodes: &Nodes) -> bool {
+        let untested @ Link::Untested { .. } = self.link else { return false };
+        let neighbours: Vec<Network> = self.neighbours().collect();
+        let Some(range) = neighbours.get(self.tests % neighbours.len().max(1)).copied() else { return false };
+        let Some(location) = nodes.values().find(|location| location.node.pods.ipv4 == range) else { return false };
+        self.tests += 1;
+        let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, location.agent));
+        let test = move || {
+            let pods_answer = echo::answers(own, range.gateway(), LINK_TEST_TIMEOUT)?;
+            let agent_answers = || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
+            Ok((pods_answer || agent_answers(), pods_answer))
+        };
+        match tokio::task::spawn_blocking(test).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok((agent_answers, pods_answer)) => self.link = untested.after(agent_answers, pods_answer),
+            Err(error) => tracing::debug!(%error, "cannot test the link"),
+        }
+        self.link == Link::DropsPods
+    }
+}
+
+/// The network of the link on which this node accepts packets for its pods.
+fn own_link(mode: Mode, links: &Links, address: IpAddr) -> Option<Network> {
+    links.network_of(address).filter(|_| !matches!(mode, Mode::Vxlan | Mode::WireGuard))
+}
+
+/// What other nodes have to know about this one.
+pub fn published_link(config: &AgentConfig) -> Option<Network> {
+    let links = Links::read().inspect_err(|error| tracing::warn!(%error, "cannot read the machine's addresses"));
+    own_link(config.network, &links.ok()?, config.address)
+}
+
+/// The node's public key, if it is to use WireGuard and can.
+pub fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
+    let is_wanted =
+        config.network == Mode::WireGuard || (config.network == Mode::Auto && !config.address.is_loopback());
+    let key = is_wanted.then(|| PodRoutes::new(&config.bridge).wireguard_key())?;
+    key.inspect_err(|error| tracing::debug!(%error, "cannot use WireGuard")).ok()
+}
+
+/// Whether an earlier test has found that the link drops packets of pods.
+pub fn has_bad_link(node: &v1::Node) -> bool {
+    node.annotations().get(LINK).is_some_and(String::is_empty)
+}
+
+async fn withdraw_link(client: &Client, node_name: &str) -> Result<(), kube::Error> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {LINK: ""}}}));
+    Api::<v1::Node>::all(client.clone()).patch_metadata(node_name, &PatchParams::default(), &patch).await.map(drop)
+}

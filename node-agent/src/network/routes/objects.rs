@@ -1,0 +1,140 @@
+//! What matters of a Node for the routes to its pods.
+//!
+//! A cluster may have thousands of nodes, whose objects list images and more. This type skips all that while it is read.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::core::ClusterResourceScope;
+use kube::{Resource, ResourceExt as _};
+use serde::Deserialize;
+
+use super::{LINK, Network, WIREGUARD_KEY, table};
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct Node {
+    metadata: ObjectMeta,
+    #[serde(default)]
+    spec: Spec,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+struct Spec {
+    #[serde(rename = "podCIDRs", default)]
+    pod_cidrs: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    #[serde(default)]
+    addresses: Vec<Address>,
+    #[serde(default)]
+    daemon_endpoints: Endpoints,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Address {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Endpoints {
+    #[serde(default)]
+    kubelet_endpoint: Endpoint,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+struct Endpoint {
+    #[serde(rename = "Port", default)]
+    port: u16,
+}
+
+/// Where a node is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Location {
+    pub node: table::Node,
+    /// Port of the agent's server.
+    pub agent: u16,
+}
+
+impl Node {
+    /// `None` until the node has a range of pods and an IPv4 address.
+    #[must_use]
+    pub fn location(&self) -> Option<Location> {
+        let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
+        let node = table::Node {
+            address: addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)?,
+            pods: self.spec.pod_cidrs.join(",").parse().ok()?,
+            key: self.annotations().get(WIREGUARD_KEY).and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
+            link: self.annotations().get(LINK).and_then(|link| Network::parse(link)),
+        };
+        Some(Location { node, agent: self.status.daemon_endpoints.kubelet_endpoint.port })
+    }
+}
+
+impl Resource for Node {
+    type DynamicType = ();
+    type Scope = ClusterResourceScope;
+
+    fn kind((): &()) -> Cow<'_, str> {
+        "Node".into()
+    }
+
+    fn group((): &()) -> Cow<'_, str> {
+        "".into()
+    }
+
+    fn version((): &()) -> Cow<'_, str> {
+        "v1".into()
+    }
+
+    fn plural((): &()) -> Cow<'_, str> {
+        "nodes".into()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nodes_without_addresses_for_pods_are_nowhere() {
+        let whole = json!({
+            "metadata": {"name": "a", "annotations": {LINK: "192.0.2.0/24"}}, "spec": {"podCIDRs": ["10.244.1.0/24"]},
+            "status": {
+                "addresses": [{"type": "Hostname", "address": "a"}, {"type": "InternalIP", "address": "fd00::1"},
+                              {"type": "InternalIP", "address": "192.0.2.7"}],
+                "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}, "images": [{"names": ["a"]}],
+            },
+        });
+        let location = |node: &serde_json::Value| serde_json::from_value::<Node>(node.clone()).unwrap().location();
+        let network = |text| Network::parse(text).unwrap();
+        let (pods, link) = ("10.244.1.0/24".parse().unwrap(), Some(network("192.0.2.0/24")));
+        let node = table::Node { address: [192, 0, 2, 7].into(), pods, link, key: None };
+        assert_eq!(location(&whole), Some(Location { node, agent: 10250 }));
+        for part in ["spec", "status"] {
+            let mut node = whole.clone();
+            node.as_object_mut().unwrap().remove(part);
+            assert_eq!(location(&node), None, "without {part}");
+        }
+    }
+}

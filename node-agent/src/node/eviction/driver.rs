@@ -1,0 +1,224 @@
+//! Watches what the node has left, removes images that no pod needs, and stops pods when that is not enough.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::availability::Availability;
+use super::disk_usage;
+use super::image_collection::ImageCollector;
+use super::pressure::{Pressure, Pressures};
+use super::threshold::{Resource, Shortage};
+use super::{Cause, ContainerUse, Eviction, PodUse, is_critical, message, ranking, storage};
+use crate::agent::AgentConfig;
+use crate::client::recorder::Recorder;
+use crate::image::Images;
+use crate::io::files::Files;
+use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE, SHUTDOWN_REPORT_TIME};
+use crate::node::usage::PodAccount;
+use crate::node::usage::driver::UsageMonitor;
+use crate::pod::backoff::after;
+use crate::pod::driver::pod_table::PodTable;
+use crate::pod::machine::Note;
+
+/// An order to stop a pod.
+#[derive(Debug)]
+pub struct Order {
+    pub uid: String,
+    pub eviction: Eviction,
+    pub stopped: Stopped,
+}
+
+/// Dropped when the pod has left the node, except for its logs.
+pub type Stopped = oneshot::Sender<()>;
+
+pub struct Evictor {
+    pub config: Arc<AgentConfig>,
+    pub files: Files,
+    pub images: Arc<dyn Images>,
+    pub usage: Arc<UsageMonitor>,
+    pub pod_table: Arc<PodTable>,
+    pub recorder: Recorder,
+    pub orders: mpsc::Sender<Order>,
+    /// What the Node reports, and new pods are checked against.
+    pub pressures: watch::Sender<Vec<Pressure>>,
+}
+
+impl Evictor {
+    /// Checks the node at regular intervals. Never returns.
+    pub async fn run(&self) {
+        // Before, the images of running pods look unused.
+        self.pod_table.wait_until_complete().await;
+        let (mut observed, mut measure_at) = (Pressures::default(), Timestamp::now());
+        let mut collector = ImageCollector::new(self);
+        loop {
+            collector.collect_if_due().await;
+            let mut stopping = Vec::new();
+            if measure_at <= Timestamp::now() {
+                let started = Timestamp::now();
+                stopping = self.enforce_limits().await;
+                let took = Timestamp::now().duration_since(started);
+                measure_at = after(Timestamp::now(), took.saturating_mul(DISK_MEASURING_PAUSE));
+            }
+            if stopping.is_empty() {
+                let shortages = self.shortages(&mut collector).await;
+                self.log_new(&shortages);
+                let found = shortages.iter().map(|shortage| shortage.resource.pressure());
+                self.publish(observed.observe(found, Timestamp::now()));
+                if let Some(shortage) = shortages.first() {
+                    stopping.extend(self.relieve(shortage).await);
+                }
+            }
+            if stopping.is_empty() {
+                tokio::time::sleep(EVICTION_INTERVAL).await;
+            } else {
+                // Further pods may be spared once these have left.
+                let _ = tokio::time::timeout(EVICTION_PATIENCE, futures::future::join_all(stopping)).await;
+            }
+        }
+    }
+
+    /// Stops all pods before the machine shuts down. Critical ones go last, and get a third of the time.
+    pub async fn stop_all(&self) {
+        let (critical, regular): (Vec<_>, _) = self.pod_table.all().into_iter().partition(is_critical);
+        let last = if critical.is_empty() { Duration::ZERO } else { self.config.shutdown_grace / 3 };
+        for (pods, grace) in [(regular, self.config.shutdown_grace.saturating_sub(last)), (critical, last)] {
+            let eviction = &Eviction {
+                message: "Pod was terminated in response to imminent node shutdown.".to_owned(),
+                cause: Cause::Shutdown { grace_s: grace.as_secs().cast_signed() },
+            };
+            let stop = |pod: Pod| async move { self.evict(&pod, eviction.clone()).await?.await.ok() };
+            let stopping = futures::future::join_all(pods.into_iter().map(stop));
+            let _ = tokio::time::timeout(grace + SHUTDOWN_REPORT_TIME, stopping).await;
+        }
+    }
+
+    /// Evicts pods that have more on disk than they may.
+    async fn enforce_limits(&self) -> Vec<oneshot::Receiver<()>> {
+        let limited = self.running().into_iter().filter(|(pod, _)| storage::is_limited(pod)).collect();
+        let mut stopping = Vec::new();
+        for (pod, used) in self.measured(limited).await {
+            if let Some(message) = storage::excess(&pod, &used) {
+                stopping.extend(self.evict(&pod, Eviction { message, cause: Cause::Limit }).await);
+            }
+        }
+        stopping
+    }
+
+    /// The shortages that remain after removing unused images.
+    async fn shortages(&self, collector: &mut ImageCollector<'_>) -> Vec<Shortage> {
+        let lacks_disk =
+            |found: &[Shortage]| found.iter().any(|shortage| shortage.resource.pressure() == Pressure::Disk);
+        let mut shortages = self.observe();
+        if lacks_disk(&shortages) {
+            collector.collect().await;
+            shortages = self.observe();
+        }
+        if lacks_disk(&shortages) {
+            collector.remove_all().await;
+            shortages = self.observe();
+        }
+        shortages
+    }
+
+    fn observe(&self) -> Vec<Shortage> {
+        let data_dir = self.config.data_dir.clone();
+        let availability = Availability { image_dir: data_dir.join("images"), data_dir };
+        self.config.eviction_hard.shortages(&availability.observe(self.usage.accounting()))
+    }
+
+    /// Logs the shortages that the Node does not report yet.
+    fn log_new(&self, shortages: &[Shortage]) {
+        for Shortage { resource, threshold, available } in shortages {
+            if !self.pressures.borrow().contains(&resource.pressure()) {
+                let resource = resource.name();
+                tracing::warn!(resource, available, threshold, "below --eviction-hard: rejecting and evicting pods");
+            }
+        }
+    }
+
+    fn publish(&self, current: Vec<Pressure>) {
+        self.pressures.send_if_modified(|published| {
+            for pressure in Pressure::ALL {
+                let is_present = current.contains(&pressure);
+                if is_present != published.contains(&pressure) {
+                    self.record(false, pressure.texts(is_present).event, |node, event| {
+                        format!("Node {node} status is now: {event}")
+                    });
+                }
+            }
+            let is_changed = *published != current;
+            *published = current;
+            is_changed
+        });
+    }
+
+    /// Evicts a single pod: the next measurement shows whether another one has to go.
+    async fn relieve(&self, shortage: &Shortage) -> Option<oneshot::Receiver<()>> {
+        let resource = shortage.resource;
+        self.record(true, "EvictionThresholdMet", |_, _| format!("Attempting to reclaim {}", resource.name()));
+        let mut pods = self.running();
+        if matches!(resource, Resource::Disk | Resource::Inodes) {
+            pods = self.measured(pods).await;
+        }
+        let (pod, used) = ranking::choose(resource, &pods)?;
+        let message = message::low_on(shortage, pod, used);
+        self.evict(pod, Eviction { message, cause: Cause::Pressure }).await
+    }
+
+    async fn evict(&self, pod: &Pod, eviction: Eviction) -> Option<oneshot::Receiver<()>> {
+        let uid = pod.metadata.uid.clone()?;
+        let (stopped, left) = oneshot::channel();
+        tracing::warn!(pod = pod.metadata.name, uid, message = eviction.message, "evicting a pod");
+        self.orders.send(Order { uid, eviction, stopped }).await.ok()?;
+        Some(left)
+    }
+
+    pub(crate) fn record(&self, is_warning: bool, reason: &'static str, message: impl FnOnce(&str, &str) -> String) {
+        let message = message(&self.config.node_name, reason);
+        self.recorder.record_node(&self.config.node_name, Note { is_warning, reason, message, field_path: None });
+    }
+
+    /// The pods with processes, and what they use apart from the disk.
+    fn running(&self) -> Vec<(Pod, PodUse)> {
+        let accounts = self.usage.sample().pods;
+        let used = |pod: Pod| {
+            let account = accounts.iter().find(|account| Some(&account.total.id) == pod.metadata.uid.as_ref())?;
+            Some((pod, pod_use(account)))
+        };
+        self.pod_table.all().into_iter().filter_map(used).collect()
+    }
+
+    async fn measured(&self, pods: Vec<(Pod, PodUse)>) -> Vec<(Pod, PodUse)> {
+        let files = self.files.clone();
+        let measure = move |(pod, used): (Pod, PodUse)| {
+            let used = disk_usage::add(&files, &pod, used);
+            (pod, used)
+        };
+        let measured = crate::io::blocking(move || Ok(pods.into_iter().map(measure).collect())).await;
+        measured.unwrap_or_else(|error| {
+            tracing::error!(error, "cannot measure what pods have on disk");
+            Vec::new()
+        })
+    }
+}
+
+fn pod_use(account: &PodAccount) -> PodUse {
+    let containers = account.containers.iter().map(|container| ContainerUse {
+        name: container.name.clone(),
+        id: container.id.clone(),
+        memory_bytes: container.usage.working_set_bytes,
+        disk: None,
+    });
+    PodUse {
+        memory_bytes: account.total.usage.working_set_bytes,
+        processes: account.total.usage.processes,
+        containers: containers.collect(),
+        ..PodUse::default()
+    }
+}

@@ -1,0 +1,101 @@
+//! Renews the node's Lease.
+//!
+//! The cluster considers a node without a current lease dead, and starts its pods elsewhere. It does so with the pods of
+//! StatefulSets only when the lease has expired, because the node ends them then, see [`crate::runtime::lease`].
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::ENDS_PODS;
+use kube::api::{Patch, PatchParams, PostParams, Request};
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::{Value, json};
+
+use crate::agent::AgentConfig;
+use crate::client::api_backoff::retry;
+use crate::client::failover::FailOverAfter;
+use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT};
+use crate::runtime::{Runtime, lease};
+
+const NAMESPACE: &str = "kube-node-lease";
+
+pub struct NodeLease {
+    leases: Api<Lease>,
+    node: Node,
+    runtime: Runtime,
+    renew_interval: Duration,
+    duration: Duration,
+}
+
+impl NodeLease {
+    /// Renews the lease for the first time. Without it, no exclusive pod can start.
+    pub async fn acquire(client: Client, node: Node, runtime: Runtime, config: &AgentConfig) -> Self {
+        let lease = Self {
+            leases: Api::namespaced(client, NAMESPACE),
+            node,
+            runtime,
+            renew_interval: config.lease_renew_interval,
+            duration: config.lease_duration,
+        };
+        retry("renew the node lease", || lease.renew(API_RESPONSE_TIMEOUT)).await;
+        lease
+    }
+
+    /// Renews the lease periodically. Never returns.
+    pub async fn keep(&self) {
+        let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
+        loop {
+            tokio::time::sleep(wait).await;
+            (wait, timeout) = match self.renew(timeout).await {
+                Ok(()) => (self.renew_interval, LEASE_RESPONSE_TIMEOUT),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot renew the node lease");
+                    // All servers may just be slow, so retries wait longer for them.
+                    ((wait / 8).max(API_RETRY_FIRST * 4).min(self.renew_interval), API_RESPONSE_TIMEOUT)
+                }
+            };
+        }
+    }
+
+    async fn renew(&self, timeout: Duration) -> Result<(), kube::Error> {
+        // The cluster's clock starts later, when it sees the renewal.
+        let until = lease::now() + self.duration;
+        let name = self.node.name_any();
+        let lease = self.object(&name);
+        let patch =
+            Request::new(self.leases.resource_url()).patch(&name, &PatchParams::default(), &Patch::Merge(&lease));
+        let mut patch = patch.map_err(kube::Error::BuildRequest)?;
+        patch.extensions_mut().insert(FailOverAfter(timeout));
+        match self.leases.clone().into_client().request_text(patch).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
+                self.leases.create(&PostParams::default(), &lease).await.map(drop)
+            }
+            other => other.map(drop),
+        }?;
+        if let Err(error) = self.runtime.extend_lease(until) {
+            tracing::error!(%error, "cannot extend the lease of the node's pods");
+        }
+        Ok(())
+    }
+
+    fn object(&self, name: &str) -> Value {
+        json!({
+            "metadata": {
+                "name": name,
+                "annotations": {ENDS_PODS: "true"},
+                "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": self.node.uid()}],
+            },
+            "spec": {
+                "holderIdentity": name,
+                "leaseDurationSeconds": self.duration.as_secs(),
+                "renewTime": MicroTime(Timestamp::now()),
+            },
+        })
+    }
+}

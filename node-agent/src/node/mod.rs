@@ -1,0 +1,6 @@
+//! This machine as a Node: its status, its Lease, its resource usage, and eviction when it runs short.
+
+pub mod eviction;
+pub(crate) mod lease;
+pub(crate) mod reporter;
+pub(crate) mod usage;

@@ -1,0 +1,356 @@
+//! Maintains this machine's Node object.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
+use k8s_openapi::api::core::v1::{
+    ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeSpec,
+    NodeStatus, Pod,
+};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::VOLUME_DIRECTORY;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::{Api, Client};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::watch;
+
+use super::eviction::EVICTED;
+use super::eviction::availability;
+use super::eviction::pressure::{Pressure, Texts, refusal};
+use super::eviction::threshold::Signal;
+use crate::agent::AgentConfig;
+use crate::client::api_backoff::retry;
+use crate::client::recorder::Recorder;
+use crate::image::Images;
+use crate::io::machine;
+use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
+use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
+use crate::network::routes::table::Mode;
+use crate::network::routes::{LINK, WIREGUARD_KEY};
+use crate::pod::admission::{forbidden_sysctl, other_node};
+use crate::pod::driver::sandbox::runtime_handlers;
+use crate::pod::machine::Note;
+use crate::pod::resources::Allocatable;
+
+/// What pods can request without causing evictions.
+pub fn allocatable(config: &AgentConfig) -> Allocatable {
+    let (all, thresholds) = (capacity(config), &config.eviction_hard);
+    let left = |resource: &str, usable: i64| {
+        let reserved = config.reserved.iter().filter(|reserved| reserved.resource == resource);
+        reserved.fold(usable, |left, reserved| left.saturating_sub(reserved.amount)).max(0)
+    };
+    Allocatable {
+        cpu_milli: left("cpu", all.cpu_milli),
+        memory_bytes: left("memory", thresholds.usable(Signal::Memory, all.memory_bytes)),
+        ephemeral_storage_bytes: left(
+            "ephemeral-storage",
+            thresholds.usable(Signal::NodeDisk, all.ephemeral_storage_bytes),
+        ),
+        ..all
+    }
+}
+
+/// The process ids that all pods may have together, if any are reserved.
+pub fn pids_of_pods(config: &AgentConfig) -> Option<u64> {
+    let reserved = config.reserved.iter().filter(|reserved| reserved.resource == "pid");
+    let reserved = reserved.map(|reserved| reserved.amount.unsigned_abs()).reduce(u64::saturating_add)?;
+    Some(availability::process_ids()?.capacity.saturating_sub(reserved))
+}
+
+/// The machine's resources, as detected or overridden.
+fn capacity(config: &AgentConfig) -> Allocatable {
+    let found = machine::resources(&config.data_dir);
+    let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    Allocatable {
+        cpu_milli: signed(config.capacity.cpu_milli.unwrap_or(found.cpu_milli)),
+        memory_bytes: signed(config.capacity.memory_bytes.unwrap_or(found.memory_bytes)),
+        ephemeral_storage_bytes: signed(found.disk_bytes),
+        pods: i64::from(config.capacity.pods.unwrap_or(PODS_MAX_DEFAULT)),
+    }
+}
+
+pub struct NodeReporter {
+    client: Client,
+    config: Arc<AgentConfig>,
+    images: Arc<dyn Images>,
+    recorder: Recorder,
+    allocatable: Allocatable,
+    /// Port of the kubelet's API.
+    port: u16,
+    network: watch::Receiver<Outcome>,
+    pressures: watch::Receiver<Vec<Pressure>>,
+    is_shutting_down: AtomicBool,
+    /// Name and labels of the Node, as last seen.
+    seen: Mutex<Node>,
+}
+
+impl NodeReporter {
+    pub fn new(
+        client: Client,
+        config: Arc<AgentConfig>,
+        images: Arc<dyn Images>,
+        recorder: Recorder,
+        port: u16,
+        network: watch::Receiver<Outcome>,
+        pressures: watch::Receiver<Vec<Pressure>>,
+    ) -> Self {
+        let allocatable = allocatable(&config);
+        Self {
+            client,
+            config,
+            images,
+            recorder,
+            allocatable,
+            port,
+            network,
+            pressures,
+            is_shutting_down: false.into(),
+            seen: Mutex::default(),
+        }
+    }
+
+    /// Reason and message, if the node's settings or shortages rule out a new pod.
+    pub fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
+        let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
+        forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
+    }
+
+    /// Whether the pod selects the Node as it was last seen.
+    pub fn is_selected_by(&self, pod: &Pod) -> bool {
+        other_node(pod, &self.seen.lock()).is_none()
+    }
+
+    /// The current Node, if the API responds in time.
+    pub async fn read(self: Arc<Self>) -> Option<Node> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
+    }
+
+    /// Creates or updates the Node object and returns it. Retries until it succeeds.
+    pub async fn register(&self) -> Node {
+        retry("register the node", || self.try_register()).await
+    }
+
+    async fn try_register(&self) -> Result<Node, kube::Error> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        let name = &self.config.node_name;
+        let directory = self.config.files().persistent_dir();
+        let link = published_link(&self.config).map(|link| link.to_string());
+        let key = wireguard_key(&self.config).map(|key| STANDARD.encode(key));
+        let annotations =
+            [(VOLUME_DIRECTORY, Some(directory.display().to_string())), (LINK, link), (WIREGUARD_KEY, key)];
+        let mut annotations = BTreeMap::from(annotations);
+        let present = annotations.iter().filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
+        let metadata = ObjectMeta {
+            name: Some(name.clone()),
+            labels: Some(self.labels()),
+            annotations: Some(present.collect()),
+            ..ObjectMeta::default()
+        };
+        let spec = NodeSpec {
+            taints: Some(self.config.taints.clone()).filter(|taints| !taints.is_empty()),
+            ..NodeSpec::default()
+        };
+        let node = Node { metadata, spec: Some(spec), ..Node::default() };
+        match nodes.create(&PostParams::default(), &node).await {
+            Ok(_) => {}
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
+                    annotations.remove(LINK);
+                }
+                let metadata = json!({"metadata": {"labels": self.labels(), "annotations": annotations}});
+                nodes.patch(name, &PatchParams::default(), &Patch::Merge(metadata)).await?;
+            }
+            Err(error) => return Err(error),
+        }
+        self.report(&nodes).await
+    }
+
+    /// Reports the Node as not ready from now on, so that it gets no more pods.
+    pub async fn report_shutdown(&self) {
+        self.is_shutting_down.store(true, Ordering::Relaxed);
+        if !matches!(
+            tokio::time::timeout(SHUTDOWN_REPORT_TIME, self.report(&Api::all(self.client.clone()))).await,
+            Ok(Ok(_))
+        ) {
+            tracing::warn!("cannot tell the cluster that the node is shutting down");
+        }
+    }
+
+    async fn report(&self, nodes: &Api<Node>) -> Result<Node, kube::Error> {
+        let name = &self.config.node_name;
+        let existing = nodes.get(name).await?;
+        let status = self.status(existing.status.as_ref(), Timestamp::now()).await;
+        let reported =
+            nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status}))).await?;
+        changes(&existing, &reported).for_each(|note| self.recorder.record_node(name, note));
+        Ok(reported)
+    }
+
+    /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
+    /// cluster took it for dead. Never returns.
+    pub async fn keep_reporting(&self) {
+        let mut network = self.network.clone();
+        let mut pressures = self.pressures.clone();
+        let nodes = Api::<Node>::all(self.client.clone());
+        let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
+        let mut taken_for_dead = pin!(updates.filter(|node| {
+            if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
+                self.seen.lock().metadata =
+                    ObjectMeta { name: name.clone(), labels: labels.clone(), ..ObjectMeta::default() };
+            }
+            let is_unready =
+                matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down.load(Ordering::Relaxed);
+            async move { is_unready }
+        }));
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(self.config.status_interval) => {}
+                _ = taken_for_dead.next() => {}
+                // The agent keeps the senders.
+                Ok(()) = network.changed() => {}
+                Ok(()) = pressures.changed() => {}
+            }
+            match self.report(&nodes).await {
+                Ok(_) => {}
+                // The Node was deleted although its machine is alive.
+                Err(kube::Error::Api(status)) if status.code == 404 => drop(self.register().await),
+                Err(error) => tracing::warn!(%error, "cannot update the node's status"),
+            }
+        }
+    }
+
+    fn labels(&self) -> BTreeMap<String, String> {
+        let arch = machine::architecture();
+        let defaults = [
+            ("kubernetes.io/hostname", self.config.node_name.as_str()),
+            ("kubernetes.io/os", "linux"),
+            ("kubernetes.io/arch", arch),
+            ("beta.kubernetes.io/os", "linux"),
+            ("beta.kubernetes.io/arch", arch),
+        ];
+        let defaults = defaults.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        defaults.into_iter().chain(self.config.labels.clone()).collect()
+    }
+
+    async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
+        let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
+        let mut images = self.images.list().await;
+        images.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
+        let image = |image: crate::image::Image| ContainerImage {
+            names: Some(image.repo_tags.into_iter().chain(image.repo_digests).collect()),
+            size_bytes: i64::try_from(image.size_bytes).ok(),
+        };
+        NodeStatus {
+            addresses: Some(vec![
+                address("InternalIP", self.config.address.to_string()),
+                address("Hostname", self.config.node_name.clone()),
+            ]),
+            allocatable: Some(amounts(&self.allocatable)),
+            capacity: Some(amounts(&capacity(&self.config))),
+            conditions: Some(conditions(
+                existing,
+                &self.network.borrow(),
+                &self.pressures.borrow(),
+                self.is_shutting_down.load(Ordering::Relaxed),
+                now,
+            )),
+            daemon_endpoints: Some(NodeDaemonEndpoints {
+                kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
+            }),
+            images: Some(images.into_iter().take(NODE_IMAGES_MAX).map(image).collect()),
+            features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
+            runtime_handlers: Some(runtime_handlers()),
+            node_info: Some(machine::system_info()),
+            ..NodeStatus::default()
+        }
+    }
+}
+
+/// The Events that a new status causes.
+fn changes(old: &Node, new: &Node) -> impl Iterator<Item = Note> {
+    let name = new.metadata.name.as_deref().unwrap_or_default();
+    let note = |is_warning, reason, message| Note { is_warning, reason, message, field_path: None };
+    let boot =
+        |node: &Node| Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone()).filter(|id| !id.is_empty());
+    let rebooted = boot(old).zip(boot(new)).filter(|(old, new)| old != new);
+    let rebooted =
+        rebooted.map(|(_, id)| note(true, "Rebooted", format!("Node {name} has been rebooted, boot id: {id}")));
+    let ready = (is_ready(new) && !is_ready(old))
+        .then(|| note(false, "NodeReady", format!("Node {name} status is now: NodeReady")));
+    rebooted.into_iter().chain(ready)
+}
+
+fn is_ready(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
+    let cpu = if allocatable.cpu_milli % 1000 == 0 {
+        (allocatable.cpu_milli / 1000).to_string()
+    } else {
+        format!("{}m", allocatable.cpu_milli)
+    };
+    let amounts = [
+        ("cpu", cpu),
+        ("memory", format!("{}Ki", allocatable.memory_bytes / 1024)),
+        ("ephemeral-storage", format!("{}Ki", allocatable.ephemeral_storage_bytes / 1024)),
+        ("pods", allocatable.pods.to_string()),
+        ("hugepages-1Gi", "0".to_owned()),
+        ("hugepages-2Mi", "0".to_owned()),
+    ];
+    amounts.into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect()
+}
+
+/// The conditions of a kubelet and that of its network, plus the existing ones of other components.
+fn conditions(
+    existing: Option<&NodeStatus>,
+    network: &Outcome,
+    pressures: &[Pressure],
+    is_shutting_down: bool,
+    now: Timestamp,
+) -> Vec<NodeCondition> {
+    let existing = existing.and_then(|status| status.conditions.clone()).unwrap_or_default();
+    let network = network.as_ref().map(|outcome| match outcome {
+        Ok(()) => ("NetworkUnavailable", "False", "RouteCreated", "the node has routes to the pods of all others"),
+        Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
+    });
+    let pressure = |pressure: Pressure| {
+        let is_present = pressures.contains(&pressure);
+        let Texts { reason, message, .. } = pressure.texts(is_present);
+        (pressure.condition(), if is_present { "True" } else { "False" }, reason, message)
+    };
+    let ready = if is_shutting_down {
+        ("Ready", "False", "KubeletNotReady", "node is shutting down")
+    } else {
+        ("Ready", "True", "KubeletReady", "kubelet is posting ready status")
+    };
+    let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).collect();
+    let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
+        let before = existing.iter().find(|condition| condition.type_ == type_ && condition.status == status);
+        NodeCondition {
+            type_: type_.to_owned(),
+            status: status.to_owned(),
+            reason: Some(reason.to_owned()),
+            message: Some(message.to_owned()),
+            last_heartbeat_time: Some(Time(now)),
+            last_transition_time: before.and_then(|before| before.last_transition_time.clone()).or(Some(Time(now))),
+        }
+    };
+    let mut out: Vec<NodeCondition> = own.iter().copied().map(condition).collect();
+    let of_others = |condition: &NodeCondition| own.iter().all(|(type_, ..)| condition.type_ != *type_);
+    out.extend(existing.iter().filter(|condition| of_others(condition)).cloned());
+    out
+}

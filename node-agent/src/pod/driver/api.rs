@@ -1,0 +1,208 @@
+//! Implements [`PodApi`] with a `kube` client.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+};
+use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::jiff::Timestamp;
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::{Api, Client, ResourceExt as _};
+use serde_json::Value;
+
+use super::context::{ApiFailure, PodApi};
+use crate::client::recorder::Recorder;
+use crate::network::services::driver::Services;
+use crate::pod::machine::Note;
+use crate::pod::status::patch_body;
+
+pub struct KubeApi {
+    client: Client,
+    services: Arc<Services>,
+    recorder: Recorder,
+}
+
+impl KubeApi {
+    pub fn new(client: Client, services: Arc<Services>, recorder: Recorder) -> Self {
+        Self { client, services, recorder }
+    }
+
+    /// The pod, unless it has been deleted or replaced by another one of the same name.
+    async fn current(&self, namespace: &str, name: &str, uid: &str) -> Result<Option<Pod>, ApiFailure> {
+        match Api::<Pod>::namespaced(self.client.clone(), namespace).get_opt(name).await {
+            Ok(found) => Ok(found.filter(|pod| pod.metadata.uid.as_deref() == Some(uid))),
+            // An agent may read only pods of its own node, so the name is free or belongs to another node.
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+            Err(error) => Err(failure(error)),
+        }
+    }
+
+    /// Classifies a failed write. 403 and 409 mean that the pod is gone only if a read confirms it.
+    async fn classify(&self, namespace: &str, name: &str, uid: &str, error: kube::Error) -> ApiFailure {
+        let may_be_gone = matches!(&error, kube::Error::Api(status) if matches!(status.code, 403 | 409));
+        match (may_be_gone, failure(error)) {
+            (false, failure) => failure,
+            (true, failure) => match self.current(namespace, name, uid).await {
+                Ok(None) => ApiFailure::Gone(failure.to_string()),
+                Ok(Some(_)) => match failure {
+                    ApiFailure::Refused(why) => ApiFailure::Refused(why),
+                    other => ApiFailure::Unavailable(other.to_string()),
+                },
+                Err(failure) => failure,
+            },
+        }
+    }
+}
+
+#[async_trait]
+impl PodApi for KubeApi {
+    async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure> {
+        let uid = pod.uid().unwrap_or_default();
+        let current = self.current(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid).await?;
+        Ok(current.is_some_and(|pod| pod.metadata.deletion_timestamp.is_none()))
+    }
+
+    async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure> {
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
+    }
+
+    async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
+    }
+
+    async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await.map_err(failure)
+    }
+
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
+        Api::all(self.client.clone()).get_opt(name).await.map_err(failure)
+    }
+
+    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
+        Ok(Api::<RuntimeClass>::all(self.client.clone()).get(class).await.map_err(failure)?.handler)
+    }
+
+    async fn token(
+        &self,
+        pod: &Pod,
+        audience: Option<&str>,
+        expiration_s: i64,
+    ) -> Result<(String, Option<Timestamp>), ApiFailure> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let account = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.service_account_name.as_deref())
+            .filter(|name| !name.is_empty())
+            .unwrap_or("default");
+        let bound = BoundObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            name: pod.metadata.name.clone(),
+            uid: pod.metadata.uid.clone(),
+        };
+        let spec = TokenRequestSpec {
+            audiences: audience.map(|audience| vec![audience.to_owned()]),
+            bound_object_ref: Some(bound),
+            expiration_seconds: Some(expiration_s),
+            ..TokenRequestSpec::default()
+        };
+        let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
+        let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);
+        let answer: TokenRequest =
+            accounts.create_subresource("token", account, &PostParams::default(), &request).await.map_err(failure)?;
+        let status = answer.status.unwrap_or_default();
+        let token =
+            status.token.ok_or_else(|| ApiFailure::Refused("the TokenRequest response has no token".to_owned()))?;
+        Ok((token, status.expiration_timestamp.map(|time| time.0)))
+    }
+
+    async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure> {
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let body = Patch::Merge(patch_body(uid, status));
+        match pods.patch_status(name, &PatchParams::default(), &body).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.classify(namespace, name, uid, error).await),
+        }
+    }
+
+    async fn delete(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiFailure> {
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let preconditions = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
+        let params = DeleteParams {
+            grace_period_seconds: Some(0),
+            preconditions: Some(preconditions),
+            ..DeleteParams::default()
+        };
+        match pods.delete(name, &params).await {
+            Ok(_) => Ok(()),
+            Err(error) => match self.classify(namespace, name, uid, error).await {
+                ApiFailure::Gone(_) => Ok(()),
+                failure => Err(failure),
+            },
+        }
+    }
+
+    async fn services(&self) -> Vec<Arc<Service>> {
+        self.services.all().await
+    }
+
+    fn record(&self, pod: &Pod, note: Note) {
+        self.recorder.record(pod, note);
+    }
+}
+
+/// Maps a client error to what a pod's worker can do about it.
+pub fn failure(error: kube::Error) -> ApiFailure {
+    match error {
+        kube::Error::Api(status) => match status.code {
+            404 | 410 => ApiFailure::Gone(status.message.clone()),
+            400 | 403 | 405 | 413 | 415 | 422 => ApiFailure::Refused(status.message.clone()),
+            _ => ApiFailure::Unavailable(status.message.clone()),
+        },
+        other => ApiFailure::Unavailable(other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{Method, Request, Response};
+    use serde_json::json;
+
+    use super::*;
+    use crate::client::recorder::recorder;
+
+    /// The result of a status patch that fails with 403, if the following GET of the pod returns `code` and `uid`.
+    async fn patch_failure(code: u16, uid: &'static str) -> ApiFailure {
+        let answer = move |request: Request<kube::client::Body>| async move {
+            let (code, body) = match *request.method() {
+                Method::GET if code == 200 => (200, json!({"metadata": {"name": "p", "namespace": "ns", "uid": uid}})),
+                Method::GET => (code, status(code)),
+                _ => (403, status(403)),
+            };
+            let response =
+                Response::builder().status(code).body(kube::client::Body::from(body.to_string().into_bytes()));
+            response.map_err(|error| std::io::Error::other(error.to_string()))
+        };
+        let client = Client::new(tower::service_fn(answer), "default");
+        let (recorder, _writing) = recorder(client.clone(), "n".to_owned());
+        let api = KubeApi::new(client, Arc::default(), recorder);
+        api.patch_status("ns", "p", "own", &json!({"phase": "Running"})).await.unwrap_err()
+    }
+
+    fn status(code: u16) -> Value {
+        json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": "no", "reason": "Forbidden", "code": code})
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_moved_to_another_node_is_gone() {
+        assert_eq!(patch_failure(403, "").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(404, "").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(200, "other").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(200, "own").await, ApiFailure::Refused("no".to_owned()));
+        assert_eq!(patch_failure(503, "").await, ApiFailure::Unavailable("no".to_owned()));
+    }
+}

@@ -1,0 +1,236 @@
+//! Provides the image for a container start, according to the pull policy.
+//!
+//! `Always` contacts the registry. An imported image may not exist in any registry, so it is used if the registry does
+//! not respond within [`IMPORTED_TIMEOUT`]; see [`crate::image`].
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::images::HOST_IMAGE;
+
+use super::context::Context;
+use crate::image::pinned_images;
+use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pull_with_progress};
+use crate::pod::go_duration::go_duration;
+use crate::pod::machine::{ImageRef, Note};
+use crate::pod::pull_secrets;
+
+/// How long to wait for the registry if the image was imported.
+const IMPORTED_TIMEOUT: Duration = Duration::from_secs(1);
+/// Between the Events about a long pull.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The reason and message of a container that waits for its image.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NoImage {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Use,
+    Pull,
+    Refuse,
+}
+
+fn decide(policy: &str, is_present: bool) -> Decision {
+    match (policy, is_present) {
+        ("Always", _) | (_, false) if policy != "Never" => Decision::Pull,
+        (_, true) => Decision::Use,
+        (_, false) => Decision::Refuse,
+    }
+}
+
+/// The container's pull policy. Defaults to `Always` for the tag `latest`, even with a digest, and for images with
+/// neither tag nor digest, as in the API server.
+fn policy(container: &Container) -> &str {
+    let image = container.image.as_deref().unwrap_or_default();
+    let (name, digest) = image.split_once('@').map_or((image, None), |(name, digest)| (name, Some(digest)));
+    let tag = name.rsplit('/').next().and_then(|last| last.split_once(':')).map(|(_, tag)| tag);
+    let is_latest = tag.map_or(digest.is_none(), |tag| tag == "latest");
+    let default = if is_latest { "Always" } else { "IfNotPresent" };
+    container.image_pull_policy.as_deref().filter(|policy| !policy.is_empty()).unwrap_or(default)
+}
+
+/// Provides the image, which then stays until the pod ends.
+pub async fn ensure_image(
+    context: &Arc<Context>,
+    pod: &Pod,
+    container: &Container,
+    field_path: Option<String>,
+) -> Result<Image, NoImage> {
+    if container.image.as_deref() == Some(HOST_IMAGE) {
+        return host_image(pod);
+    }
+    let image = find_or_pull(context, pod, container, field_path).await?;
+    let (files, uid) = (context.files.clone(), pod.metadata.uid.clone().unwrap_or_default());
+    let pin = move || match pinned_images::pin(&files, &uid, &image.id) {
+        Ok(()) => Ok(image),
+        Err(error) => Err(format!("cannot record the use of the image: {error}")),
+    };
+    crate::io::blocking(pin).await.map_err(|message| NoImage { reason: "ErrImagePull", message })
+}
+
+/// Only for a pod that policies have allowed to read the node. Any pod can change its images later, but not its volumes.
+fn host_image(pod: &Pod) -> Result<Image, NoImage> {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    if !volumes.any(|volume| volume.host_path.as_ref().is_some_and(|source| source.path == "/")) {
+        let message = format!("the image {HOST_IMAGE} is only for pods with the hostPath volume /");
+        return Err(NoImage { reason: "InvalidImageName", message });
+    }
+    Ok(Image { id: HOST_IMAGE.to_owned(), layers: vec!["/".into()], ..Image::default() })
+}
+
+/// Returns the local image or pulls it, and records Events about it.
+async fn find_or_pull(
+    context: &Arc<Context>,
+    pod: &Pod,
+    container: &Container,
+    field_path: Option<String>,
+) -> Result<Image, NoImage> {
+    let name = container.image.clone().unwrap_or_default();
+    let record = |is_warning, reason, message| {
+        context.api.record(pod, Note { is_warning, reason, message, field_path: field_path.clone() })
+    };
+    if let Err(error) = context.images.check(&name) {
+        let message = format!("Failed to apply default image tag \"{name}\": {error}");
+        record(true, "InspectFailed", message.clone());
+        return Err(NoImage { reason: "InvalidImageName", message });
+    }
+    let present = usable(context, pod, context.images.resolve(&name).await).await;
+    match (decide(policy(container), present.is_some()), present) {
+        (Decision::Use, Some(image)) => {
+            record(false, "Pulled", format!("Container image \"{name}\" already present on machine"));
+            Ok(image)
+        }
+        (Decision::Use | Decision::Refuse, _) => {
+            let message = format!("Container image \"{name}\" is not present with pull policy of Never");
+            record(true, "ErrImageNeverPull", message.clone());
+            Err(NoImage { reason: "ErrImageNeverPull", message })
+        }
+        (Decision::Pull, present) => {
+            record(false, "Pulling", format!("Pulling image \"{name}\""));
+            let started = Timestamp::now();
+            let report = |progress| record(false, "Pulling", format!("Pulling image \"{name}\": {progress}"));
+            match pull(context, pod, &name, present, report).await {
+                Ok((image, true)) => {
+                    let took = go_duration(Timestamp::now().duration_since(started));
+                    let size = image.size_bytes;
+                    record(
+                        false,
+                        "Pulled",
+                        format!(
+                            "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {size} bytes."
+                        ),
+                    );
+                    Ok(image)
+                }
+                Ok((image, false)) => {
+                    record(false, "Pulled", format!("Container image \"{name}\" already present on machine"));
+                    Ok(image)
+                }
+                Err(error) => {
+                    let message = format!("failed to pull image \"{name}\": {error}");
+                    record(true, "Failed", format!("Failed to pull image \"{name}\": {error}"));
+                    let is_untrusted = matches!(error, PullError::Untrusted(_));
+                    Err(NoImage {
+                        reason: if is_untrusted { "SignatureValidationFailed" } else { "ErrImagePull" },
+                        message,
+                    })
+                }
+            }
+        }
+    }
+}
+
+/// The local image, if the pod may use it without contacting the registry.
+async fn usable(context: &Arc<Context>, pod: &Pod, present: Option<Image>) -> Option<Image> {
+    let image = present?;
+    let is_open = image.access == Access::Everyone || image.access.is_open_to(&pull_credentials(context, pod).await);
+    is_open.then_some(image)
+}
+
+/// Returns the image and whether the registry provided it.
+async fn pull(
+    context: &Arc<Context>,
+    pod: &Pod,
+    name: &str,
+    present: Option<Image>,
+    report: impl Fn(Progress),
+) -> Result<(Image, bool), PullError> {
+    let imported = present.filter(|image| image.origin == Origin::Imported);
+    let credentials = pull_credentials(context, pod).await;
+    let pull = pull_with_progress(&*context.images, name, &credentials, PROGRESS_INTERVAL, report);
+    match imported {
+        None => pull.await.map(|image| (image, true)),
+        Some(imported) => match tokio::time::timeout(IMPORTED_TIMEOUT, pull).await {
+            Ok(Ok(image)) => Ok((image, true)),
+            Err(_) | Ok(Err(PullError::Unreachable(_))) => Ok((imported, false)),
+            Ok(Err(error)) => Err(error),
+        },
+    }
+}
+
+async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let mut found = Vec::new();
+    for reference in pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten()) {
+        match context.api.secret(namespace, &reference.name).await {
+            Ok(Some(secret)) => found.extend(pull_secrets::of(&secret)),
+            Ok(None) | Err(_) => {
+                let message = format!(
+                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                    reference.name
+                );
+                context.api.record(
+                    pod,
+                    Note { is_warning: true, reason: "FailedToRetrieveImagePullSecret", message, field_path: None },
+                );
+            }
+        }
+    }
+    found
+}
+
+/// The image as shown in the container's status.
+pub fn image_ref(container: &Container, image: &Image) -> ImageRef {
+    let name = image.repo_tags.first().cloned().or_else(|| container.image.clone()).unwrap_or_default();
+    ImageRef { name, id: image.repo_digests.first().cloned().unwrap_or_else(|| image.id.clone()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pull_policies() {
+        let cases = [
+            ("Always", true, Decision::Pull),
+            ("Always", false, Decision::Pull),
+            ("IfNotPresent", true, Decision::Use),
+            ("IfNotPresent", false, Decision::Pull),
+            ("Never", true, Decision::Use),
+            ("Never", false, Decision::Refuse),
+        ];
+        for (policy, is_present, expected) in cases {
+            assert_eq!(decide(policy, is_present), expected, "{policy} {is_present}");
+        }
+    }
+
+    #[test]
+    fn the_default_policy_depends_on_the_tag() {
+        let of = |image: &str| policy(&Container { image: Some(image.to_owned()), ..Container::default() }).to_owned();
+        assert_eq!(of("debian"), "Always");
+        assert_eq!(of("localhost:5000/debian"), "Always");
+        assert_eq!(of("debian:latest"), "Always");
+        assert_eq!(of("localhost:5000/debian:latest@sha256:0123"), "Always");
+        assert_eq!(of("debian:12@sha256:0123"), "IfNotPresent");
+        assert_eq!(of("debian:12"), "IfNotPresent");
+        assert_eq!(of("debian@sha256:0123"), "IfNotPresent");
+    }
+}

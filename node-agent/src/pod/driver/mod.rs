@@ -1,0 +1,23 @@
+//! Carries out what the rest of [`crate::pod`] decides.
+//!
+//! `pods` watches the pods of this node and runs a [`worker`] for each. A worker reaches the API, the images and the
+//! runtime through the traits of [`context`].
+
+pub mod api;
+pub mod context;
+pub mod grpc_probe;
+pub(crate) mod hooks;
+pub mod http_probe;
+pub(crate) mod image_pull;
+pub(crate) mod label_check;
+pub mod pod_table;
+pub(crate) mod pods;
+pub(crate) mod probes;
+pub(crate) mod sandbox;
+pub(crate) mod start;
+pub(crate) mod static_pods;
+pub(crate) mod status_sync;
+#[cfg(test)]
+mod tests;
+pub(crate) mod unverified_tls;
+pub mod worker;

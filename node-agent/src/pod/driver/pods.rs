@@ -1,0 +1,326 @@
+//! Watches the pods of this node and runs a worker for each.
+//!
+//! Pods are identified by uid. Those on the machine that are not in the first complete list are orphans and are
+//! removed. Until then, runtime events of pods without a worker are buffered.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::WatchStreamExt as _;
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Api, Client};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::context::Context;
+use super::label_check::LabelCheck;
+use super::worker::{Message, Worker};
+use crate::client::api_backoff::ApiBackoff;
+use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
+use crate::network::pod_rules::OwnPod;
+use crate::node::eviction::driver::Order;
+use crate::node::reporter::NodeReporter;
+use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
+use crate::pod::allocation::Allocation;
+use crate::pod::machine::{Input, Machine, Restored, containers_of};
+use crate::runtime::RuntimeEvent;
+
+struct Handle {
+    inbox: mpsc::Sender<Message>,
+    grant: Grant,
+    /// The pod is gone from the API, so the scheduler considers its host ports free.
+    is_deleted: bool,
+    /// The pod holds nothing, even before the API says that it has failed.
+    is_rejected: bool,
+}
+
+pub struct Pods {
+    evictions: mpsc::Receiver<Order>,
+    node: Arc<NodeReporter>,
+    context: Arc<Context>,
+    workers: HashMap<String, Handle>,
+    tasks: JoinSet<String>,
+    label_check: LabelCheck,
+    /// Pods of a previous agent by uid, until a worker adopts them.
+    restored: HashMap<String, Restored>,
+    /// Events of pods without a worker, until the first list is complete.
+    buffered: Vec<RuntimeEvent>,
+    listed: HashSet<String>,
+    is_listed: bool,
+}
+
+impl Pods {
+    pub fn new(
+        context: Arc<Context>,
+        restored: HashMap<String, Restored>,
+        evictions: mpsc::Receiver<Order>,
+        node: Arc<NodeReporter>,
+    ) -> Self {
+        Self {
+            evictions,
+            node,
+            context,
+            restored,
+            workers: HashMap::new(),
+            tasks: JoinSet::new(),
+            label_check: LabelCheck::default(),
+            buffered: Vec::new(),
+            listed: HashSet::new(),
+            is_listed: false,
+        }
+    }
+
+    /// Processes events of the API and the runtime. Never returns.
+    pub async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
+        let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}")).timeout(WATCH_TIMEOUT_S);
+        let mut watch = watcher(Api::<Pod>::all(client), config).backoff(ApiBackoff::default()).boxed();
+        loop {
+            tokio::select! {
+                event = watch.try_next() => match event {
+                    Ok(Some(event)) => self.handle_watch_event(event).await,
+                    Ok(None) => unreachable!("invariant: a watcher never ends"),
+                    Err(error) => tracing::debug!(%error, "restarting the watch on pods"),
+                },
+                Some(event) = events.recv() => self.handle_runtime_event(event).await,
+                Some(Order { uid, eviction, stopped }) = self.evictions.recv() => {
+                    self.send(&uid, Message::Evicted { eviction, stopped }).await;
+                }
+                (pods, node) = self.label_check.next(|| self.node.clone().read()) => {
+                    for (uid, pod) in pods {
+                        self.add(&uid, pod, node.as_ref()).await;
+                    }
+                }
+                Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
+                    Ok(uid) => {
+                        self.workers.remove(&uid);
+                        self.retry_resizes().await;
+                    }
+                    Err(error) => std::panic::resume_unwind(error.into_panic()),
+                },
+            }
+        }
+    }
+
+    async fn handle_watch_event(&mut self, event: Event<Pod>) {
+        match event {
+            Event::Init => self.listed.clear(),
+            Event::InitApply(pod) => {
+                self.listed.extend(pod.metadata.uid.clone());
+                self.apply(pod).await;
+            }
+            Event::InitDone => self.finish_list().await,
+            Event::Apply(pod) => self.apply(pod).await,
+            Event::Delete(pod) => {
+                let uid = pod.metadata.uid.unwrap_or_default();
+                self.label_check.waiting.remove(&uid);
+                if let Some(handle) = self.workers.get_mut(&uid) {
+                    handle.is_deleted = true;
+                }
+                self.send(&uid, Message::Gone).await;
+            }
+        }
+    }
+
+    async fn apply(&mut self, mut pod: Pod) {
+        // Parsed, they take more memory than the rest of the pod.
+        pod.metadata.managed_fields = None;
+        let Some(uid) = pod.metadata.uid.clone() else { return };
+        let pod = Arc::new(pod);
+        if self.workers.contains_key(&uid) {
+            self.context.pod_rules.tell(OwnPod::Updated(pod.clone())).await;
+            let before = self.workers[&uid].grant.usage;
+            self.update(&uid, pod).await;
+            let after = self.workers[&uid].grant.usage;
+            if after.cpu_milli < before.cpu_milli || after.memory_bytes < before.memory_bytes {
+                self.retry_resizes().await;
+            }
+            return;
+        }
+        if self.is_new(&uid, &pod) && !self.node.is_selected_by(&pod) {
+            self.label_check.waiting.insert(uid, pod);
+        } else {
+            self.label_check.waiting.remove(&uid);
+            self.add(&uid, pod, None).await;
+        }
+    }
+
+    /// Whether no agent has admitted or rejected the pod yet.
+    fn is_new(&self, uid: &str, pod: &Pod) -> bool {
+        pod.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.restored.contains_key(uid)
+    }
+
+    /// Starts a worker. A new pod must select the `node`, if there is one to check against.
+    async fn add(&mut self, uid: &str, pod: Arc<Pod>, node: Option<&Node>) {
+        let ips = self.restored.get(uid).and_then(|restored| restored.sandbox_ips.as_ref());
+        if let Some(ips) = ips.filter(|ips| !ips.is_empty()) {
+            self.context.pod_rules.reconnect(pod.clone(), ips.iter().filter_map(|ip| ip.parse().ok()).collect()).await;
+        }
+        let is_new = self.is_new(uid, &pod);
+        let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
+        let rejected = if is_new { self.reject(uid, &pod, usage, node) } else { None };
+        let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
+        let is_resized = allocation != Allocation::of(&pod);
+        self.spawn(uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
+        if is_resized {
+            self.update(uid, pod).await;
+        }
+        let (own, others) = std::mem::take(&mut self.buffered).into_iter().partition(|event| uid_of(event) == uid);
+        self.buffered = others;
+        for event in own {
+            self.handle_runtime_event(event).await;
+        }
+    }
+
+    /// Reason and message, if the node cannot run this new pod.
+    fn reject(&self, uid: &str, pod: &Pod, usage: Usage, node: Option<&Node>) -> Option<(&'static str, String)> {
+        let refusal = self.node.refusal(pod).or_else(|| other_node(pod, node?));
+        let is_live =
+            |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted && !handle.is_rejected);
+        let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
+        let conflict = port_conflict(pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
+        let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
+        other_os(pod).or(refusal).or(conflict).or_else(shortage)
+    }
+
+    fn used_by_others(&self, uid: &str) -> Usage {
+        let others = self.workers.iter().filter(|(other, handle)| *other != uid && !handle.is_rejected);
+        others.fold(Usage::default(), |sum, (_, handle)| sum.plus(handle.grant.usage))
+    }
+
+    /// Passes on a changed pod, with the resources that the node can give it.
+    async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
+        let used = self.used_by_others(uid);
+        let Some(handle) = self.workers.get_mut(uid) else { return };
+        if handle.is_rejected || is_terminal(&pod) {
+            handle.grant.usage = Usage::default();
+            handle.grant.deferred = None;
+            return self.send(uid, Message::Pod(pod)).await;
+        }
+        let reason = |grant: &Grant| grant.deferred.as_ref().map(|(_, reason)| reason.clone());
+        let before = reason(&handle.grant);
+        let pod = handle.grant.update(pod, used, &self.context.allocatable);
+        let after = reason(&handle.grant);
+        self.send(uid, Message::Pod(pod)).await;
+        if before != after {
+            self.send(uid, Message::ResizeDeferred(after)).await;
+        }
+    }
+
+    /// Tries again what had to wait for room.
+    async fn retry_resizes(&mut self) {
+        let deferred = |(uid, handle): (&String, &Handle)| Some((uid.clone(), handle.grant.deferred.clone()?.0));
+        let waiting: Vec<(String, Arc<Pod>)> = self.workers.iter().filter_map(deferred).collect();
+        for (uid, pod) in waiting {
+            self.update(&uid, pod).await;
+        }
+    }
+
+    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant, rejected: Option<(&'static str, String)>) {
+        let now = Timestamp::now();
+        let mut restored = self.restored.remove(uid).unwrap_or_default();
+        let names = |spec| containers_of(spec).map(|(_, container)| &container.name);
+        let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+        for name in pod.spec.iter().flat_map(names).chain(ephemeral.map(|container| &container.name)) {
+            if let Some(attempt) = self.context.files.newest_attempt(&pod, name) {
+                restored.log_attempts.insert(name.clone(), attempt);
+            }
+        }
+        // Pods on the host network have the node's addresses.
+        if let Some(ips) = restored.sandbox_ips.as_mut().filter(|ips| ips.is_empty()) {
+            ips.clone_from(&self.context.host_ips);
+        }
+        let mut machine = Machine::new(pod, now);
+        machine.restore(&restored, now);
+        let is_rejected = rejected.is_some();
+        if let Some((reason, message)) = rejected {
+            machine.handle(Input::Rejected { reason, message }, now);
+        }
+        let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
+        let worker = Worker::new(self.context.clone(), machine, messages, now);
+        let name = uid.to_owned();
+        self.tasks.spawn(async move {
+            worker.run().await;
+            name
+        });
+        self.workers.insert(uid.to_owned(), Handle { inbox, grant, is_deleted: false, is_rejected });
+    }
+
+    /// Stops pods that are not in the now complete list and, the first time, removes orphans.
+    async fn finish_list(&mut self) {
+        self.label_check.waiting.retain(|uid, _| self.listed.contains(uid));
+        let gone: Vec<String> = self.workers.keys().filter(|uid| !self.listed.contains(*uid)).cloned().collect();
+        for uid in gone {
+            self.send(&uid, Message::Gone).await;
+        }
+        if self.is_listed {
+            return;
+        }
+        self.is_listed = true;
+        self.context.pod_table.complete();
+        self.context.pod_rules.tell(OwnPod::Recovered).await;
+        let files = &self.context.files;
+        let orphans: HashSet<String> = self
+            .restored
+            .drain()
+            .map(|(uid, _)| uid)
+            .chain(files.known_pods())
+            .chain(self.context.csi.pods())
+            .filter(|uid| !self.listed.contains(uid))
+            .collect();
+        for uid in orphans {
+            tracing::info!(pod = uid, "removing an orphaned pod");
+            if let Err(error) = self.context.containers.remove_sandbox(&uid).await {
+                tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox");
+            }
+            if let Err(error) = self.context.files.remove_unknown(&uid) {
+                tracing::warn!(pod = uid, %error, "cannot remove all files of an orphan");
+            }
+            // In the background: the driver may run in a pod that has yet to start.
+            let context = self.context.clone();
+            self.tasks.spawn(async move {
+                crate::volume::driver::unmount(&context, &uid).await;
+                uid
+            });
+        }
+        for event in std::mem::take(&mut self.buffered) {
+            self.handle_runtime_event(event).await;
+        }
+    }
+
+    async fn handle_runtime_event(&mut self, event: RuntimeEvent) {
+        let uid = uid_of(&event).to_owned();
+        if !self.workers.contains_key(&uid) && !self.is_listed {
+            return self.buffered.push(event);
+        }
+        match event {
+            RuntimeEvent::Exited { container, exit } if self.workers.contains_key(&uid) => {
+                self.send(&uid, Message::Exited { container, exit }).await
+            }
+            RuntimeEvent::Exited { container, .. } => drop(self.context.containers.ack(&container).await),
+            RuntimeEvent::ShimLost { .. } => self.send(&uid, Message::SandboxLost).await,
+        }
+    }
+
+    async fn send(&self, uid: &str, message: Message) {
+        if let Some(handle) = self.workers.get(uid) {
+            // Fails only if the worker has just ended.
+            let _ = handle.inbox.send(message).await;
+        }
+    }
+}
+
+fn is_terminal(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
+fn uid_of(event: &RuntimeEvent) -> &str {
+    match event {
+        RuntimeEvent::Exited { container, .. } => &container.pod_uid,
+        RuntimeEvent::ShimLost { pod_uid } => pod_uid,
+    }
+}

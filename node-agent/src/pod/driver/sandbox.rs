@@ -1,0 +1,121 @@
+//! Creates and removes the sandbox of a pod.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod};
+use kube::ResourceExt as _;
+
+use super::context::Context;
+use crate::client::api_backoff::retry;
+use crate::io::machine;
+use crate::pod::{name_resolution, resources, spec_of};
+use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
+use crate::volume;
+use crate::volume::disk::empty_dir_mode;
+
+const BUILT_IN: &str = "kontiki";
+const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
+
+/// Returns the pod's addresses.
+pub async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
+    let (oci_runtime, lease_period) = (oci_runtime(context, pod).await?, lease_period(context, pod).await?);
+    let plan = SandboxPlan { oci_runtime, lease_period, ..plan(context, pod) };
+    let addresses = context.containers.create_sandbox(plan).await.map_err(|error| error.to_string())?.ips();
+    if addresses.is_empty() {
+        return Ok(context.host_ips.clone());
+    }
+    // Before any container can send or receive a packet.
+    if let Err(message) = context.pod_rules.connect(pod.clone(), addresses.clone()).await {
+        remove(context, &pod.uid().unwrap_or_default()).await;
+        return Err(message);
+    }
+    Ok(addresses.iter().map(ToString::to_string).collect())
+}
+
+pub async fn remove(context: &Context, uid: &str) {
+    retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
+    context.pod_rules.disconnect(uid).await;
+}
+
+fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
+    let spec = spec_of(pod);
+    let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
+    let group = volume::driver::fs_group(pod);
+    let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
+        let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
+        let size = resources::memory_volume_size(spec, source, &context.allocatable);
+        Some((volume.name.clone(), TmpfsPlan { size, mode: empty_dir_mode(group), group }))
+    });
+    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
+    SandboxPlan {
+        pod_uid: pod.uid().unwrap_or_default(),
+        hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
+        network: if spec.host_network == Some(true) { NetworkMode::Host } else { NetworkMode::Pod },
+        host_ipc: spec.host_ipc == Some(true),
+        share_pids: spec.share_process_namespace == Some(true),
+        lease_period: None,
+        oci_runtime: None,
+        user_namespace: spec.host_users == Some(false),
+        qos: resources::qos_class(spec),
+        limits: CgroupLimits { pids: context.pod_limits.pids, ..resources::pod_limits(spec) },
+        shm_size: crate::runtime::limits::SHM_SIZE_DEFAULT,
+        tmpfs: memory_volumes.collect(),
+        sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
+        annotations: Default::default(),
+        namespace,
+        name,
+    }
+}
+
+/// The period of the node's lease that the pod is limited to, if it must never run twice.
+async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
+    let has_identity =
+        pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true));
+    // Ending a pod that cannot run elsewhere would gain nothing.
+    if !has_identity || volume::driver::has_local(context, pod).await? {
+        return Ok(None);
+    }
+    // If the cluster replaces the pod after the second step, the period of the first one is over.
+    let period = context.containers.lease_period();
+    match context.api.is_wanted(pod).await {
+        Ok(true) => Ok(Some(period)),
+        Ok(false) => Err("the pod is being replaced".to_owned()),
+        Err(error) => Err(format!("cannot confirm the pod: {error}")),
+    }
+}
+
+/// The program that the pod's RuntimeClass names; `None` for the built-in runtime.
+async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, String> {
+    let Some(class) = spec_of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
+        return Ok(None);
+    };
+    let handler =
+        context.api.runtime_handler(class).await.map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
+    match handler.as_str() {
+        BUILT_IN => Ok(None),
+        name if OCI_RUNTIMES.contains(&name) => find_program(name)
+            .map(Some)
+            .ok_or_else(|| format!("RuntimeClass {class:?}: {name} is not installed on this node")),
+        // The pod may count on stronger isolation than it would get.
+        _ => Err(format!("RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}")),
+    }
+}
+
+/// The handlers that work on this node. The empty name is the default.
+pub fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
+    let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
+        name: Some(name.to_owned()),
+        features: Some(NodeRuntimeHandlerFeatures {
+            recursive_read_only_mounts: Some(true),
+            user_namespaces: Some(user_namespaces),
+        }),
+    };
+    let built_in = ["", BUILT_IN].map(|name| handler(name, machine::has_user_namespaces()));
+    let installed = OCI_RUNTIMES.into_iter().filter(|name| find_program(name).is_some());
+    built_in.into_iter().chain(installed.map(|name| handler(name, false))).collect()
+}
+
+fn find_program(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(name)).find(|program| program.is_file())
+}

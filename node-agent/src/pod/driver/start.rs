@@ -1,0 +1,287 @@
+//! Starts containers: builds the runtime's plans from pod specs.
+
+#![allow(clippy::disallowed_methods, reason = "draws random numbers and reads the clock")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, ContainerUser, LinuxContainerUser, Pod, PodSpec};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::images::HOST_IMAGE;
+use kube::ResourceExt as _;
+use rand::RngCore as _;
+
+use super::context::Context;
+use crate::image::Image;
+use crate::io::blocking;
+use crate::io::directory::Directory;
+use crate::io::files::write_text;
+use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
+use crate::network::services::objects::cluster_dns;
+use crate::pod::environment::{self, Inputs, services};
+use crate::pod::machine::{Input, Note, StartFailure};
+use crate::pod::resources::{self, Amounts};
+use crate::pod::security::{self, ImageUser, Privileges};
+use crate::pod::{argv, name_resolution, spec_of};
+use crate::runtime::plan::{
+    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
+};
+use crate::volume::driver::place;
+use crate::volume::plan;
+
+const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
+/// Annotation of a plan: the image as the spec named it.
+pub const IMAGE: &str = "image";
+
+/// A request to start a container.
+pub struct Start {
+    pub pod: Arc<Pod>,
+    pub container: usize,
+    pub spec: Container,
+    /// The container whose processes it sees, besides its own.
+    pub target: Option<String>,
+    /// Which start of the container this is, from 0.
+    pub attempt: u32,
+    pub image: Image,
+    /// Addresses of the sandbox.
+    pub ips: Vec<String>,
+}
+
+/// Starts the container and returns the result as the machine's next input.
+pub async fn start(context: Arc<Context>, start: Start) -> Input {
+    let (container, attempt) = (start.container, start.attempt);
+    let failed = |failure| Input::StartFailed { container, attempt, failure };
+    let plan = match plan(&context, &start).await {
+        Ok(plan) => plan,
+        Err(failure) => return failed(failure),
+    };
+    let uid = start.pod.uid().unwrap_or_default();
+    let container_id = plan.id.clone();
+    let supplemental_groups = Some(plan.user.groups.iter().copied().map(i64::from).collect());
+    let user = LinuxContainerUser { uid: plan.user.uid.into(), gid: plan.user.gid.into(), supplemental_groups };
+    context.pod_table.mark(&start.pod, &format!("{}: starting", plan.name), Timestamp::now());
+    match context.containers.start(&uid, plan).await {
+        Ok(started) => {
+            if let Err(error) = context.files.link_log(&start.pod, &start.spec.name, attempt, &container_id) {
+                tracing::warn!(pod = uid, %error, "cannot link the container's log");
+            }
+            let at = Timestamp::try_from(started.started_at).unwrap_or_else(|_| Timestamp::now());
+            Input::Started { container, attempt, container_id, at, user: Some(ContainerUser { linux: Some(user) }) }
+        }
+        Err(error) if error.is_exec() => failed(StartFailure::Command { container_id, message: error.message }),
+        Err(error) => failed(StartFailure::Create(error.message)),
+    }
+}
+
+async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, StartFailure> {
+    let config = StartFailure::Config;
+    let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
+    let spec = spec_of(pod);
+    let mut objects = context.fetch(pod, &environment::references(container)).await.map_err(config)?;
+    objects.files = env_files(context, pod, container).await.map_err(config)?;
+    let services = context.api.services().await;
+    let namespace = pod.namespace().unwrap_or_default();
+    let links = spec.enable_service_links != Some(false);
+    let cluster_dns = match &context.names.cluster_dns {
+        none if none.is_empty() => cluster_dns(services.iter().map(|service| &**service)).into_iter().collect(),
+        fixed => fixed.clone(),
+    };
+    let services = services::variables(services.iter().map(|service| &**service), &namespace, links);
+    let user = image_user(context, spec, container, image).await?;
+    let privileges = security::resolve(pod, container, &user, |name| context.files.seccomp_profile(name))
+        .map_err(|error| config(error.to_string()))?;
+    let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
+    let facts = context.facts(&start.ips);
+    let inputs = Inputs {
+        pod,
+        container,
+        image: &image.config.env,
+        services: &services,
+        objects: &objects,
+        facts: &facts,
+        hostname: &short,
+        home: user.home.as_deref(),
+    };
+    let env = environment::build(&inputs).map_err(|error| config(error.to_string()))?;
+    let argv = argv::resolve(
+        container.command.as_deref(),
+        container.args.as_deref(),
+        &image.config.entrypoint,
+        &image.config.cmd,
+        &env,
+    );
+    let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
+    let place = |name: &str| place(&context.files, pod, name);
+    let mut mounts = plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?;
+    let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
+    let (resolv_conf, warning) = name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
+    if let Some(message) = warning {
+        context.api.record(pod, Note { is_warning: true, reason: "DNSConfigForming", message, field_path: None });
+    }
+    let texts = [
+        ("/etc/hosts", context.files.hosts(uid_of(pod)), hosts),
+        ("/etc/resolv.conf", context.files.resolv_conf(uid_of(pod)), resolv_conf),
+        ("/etc/hostname", context.files.hostname(uid_of(pod)), format!("{short}\n")),
+    ];
+    mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);
+    Ok(assemble(context, start, &privileges, argv, env, mounts))
+}
+
+/// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
+async fn env_files(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+) -> Result<BTreeMap<(String, String), String>, String> {
+    let sources =
+        container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+    let mut files = BTreeMap::new();
+    for (name, path) in BTreeSet::from_iter(sources.map(|source| (source.volume_name.clone(), source.path.clone()))) {
+        let is_empty_dir =
+            spec_of(pod).volumes.iter().flatten().any(|volume| volume.name == name && volume.empty_dir.is_some());
+        let (Some(plan::Place::Path(root)), true) = (place(&context.files, pod, &name), is_empty_dir) else {
+            return Err(format!("fileKeyRef: volume {name:?} is not an emptyDir on disk"));
+        };
+        let room = ENV_FILES_BYTES_MAX - files.values().map(String::len).sum::<usize>();
+        let key = (name, path.clone());
+        let read = move || {
+            let file = Directory::open(&root).and_then(|volume| volume.open_file(&path));
+            match file.and_then(|file| io::read_to_string(file.take(room as u64 + 1))) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+                Ok(text) if text.len() > room => {
+                    Err(format!("fileKeyRef: the files exceed {ENV_FILES_BYTES_MAX} bytes"))
+                }
+                text => text.map_err(|error| format!("fileKeyRef: {path}: {error}")),
+            }
+        };
+        files.insert(key, blocking(read).await?);
+    }
+    Ok(files)
+}
+
+/// Looks up the pod's `runAsUser`, or else the image's `USER`, in the image's files.
+async fn image_user(
+    context: &Arc<Context>,
+    spec: &PodSpec,
+    container: &Container,
+    image: &Image,
+) -> Result<ImageUser, StartFailure> {
+    let uid = security::requested_uid(spec, container);
+    let spec = uid.map_or_else(|| image.config.user.clone(), |uid| uid.to_string());
+    let (layers, containers, lookup) = (image.layers.clone(), context.containers.clone(), spec.clone());
+    let user = blocking(move || containers.user(&layers, &lookup)).await.map_err(StartFailure::Create)?;
+    let name = spec.split(':').next().unwrap_or_default();
+    let is_named = !name.is_empty() && name.parse::<u32>().is_err();
+    Ok(ImageUser {
+        uid: user.uid,
+        gid: user.gid,
+        groups: user.groups,
+        home: user.home,
+        name: is_named.then(|| name.to_owned()),
+    })
+}
+
+/// Writes `/etc/hosts` and similar files, except where the pod mounts its own.
+async fn managed_files(texts: [(&'static str, PathBuf, String); 3], mounts: &[Mount]) -> Result<Vec<Mount>, String> {
+    let wanted: Vec<_> = texts
+        .into_iter()
+        .filter(|(target, ..)| mounts.iter().all(|mount| mount.destination.as_os_str() != *target))
+        .collect();
+    blocking(move || {
+        let write = |(target, path, text): (&str, PathBuf, String)| {
+            write_text(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
+            Ok(Mount {
+                destination: target.into(),
+                source: MountSource::Bind(path),
+                read_only: false,
+                propagation: Propagation::Private,
+            })
+        };
+        wanted.into_iter().map(write).collect()
+    })
+    .await
+}
+
+fn assemble(
+    context: &Context,
+    start: &Start,
+    privileges: &Privileges,
+    argv: Vec<String>,
+    env: Vec<(String, String)>,
+    mounts: Vec<Mount>,
+) -> ContainerPlan {
+    let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
+    let spec = spec_of(pod);
+    let uid = uid_of(pod);
+    let id = container_id();
+    let amounts = Amounts::of_container(spec, container);
+    let memory_bytes = u64::try_from(context.allocatable.memory_bytes).unwrap_or(0);
+    let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.config.working_dir);
+    let message_path = container
+        .termination_message_path
+        .as_deref()
+        .filter(|path| !path.is_empty())
+        .unwrap_or(TERMINATION_LOG_DEFAULT);
+    let termination_log = TerminationLog {
+        host_path: context.files.termination_log(uid, &container.name, &id),
+        container_path: message_path.into(),
+    };
+    ContainerPlan {
+        name: container.name.clone(),
+        attempt: start.attempt,
+        layers: image.layers.clone(),
+        scratch_dir: context.files.scratch_dir(),
+        read_only_root: privileges.read_only_root || image.id == HOST_IMAGE,
+        argv,
+        env: env.into_iter().map(|(key, value)| format!("{key}={value}")).collect(),
+        cwd: if cwd.is_empty() { PathBuf::from("/") } else { cwd.into() },
+        user: privileges.user.clone(),
+        capabilities: privileges.capabilities,
+        seccomp: privileges.seccomp.clone(),
+        packet_sockets: privileges.packet_sockets,
+        no_new_privileges: privileges.no_new_privileges,
+        privileged: privileges.privileged,
+        mounts,
+        masked_paths: if privileges.unmasked_proc { Vec::new() } else { default_masked_paths() },
+        read_only_paths: if privileges.unmasked_proc { Vec::new() } else { default_read_only_paths() },
+        writable_paths: image
+            .config
+            .volumes
+            .iter()
+            .take(IMAGE_VOLUME_PATHS_MAX)
+            .map(|path| PathBuf::from("/").join(path))
+            .collect(),
+        rlimits: Vec::new(),
+        oom_score_adj: Some(resources::oom_score_adj(spec, &amounts, memory_bytes)),
+        host_pid: spec.host_pid == Some(true),
+        pid_namespace_of: start.target.clone(),
+        limits: resources::container_limits(&amounts),
+        log_path: context.files.log(pod, &container.name, start.attempt),
+        log_limits: context.pod_limits.logs,
+        termination_log: Some(termination_log),
+        tty: container.tty == Some(true),
+        stdin: container.stdin == Some(true),
+        stdin_once: container.stdin_once == Some(true),
+        stop_signal: container
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.stop_signal.clone())
+            .or_else(|| image.config.stop_signal.clone())
+            .unwrap_or_else(|| "SIGTERM".to_owned()),
+        annotations: container.image.iter().map(|image| (IMAGE.to_owned(), image.clone())).collect(),
+        id,
+    }
+}
+
+/// 64 hexadecimal digits.
+fn container_id() -> String {
+    let mut bytes = [0_u8; 32];
+    rand::rng().fill_bytes(&mut bytes);
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn uid_of(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or_default()
+}

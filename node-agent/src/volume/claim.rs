@@ -1,0 +1,165 @@
+//! Where the volume of a PersistentVolumeClaim lies on the node.
+
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+
+use super::csi::CsiVolume;
+
+const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum ClaimError {
+    #[error("PVC is being deleted")]
+    Deleted,
+    #[error("PVC is not bound")]
+    Unbound,
+    #[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]
+    Foreign { claim: String, pod: String },
+    #[error("PersistentVolume {0:?} is bound to another claim")]
+    Misbound(String),
+    #[error("PersistentVolume {volume:?} has {what}, which this node does not support")]
+    Unsupported { volume: String, what: &'static str },
+}
+
+/// The source of a persistent volume.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Source {
+    /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
+    Local(PathBuf),
+    HostPath {
+        path: PathBuf,
+        type_: String,
+    },
+    Csi(Box<CsiVolume>),
+}
+
+/// The name of the claim that backs a volume, and whether the volume is read-only.
+#[must_use]
+pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<(String, bool)> {
+    let pod = pod.metadata.name.as_deref().unwrap_or_default();
+    match (&volume.persistent_volume_claim, &volume.ephemeral) {
+        (Some(source), _) => Some((source.claim_name.clone(), source.read_only == Some(true))),
+        (None, Some(_)) => Some((format!("{pod}-{}", volume.name), false)),
+        (None, None) => None,
+    }
+}
+
+/// The name of the claim's PersistentVolume.
+///
+/// # Errors
+/// If the pod cannot use the claim.
+pub fn volume_of<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, ClaimError> {
+    let meta = &claim.metadata;
+    // A finalizer keeps a deleted claim as long as its pods run.
+    if meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().next().is_none() {
+        return Err(ClaimError::Deleted);
+    }
+    let is_owned = || {
+        let mut owners = meta.owner_references.iter().flatten();
+        owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref())
+    };
+    if volume.ephemeral.is_some() && !is_owned() {
+        let name = |namespace: &Option<String>, name: &Option<String>| {
+            format!("{}/{}", namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default())
+        };
+        let pod = name(&pod.metadata.namespace, &pod.metadata.name);
+        return Err(ClaimError::Foreign { claim: name(&meta.namespace, &meta.name), pod });
+    }
+    let is_bound = meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(BIND_COMPLETED));
+    let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).filter(|name| !name.is_empty());
+    name.filter(|_| is_bound).ok_or(ClaimError::Unbound)
+}
+
+/// The source of the claim's volume.
+///
+/// # Errors
+/// If this node cannot mount it.
+pub fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<Source, ClaimError> {
+    let name = volume.metadata.name.clone().unwrap_or_default();
+    let spec = volume.spec.clone().unwrap_or_default();
+    if spec.claim_ref.and_then(|reference| reference.uid) != claim.metadata.uid {
+        return Err(ClaimError::Misbound(name));
+    }
+    let unsupported = |what| Err(ClaimError::Unsupported { volume: name.clone(), what });
+    if spec.volume_mode.as_deref() == Some("Block") {
+        return unsupported("volumeMode Block");
+    }
+    if let Some(source) = spec.csi {
+        let (access_modes, mount_options) =
+            (spec.access_modes.unwrap_or_default(), spec.mount_options.unwrap_or_default());
+        return Ok(Source::Csi(Box::new(CsiVolume { name, source, access_modes, mount_options, is_inline: false })));
+    }
+    if spec.mount_options.iter().flatten().next().is_some() {
+        return unsupported("mount options");
+    }
+    match (spec.local, spec.host_path) {
+        (Some(local), _) => Ok(Source::Local(local.path.into())),
+        (None, Some(host)) => Ok(Source::HostPath { path: host.path.into(), type_: host.type_.unwrap_or_default() }),
+        (None, None) => unsupported("a source other than csi, local and hostPath"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod() -> Pod {
+        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a", "uid": "pod-1"}})).unwrap()
+    }
+
+    fn checked(volume: Value, metadata: Value) -> String {
+        let mut claim = json!({"metadata": {"name": "c", "namespace": "a"}, "spec": {"volumeName": "disk"}});
+        claim["metadata"].as_object_mut().unwrap().extend(metadata.as_object().unwrap().clone());
+        let claim = serde_json::from_value(claim).unwrap();
+        let volume = serde_json::from_value(volume).unwrap();
+        volume_of(&pod(), &volume, &claim).map_or_else(|error| error.to_string(), str::to_owned)
+    }
+
+    #[test]
+    fn a_claim_has_to_be_bound_and_meant_for_the_pod() {
+        let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+        let bound = json!({BIND_COMPLETED: "yes"});
+        let deleted = "2026-01-01T00:00:00Z";
+        assert_eq!(checked(named.clone(), json!({"annotations": bound})), "disk");
+        assert_eq!(checked(named.clone(), json!({})), "PVC is not bound");
+        assert_eq!(
+            checked(named.clone(), json!({"annotations": bound, "deletionTimestamp": deleted})),
+            "PVC is being deleted"
+        );
+        let kept = json!({"annotations": bound, "deletionTimestamp": deleted, "finalizers": ["f"]});
+        assert_eq!(checked(named, kept), "disk");
+
+        let ephemeral = json!({"name": "v", "ephemeral": {}});
+        let owner =
+            |uid: &str| json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true}]);
+        let owned = |uid| json!({"annotations": bound, "ownerReferences": owner(uid)});
+        assert_eq!(checked(ephemeral.clone(), owned("pod-1")), "disk");
+        assert_eq!(checked(ephemeral, owned("pod-0")), "PVC a/c was not created for pod a/p (pod is not owner)");
+    }
+
+    #[test]
+    fn local_and_host_path_volumes_are_supported() {
+        let claim = serde_json::from_value(json!({"metadata": {"uid": "c1"}})).unwrap();
+        let found = |spec: Value| {
+            let mut volume = json!({"metadata": {"name": "disk"}, "spec": {"claimRef": {"uid": "c1"}}});
+            volume["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+            source(&claim, &serde_json::from_value(volume).unwrap())
+        };
+        assert_eq!(found(json!({"local": {"path": "/x"}})), Ok(Source::Local("/x".into())));
+        let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
+        assert_eq!(found(host), Ok(Source::HostPath { path: "/x".into(), type_: "Directory".into() }));
+        let table = [
+            (json!({"nfs": {"path": "/x", "server": "s"}}), "a source other than csi, local and hostPath"),
+            (json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "volumeMode Block"),
+            (json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}), "mount options"),
+        ];
+        for (spec, what) in table {
+            assert_eq!(found(spec), Err(ClaimError::Unsupported { volume: "disk".into(), what }));
+        }
+        let taken = json!({"local": {"path": "/x"}, "claimRef": {"uid": "c2"}});
+        assert_eq!(found(taken), Err(ClaimError::Misbound("disk".into())));
+    }
+}

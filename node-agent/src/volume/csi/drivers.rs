@@ -1,0 +1,184 @@
+//! Finds the CSI drivers of this node, calls them, and announces them to the cluster.
+//!
+//! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and its own socket.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Patch, PatchParams, Request};
+use kube::{Api, ResourceExt as _};
+use prost::Message;
+use serde_json::json;
+use tokio::time::{Instant, timeout};
+use tonic::transport::Endpoint;
+
+use super::Csi;
+use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
+use crate::limits::{
+    API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, CSI_REGISTRATION_TIMEOUT,
+};
+
+const REGISTRATION: &str = "/pluginregistration.Registration";
+const NODE: &str = "/csi.v1.Node";
+
+/// Path and change time of a registrar's socket. A restarted registrar creates a new one.
+pub(super) type Registrar = (PathBuf, i64, i64);
+
+pub(super) struct Driver {
+    name: String,
+    socket: PathBuf,
+    node: NodeInfo,
+    features: Vec<i32>,
+}
+
+impl Driver {
+    async fn connect(registrar: &Path, plugin: PluginInfo) -> Result<Self, String> {
+        let is_version_1 =
+            plugin.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
+        if plugin.kind != "CSIPlugin" || !is_version_1 {
+            return Err(format!("{} {:?} is not supported", plugin.kind, plugin.supported_versions));
+        }
+        let socket = if plugin.endpoint.is_empty() { registrar.to_owned() } else { plugin.endpoint.into() };
+        let node = call(&socket, NODE, "NodeGetInfo", ()).await?;
+        let Capabilities { capabilities } = call(&socket, NODE, "NodeGetCapabilities", ()).await?;
+        let features = capabilities.into_iter().filter_map(|each| Some(each.rpc?.value)).collect();
+        Ok(Self { name: plugin.name, socket, node, features })
+    }
+
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&(feature as i32))
+    }
+
+    pub(super) async fn call(&self, method: &str, request: impl Message + 'static) -> Result<(), String> {
+        call(&self.socket, NODE, method, request).await
+    }
+
+    fn topology(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.node.accessible_topology.iter().flat_map(|topology| &topology.segments)
+    }
+}
+
+impl Csi {
+    pub(super) fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
+        let found = self.drivers.lock().values().find(|driver| driver.name == name).cloned();
+        found.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
+    }
+
+    /// Follows the drivers that come and go. Never returns.
+    pub async fn follow_drivers(&self) {
+        // The manifests of drivers mount these.
+        for dir in ["plugins_registry", "plugins", "pods"].map(|name| self.kubelet_dir.join(name)) {
+            if let Err(error) = super::create_private(&dir) {
+                tracing::warn!(error, "cannot create a directory for CSI drivers");
+            }
+        }
+        let mut announce_at = Some(Instant::now());
+        let mut errors = BTreeMap::new();
+        loop {
+            let present = registrars(&self.kubelet_dir.join("plugins_registry"));
+            let gone = self.drivers.lock().extract_if(.., |registrar, _| !present.contains(registrar)).count();
+            errors.retain(|registrar, _| present.contains(registrar));
+            let mut is_changed = gone > 0;
+            for registrar in present.iter().filter(|registrar| !self.drivers.lock().contains_key(*registrar)) {
+                let registered = timeout(CSI_REGISTRATION_TIMEOUT, self.register(registrar)).await;
+                match registered.unwrap_or_else(|_| Err("timed out".to_owned())) {
+                    Ok(()) => is_changed = true,
+                    Err(error) if errors.get(registrar) == Some(&error) => {}
+                    Err(error) => {
+                        tracing::warn!(socket = %registrar.0.display(), error, "cannot register a CSI driver, retrying");
+                        errors.insert(registrar.clone(), error);
+                    }
+                }
+            }
+            if is_changed || announce_at.is_some_and(|at| at <= Instant::now()) {
+                announce_at = match self.announce().await.and(self.report_in_use().await) {
+                    Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
+                    Err(error) => {
+                        tracing::warn!(error, "cannot announce the CSI drivers, retrying");
+                        Some(Instant::now() + API_RETRY_MAX)
+                    }
+                };
+            }
+            tokio::time::sleep(CSI_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn register(&self, registrar: &Registrar) -> Result<(), String> {
+        let socket = &registrar.0;
+        let driver = Driver::connect(socket, call(socket, REGISTRATION, "GetInfo", ()).await?).await;
+        let error = driver.as_ref().err().cloned().unwrap_or_default();
+        let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
+        let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
+        let driver = driver.and_then(|driver| notified.map(|()| driver))?;
+        tracing::info!(driver = driver.name, "registered a CSI driver");
+        self.drivers.lock().insert(registrar.clone(), Arc::new(driver));
+        Ok(())
+    }
+
+    /// Writes the CSINode, after the labels that it refers to.
+    async fn announce(&self) -> Result<(), String> {
+        let drivers =
+            BTreeMap::from_iter(self.drivers.lock().values().map(|driver| (driver.name.clone(), driver.clone())));
+        let labels = BTreeMap::from_iter(drivers.values().flat_map(|driver| driver.topology()));
+        let labels = Patch::Merge(json!({"metadata": {"labels": labels}}));
+        let node = Api::<Node>::all(self.client.clone()).patch(&self.node_name, &PatchParams::default(), &labels).await;
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": self.node_name, "uid": node.map_err(super::message)?.uid()});
+        let entries = Vec::from_iter(drivers.values().map(|driver| {
+            let keys = Vec::from_iter(driver.topology().map(|(key, _)| key));
+            let mut entry = json!({"name": driver.name, "nodeID": driver.node.node_id, "topologyKeys": keys});
+            if driver.node.max_volumes_per_node > 0 {
+                entry["allocatable"] = json!({"count": driver.node.max_volumes_per_node.min(i32::MAX.into())});
+            }
+            entry
+        }));
+        let apply = |entries: &[serde_json::Value]| {
+            let object = Patch::Apply(json!({
+                "apiVersion": "storage.k8s.io/v1", "kind": "CSINode",
+                "metadata": {"name": self.node_name, "ownerReferences": [owner]}, "spec": {"drivers": entries},
+            }));
+            let path = Request::new("/apis/storage.k8s.io/v1/csinodes");
+            let request = path.patch(&self.node_name, &PatchParams::apply("kubelet").force(), &object);
+            async { self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await }
+        };
+        let applied = match apply(&entries).await {
+            // Entries are immutable, so one that has changed must be removed first.
+            Err(kube::Error::Api(status)) if status.code == 422 => apply(&[]).await.and(apply(&entries).await),
+            other => other,
+        };
+        applied.map(drop).map_err(super::message)
+    }
+}
+
+fn registrars(dir: &Path) -> Vec<Registrar> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let sockets = entries.filter_map(|entry| {
+        let socket = entry.metadata().ok().filter(|found| found.file_type().is_socket())?;
+        Some((entry.path(), socket.ctime(), socket.ctime_nsec()))
+    });
+    sockets.collect()
+}
+
+/// Connects for each call, because drivers restart.
+async fn call<T: Message + Default + 'static>(
+    socket: &Path,
+    service: &str,
+    method: &str,
+    request: impl Message + 'static,
+) -> Result<T, String> {
+    let unreachable = |_| format!("cannot connect to {}", socket.display());
+    let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
+    let mut client = tonic::client::Grpc::new(endpoint.connect().await.map_err(unreachable)?);
+    client.ready().await.map_err(unreachable)?;
+    let mut request = tonic::Request::new(request);
+    request.set_timeout(CSI_CALL_TIMEOUT);
+    let path = format!("{service}/{method}").parse().expect("invariant: method names are valid paths");
+    let response = client.unary(request, path, tonic_prost::ProstCodec::default()).await;
+    let failed =
+        |status: tonic::Status| format!("{method}: rpc error: code = {:?} desc = {}", status.code(), status.message());
+    response.map(tonic::Response::into_inner).map_err(failed)
+}

@@ -1,0 +1,63 @@
+//! The CSI volumes that may be mounted, on disk. Unmounting must work after a restart, when the pod is gone from the API.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// One pod's use of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) pod_uid: String,
+    pub(super) driver: String,
+    pub(super) handle: String,
+    /// The pod's own mount point.
+    pub(super) target: PathBuf,
+    /// The mount point that the pods of this node share.
+    pub(super) staging: Option<PathBuf>,
+    pub(super) needs_attachment: bool,
+    pub(super) needs_republish: bool,
+}
+
+pub(super) struct Records {
+    path: PathBuf,
+    all: Mutex<Vec<Record>>,
+    /// Held during a change, so that readers need not wait for the disk.
+    writing: Mutex<()>,
+}
+
+impl Records {
+    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+        let all = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        Ok(Self { path, all: Mutex::new(all), writing: Mutex::default() })
+    }
+
+    pub(super) fn find(&self, matches: impl Fn(&Record) -> bool) -> Vec<Record> {
+        self.all.lock().iter().filter(|record| matches(record)).cloned().collect()
+    }
+
+    /// Adds or removes the record of a mount point. Blocks until the change is durable.
+    pub(super) fn set(&self, record: Record, is_present: bool) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        if self.all.lock().contains(&record) == is_present {
+            return Ok(());
+        }
+        let mut all = self.find(|other| other.target != record.target);
+        all.extend(is_present.then_some(record));
+        let new = self.path.with_extension("new");
+        let mut file = File::create(&new)?;
+        file.write_all(&serde_json::to_vec(&all)?)?;
+        file.sync_all()?;
+        fs::rename(new, &self.path)?;
+        File::open(self.path.with_file_name("."))?.sync_all()?;
+        *self.all.lock() = all;
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! Updates volumes from ConfigMaps, Secrets and tokens atomically.
+//!
+//! The files are in a directory `..v<number>`, to which the symlink `..data` points. The names that containers use are
+//! symlinks through `..data`. An update writes a new directory and renames a new `..data` over the old one. This is the
+//! kubelet's layout, on which programs rely that watch `..data`.
+//!
+//! These volumes are mounted read-only. If a container could write to one nevertheless, planted symlinks must not make
+//! the agent write to or delete files of the node (CVE-2017-1002102). So every access is by descriptor, and unexpected
+//! entries are removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use super::open_volume;
+use crate::io::directory::Directory;
+use crate::volume::plan::{Contents, FileContent};
+
+const DATA: &str = "..data";
+const DATA_NEW: &str = "..data_tmp";
+const VERSION_PREFIX: &str = "..v";
+const DIRECTORY_MODE: u32 = 0o755;
+
+/// Replaces the contents of the volume at `path`. Returns whether anything changed.
+pub fn write(path: &Path, contents: &Contents, group: Option<u32>) -> io::Result<bool> {
+    let volume = open_volume(path)?;
+    volume.set_mode(DIRECTORY_MODE)?;
+    let current = volume.read_link(OsStr::new(DATA)).ok().filter(|name| version_number(name).is_some());
+    if let Some(current) = current.filter(|current| holds(&volume, current, contents)) {
+        update_entries(&volume, contents, &current)?;
+        return Ok(false);
+    }
+    let version = next_version(&volume)?;
+    write_version(&volume.make(&version, DIRECTORY_MODE)?, contents, group)?;
+    let (data, new) = (OsStr::new(DATA), OsStr::new(DATA_NEW));
+    volume.remove(new)?;
+    volume.make_link(Path::new(&version), new)?;
+    if volume.read_link(data).is_err() {
+        // Not a symlink: `rename` cannot replace a directory.
+        volume.remove(data)?;
+    }
+    volume.rename(new, data)?;
+    update_entries(&volume, contents, &version)?;
+    Ok(true)
+}
+
+fn version_number(name: &OsStr) -> Option<u32> {
+    name.to_str()?.strip_prefix(VERSION_PREFIX)?.parse().ok()
+}
+
+/// The name of the next version.
+fn next_version(volume: &Directory) -> io::Result<OsString> {
+    let newest = volume.names()?.iter().filter_map(|name| version_number(name)).max().unwrap_or(0);
+    Ok(format!("{VERSION_PREFIX}{}", u64::from(newest) + 1).into())
+}
+
+fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -> io::Result<()> {
+    for (path, FileContent { bytes, mode, owner }) in contents {
+        let path = Path::new(path);
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+        let parent = version.make(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
+        // Members of the fsGroup have the owner's permissions.
+        let mode = if group.is_some() { mode | ((mode & 0o700) >> 3) } else { *mode };
+        parent.write_new_file(name, bytes, mode, *owner, group)?;
+    }
+    Ok(())
+}
+
+/// Removes everything but the current version, `..data` and the symlinks for `contents`. Creates missing symlinks.
+fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr) -> io::Result<()> {
+    let wanted: BTreeSet<&OsStr> =
+        contents.keys().filter_map(|path| Path::new(path).components().next()).map(|first| first.as_os_str()).collect();
+    let target = |name: &OsStr| PathBuf::from(DATA).join(name);
+    let is_link = |name: &OsStr| volume.read_link(name).is_ok_and(|link| link == target(name));
+    for name in volume.names()? {
+        let is_kept = name == DATA || name == version || (wanted.contains(name.as_os_str()) && is_link(&name));
+        if !is_kept {
+            volume.remove(&name)?;
+        }
+    }
+    for name in wanted {
+        match volume.make_link(&target(name), name) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether a version consists of exactly these files.
+fn holds(volume: &Directory, version: &OsStr, contents: &Contents) -> bool {
+    let Ok(version) = volume.enter(version) else { return false };
+    let mut listings = BTreeMap::from([(Path::new(""), BTreeSet::new())]);
+    for path in contents.keys().flat_map(|path| Path::new(path).ancestors()) {
+        if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
+            listings.entry(parent).or_default().insert(name.to_owned());
+        }
+    }
+    let has_names = |(path, names): (&Path, BTreeSet<OsString>)| {
+        version
+            .enter(path)
+            .and_then(|directory| directory.names())
+            .is_ok_and(|found| names == found.into_iter().collect())
+    };
+    let has_bytes = |(path, file): (&String, &FileContent)| is_same(&version, path, &file.bytes).unwrap_or(false);
+    listings.into_iter().all(has_names) && contents.iter().all(has_bytes)
+}
+
+fn is_same(version: &Directory, path: &str, bytes: &[u8]) -> io::Result<bool> {
+    let file = version.open_file(path)?;
+    if file.metadata()?.len() != bytes.len() as u64 {
+        return Ok(false);
+    }
+    let mut found = Vec::with_capacity(bytes.len());
+    file.take(bytes.len() as u64).read_to_end(&mut found)?;
+    Ok(found == bytes)
+}
+
+#[cfg(test)]
+mod tests;

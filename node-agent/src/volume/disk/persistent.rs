@@ -1,0 +1,120 @@
+//! Directories that outlive their pods, and the links by which a pod finds its own.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::io::directory::{Directory, SHARED_DIRECTORY};
+
+/// Checks that a volume is a directory. One in `own`, the agent's directory for them, is created if it does not exist,
+/// writable by all users.
+pub fn make(path: &Path, own: &Path) -> io::Result<()> {
+    match (path.parent(), path.file_name()) {
+        (Some(parent), Some(name)) if parent == own => Directory::open(parent)?.make(name, 0o777).map(drop),
+        _ => Directory::open(path).map(drop),
+    }
+}
+
+/// Lets a group use everything in the volume at `root`. With `if_needed`, only if the root does not belong to it.
+pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (root.parent(), root.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let metadata = std::fs::metadata(root)?;
+    if if_needed && metadata.gid() == group && metadata.mode() & SHARED_DIRECTORY == SHARED_DIRECTORY {
+        return Ok(());
+    }
+    let volume = Directory::open(root)?;
+    let mut pending = vec![PathBuf::new()];
+    let mut failure = None;
+    while let Some(path) = pending.pop() {
+        let visit = |directory: Directory| {
+            directory.each_name(|name| match directory.share(name, group) {
+                Ok(true) => pending.push(path.join(name)),
+                Ok(false) => {}
+                Err(error) => note(&mut failure, error),
+            })
+        };
+        if let Err(error) = volume.enter(&path).and_then(visit) {
+            note(&mut failure, error);
+        }
+    }
+    if let Some(error) = failure {
+        return Err(error);
+    }
+    // Last, so that an interrupted run is repeated.
+    Directory::open(parent)?.share(name, group).map(drop)
+}
+
+/// Another pod may use the volume and delete files meanwhile.
+fn note(failure: &mut Option<io::Error>, error: io::Error) {
+    if error.kind() != io::ErrorKind::NotFound {
+        *failure = Some(error);
+    }
+}
+
+/// Creates or replaces the link `path`, whose parents are accessible only to the agent.
+pub fn link(path: &Path, target: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    let parent = Directory::open(parent)?;
+    let mut new = name.to_owned();
+    new.push(".new");
+    parent.remove(&new)?;
+    parent.make_link(target, &new)?;
+    parent.rename(&new, name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn sharing_a_volume_reaches_every_file_in_it_and_nothing_else() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, outside) = (dir.path().join("volume"), dir.path().join("outside"));
+        make(&root, dir.path()).unwrap();
+        assert!(make(&root.join("absent"), dir.path()).is_err(), "only the agent's own volumes are created");
+        std::fs::create_dir_all(root.join("a/b")).unwrap();
+        for path in [&outside, &root.join("a/b/file")] {
+            std::fs::write(path, "").unwrap();
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        symlink(&outside, root.join("a/link")).unwrap();
+        symlink(dir.path(), root.join("a/folder")).unwrap();
+        share(&root, 1234, true).unwrap();
+        let state = |path: &Path| {
+            let metadata = std::fs::symlink_metadata(path).unwrap();
+            (metadata.gid() == 1234, metadata.mode() & 0o7777)
+        };
+        assert_eq!(state(&root), (true, 0o2777));
+        assert!(state(&root.join("a/b")).0);
+        assert_eq!(state(&root.join("a/b")).1 & 0o2770, 0o2770);
+        assert_eq!(state(&root.join("a/b/file")), (true, 0o660));
+        assert_eq!(state(&outside), (false, 0o600));
+
+        std::fs::write(root.join("new"), "").unwrap();
+        std::fs::set_permissions(root.join("new"), std::fs::Permissions::from_mode(0o600)).unwrap();
+        share(&root, 1234, true).unwrap();
+        assert_eq!(state(&root.join("new")).1, 0o600, "the root shows that nothing is needed");
+        share(&root, 1234, false).unwrap();
+        assert_eq!(state(&root.join("new")).1, 0o660);
+    }
+
+    #[test]
+    fn a_link_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("volumes/data");
+        for target in ["/a", "/b", "/b"] {
+            link(&path, Path::new(target)).unwrap();
+            assert_eq!(std::fs::read_link(&path).unwrap(), Path::new(target));
+        }
+    }
+}

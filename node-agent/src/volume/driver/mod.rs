@@ -1,0 +1,162 @@
+//! Prepares a pod's volumes, and refreshes them while it runs.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+mod image;
+mod persistent;
+mod projected;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
+
+use super::disk;
+use super::plan::{self, Place};
+use crate::client::api_backoff::retry;
+use crate::io::blocking;
+use crate::io::files::Files;
+use crate::limits::VOLUMES_AT_ONCE;
+use crate::pod::driver::context::Context;
+pub use persistent::has_local;
+use persistent::linked;
+
+/// The directory of links to persistent and CSI volumes.
+const CLAIMS: &str = "kontiki~claim";
+/// The directory of files that list the layers of image volumes.
+const IMAGES: &str = "kontiki~image";
+
+/// The states of a pod's volumes, in the order of its spec, which never changes.
+pub type States = Arc<[Mutex<State>]>;
+
+#[derive(Debug, Default)]
+pub struct State {
+    is_ready: bool,
+    /// Issued tokens with their renewal time, by path.
+    tokens: BTreeMap<String, (String, Timestamp)>,
+}
+
+pub fn states(pod: &Pod) -> States {
+    volumes_of(pod).iter().map(|_| Mutex::default()).collect()
+}
+
+/// Prepares the volumes that are not ready yet, several at a time. The error is the message of the `FailedMount` Event.
+pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, states: States) -> Result<(), String> {
+    for (volumes, states) in volumes_of(&pod).chunks(VOLUMES_AT_ONCE).zip(states.chunks(VOLUMES_AT_ONCE)) {
+        let each = volumes.iter().zip(states).map(|(volume, state)| make_ready(&context, &pod, volume, state));
+        let failures = Vec::from_iter(join_all(each).await.into_iter().filter_map(Result::err));
+        if !failures.is_empty() {
+            return Err(failures.join("; "));
+        }
+    }
+    Ok(())
+}
+
+async fn make_ready(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    volume: &Volume,
+    state: &Mutex<State>,
+) -> Result<(), String> {
+    // Tokens and objects age while the pod waits for another volume.
+    if state.lock().is_ready && !plan::is_refreshed(volume) {
+        return Ok(());
+    }
+    let message = |error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
+    prepare_volume(context, pod, volume, state).await.map_err(message)?;
+    state.lock().is_ready = true;
+    Ok(())
+}
+
+fn volumes_of(pod: &Pod) -> &[Volume] {
+    pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
+}
+
+/// Updates the volumes whose API objects have changed.
+pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
+    let republished = context.csi.republished(&pod);
+    let is_republished = |volume: &Volume| {
+        let place = place(&context.files, &pod, &volume.name);
+        matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
+    };
+    let volumes = volumes_of(&pod).iter().zip(&*states);
+    for (volume, state) in volumes.filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume)) {
+        if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
+            tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
+        }
+    }
+}
+
+/// Waits until the drivers have unmounted the pod's CSI volumes.
+pub async fn unmount(context: &Context, uid: &str) {
+    retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
+}
+
+/// Locates a volume of the pod on the node.
+pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == name)?;
+    if let Some(source) = &volume.empty_dir {
+        return Some(match source.medium.as_deref() {
+            Some("Memory") => Place::Memory(name.to_owned()),
+            _ => Place::Path(files.volume_dir(uid, "kubernetes.io~empty-dir", name)),
+        });
+    }
+    if let Some(source) = &volume.host_path {
+        return Some(Place::Path(source.path.clone().into()));
+    }
+    if let Some(is_read_only) = linked(pod, volume) {
+        let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
+        return Some(if is_read_only { Place::ReadOnly(path) } else { Place::Path(path) });
+    }
+    if volume.image.is_some() {
+        let layers = std::fs::read(files.volume_dir(uid, IMAGES, name)).ok()?;
+        return serde_json::from_slice(&layers).ok().map(Place::Image);
+    }
+    let is_secret = volume.secret.is_some() || volume.projected.is_some();
+    if is_secret {
+        return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
+    }
+    let plugin = if volume.config_map.is_some() { "kubernetes.io~configmap" } else { "kubernetes.io~downward-api" };
+    plan::is_refreshed(volume).then(|| Place::ReadOnly(files.volume_dir(uid, plugin, name)))
+}
+
+async fn prepare_volume(
+    context: &Arc<Context>,
+    pod: &Arc<Pod>,
+    volume: &Volume,
+    state: &Mutex<State>,
+) -> Result<(), String> {
+    // Boxed, so that the common volumes do not pay for these large futures.
+    if let Some(is_read_only) = linked(pod, volume) {
+        return Box::pin(persistent::prepare(context, pod, volume, is_read_only)).await;
+    }
+    if let Some(source) = &volume.image {
+        return Box::pin(image::prepare(context, pod, &volume.name, source)).await;
+    }
+    let group = fs_group(pod);
+    let place = place(&context.files, pod, &volume.name)
+        .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+    let (Place::Path(path) | Place::ReadOnly(path)) = place else { return Ok(()) };
+    if volume.empty_dir.is_some() {
+        return blocking(move || disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))).await;
+    }
+    if let Some(source) = &volume.host_path {
+        let type_ = source.type_.clone().unwrap_or_default();
+        return blocking(move || disk::prepare_host_path(&path, &type_).map_err(|error| error.to_string())).await;
+    }
+    projected::prepare(context, pod, volume, path, state).await
+}
+
+pub fn fs_group(pod: &Pod) -> Option<u32> {
+    let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
+    group.and_then(|group| u32::try_from(group).ok())
+}
+
+fn with_path(path: &Path, error: &std::io::Error) -> String {
+    format!("{}: {error}", path.display())
+}

@@ -1,0 +1,80 @@
+//! Volumes outside the pod's directory: those of claims, and those of CSI drivers.
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+
+use super::{CLAIMS, fs_group, with_path};
+use crate::io::blocking;
+use crate::pod::driver::context::Context;
+use crate::volume::claim::{self, Source};
+use crate::volume::csi::{CsiVolume, Mounted};
+use crate::volume::disk;
+
+/// Whether the pod has a local PersistentVolume, which ties it to this node.
+pub async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
+    for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        if let Some((name, _)) = claim::claim_of(pod, volume)
+            && let Source::Local(_) = claim_source(context, pod, volume, &name).await?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn claim_source(context: &Context, pod: &Pod, volume: &Volume, name: &str) -> Result<Source, String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let found = context.api.claim(namespace, name).await;
+    let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
+    let claim = found.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
+    let name = claim::volume_of(pod, volume, &claim).map_err(|error| error.to_string())?;
+    let found = context.api.volume(name).await;
+    let found = found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
+    let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
+    claim::source(&claim, &persistent).map_err(|error| error.to_string())
+}
+
+/// For a volume that lies outside the pod's directory: whether it is read-only.
+pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
+    let inline = volume.csi.as_ref().map(|source| source.read_only == Some(true));
+    inline.or_else(|| Some(claim::claim_of(pod, volume)?.1))
+}
+
+/// Prepares a persistent or CSI volume, and a link by which [`super::place`] finds it, even without the API.
+pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_read_only: bool) -> Result<(), String> {
+    let source = match claim::claim_of(pod, volume) {
+        Some((name, _)) => claim_source(context, pod, volume, &name).await.map_err(|error| {
+            format!("error processing PVC {}/{name}: {error}", pod.metadata.namespace.as_deref().unwrap_or_default())
+        })?,
+        None => Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default()))),
+    };
+    let (path, group) = match source {
+        Source::HostPath { path, type_ } => {
+            blocking(move || {
+                disk::prepare_host_path(&path, &type_).map(|()| (path, None)).map_err(|error| error.to_string())
+            })
+            .await?
+        }
+        Source::Local(path) => {
+            let own = context.files.persistent_dir();
+            let make =
+                move || disk::make_persistent(&path, &own).map_err(|error| with_path(&path, &error)).map(|()| path);
+            (blocking(make).await?, fs_group(pod).filter(|_| !is_read_only))
+        }
+        Source::Csi(mut csi) => {
+            csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
+            let Mounted { path, group } = context.csi.mount(pod, &csi, fs_group(pod)).await?;
+            (path, group)
+        }
+    };
+    let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
+    blocking(move || {
+        // Only once: the pod may have chosen stricter modes since.
+        if let Some(group) = group.filter(|_| !link.is_symlink()) {
+            disk::share(&path, group, if_needed).map_err(|error| with_path(&path, &error))?;
+        }
+        disk::link(&link, &path).map_err(|error| with_path(&link, &error))
+    })
+    .await
+}

@@ -1,0 +1,71 @@
+//! Volumes that are made of API objects: ConfigMaps, Secrets, tokens and the pod's own fields.
+
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+
+use super::{State, fs_group, with_path};
+use crate::io::blocking;
+use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
+use crate::pod::driver::context::Context;
+use crate::volume::disk;
+use crate::volume::plan;
+
+pub(super) async fn prepare(
+    context: &Arc<Context>,
+    pod: &Pod,
+    volume: &Volume,
+    path: PathBuf,
+    state: &Mutex<State>,
+) -> Result<(), String> {
+    let group = fs_group(pod);
+    let references = plan::references(volume);
+    let (objects, tokens) =
+        tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, state))?;
+    let facts = context.facts(&[]);
+    let inputs = plan::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
+    let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
+    let contents = contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+    blocking(move || {
+        disk::write_atomically(&path, &contents, group).map(drop).map_err(|error| with_path(&path, &error))
+    })
+    .await
+}
+
+/// The service account tokens of a projected volume by path, renewed after four fifths of their lifetime.
+async fn current_tokens(
+    context: &Arc<Context>,
+    pod: &Pod,
+    volume: &Volume,
+    state: &Mutex<State>,
+) -> Result<BTreeMap<String, String>, String> {
+    let mut out = BTreeMap::new();
+    let projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    for source in projections.filter_map(|source| source.service_account_token.as_ref()) {
+        let now = Timestamp::now();
+        let current =
+            state.lock().tokens.get(&source.path).filter(|(_, due)| *due > now).map(|(token, _)| token.clone());
+        let token = match current {
+            Some(token) => token,
+            None => {
+                let lifetime_s = source.expiration_seconds.unwrap_or(TOKEN_LIFETIME_S);
+                let audience = source.audience.as_deref().filter(|audience| !audience.is_empty());
+                let response = context.api.token(pod, audience, lifetime_s).await;
+                let (token, expires) = response.map_err(|error| format!("failed to fetch token: {error}"))?;
+                let life_s = expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
+                let due =
+                    crate::pod::backoff::after(now, SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)));
+                state.lock().tokens.insert(source.path.clone(), (token.clone(), due));
+                token
+            }
+        };
+        out.insert(source.path.clone(), token);
+    }
+    Ok(out)
+}
