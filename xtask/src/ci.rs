@@ -2,37 +2,26 @@
 
 use std::process::Command;
 
-use crate::process::{Failure, cargo, in_background, on_path, path_with_tools, run, step, timed};
-use crate::{clients, dist, programs, runner, setup, suites, vm};
+use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
+use crate::setup;
+use crate::test::{self, Selection};
 
-/// The version that deny.toml is written for.
-const CARGO_DENY_VERSION: &str = "^0.20";
+/// The oldest version that reads deny.toml.
+const CARGO_DENY_VERSION: &str = ">=0.19";
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
-    setup::ensure(setup::VM)?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
     timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;
     timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;
-    let clients = clients::prepare()?;
-    let variables = [suites::prepare()?, vec![clients.variable(), ("KONTIKI_EVERY_KUBECTL", "1".into())]].concat();
-    step("building the tests");
-    let built = programs::build()?;
-    std::thread::scope(|scope| {
+    let both_tiers = Selection::prepare(|_| true)?;
+    let (mut report, documented) = std::thread::scope(|scope| {
         let documentation = scope.spawn(documentation);
-        runner::run_built(built, |title| clients.can_run(title), &variables)?;
-        documentation.join().expect("running cargo does not panic")
-    })?;
-    step("packages");
-    dist::test()?;
-    vm::test_where_possible()
-}
-
-/// `cargo xtask test [FILTER…]`
-pub fn tests(filters: &[String]) -> Result<(), Failure> {
-    let matches = |title: &str| filters.is_empty() || filters.iter().any(|filter| title.contains(filter));
-    runner::run(|title| matches(title) && !title.contains(clients::TESTS), &suites::prepare()?)
+        (both_tiers.run(), documentation.join().expect("running cargo does not panic"))
+    });
+    test::on_other_systems(&mut report);
+    report.close().and(documented)
 }
 
 /// Runs while the tests wait.
@@ -45,20 +34,20 @@ fn documentation() -> Result<(), Failure> {
 /// Checks licences, sources and banned crates. Advisories need a database from the network; run `cargo deny check
 /// advisories` for them.
 fn deny() -> Result<(), Failure> {
-    if on_path("cargo-deny").is_none() && run(Command::new("cargo").args(["deny", "--version"])).is_err() {
+    let home = cache().join("cargo-deny");
+    let program = on_path("cargo-deny").unwrap_or_else(|| home.join("bin/cargo-deny"));
+    if !program.is_file() {
         step("installing cargo-deny (once per machine)");
-        run(cargo("install").args(["--locked", "cargo-deny", "--version", CARGO_DENY_VERSION]))?;
+        // Compiling it takes minutes, even without optimisation.
+        let mut download = Command::new("micromamba");
+        download.args(["create", "--yes", "--quiet", "--channel=conda-forge", "--prefix"]).arg(&home);
+        if on_path("micromamba").is_none() || run(download.arg(format!("cargo-deny{CARGO_DENY_VERSION}"))).is_err() {
+            let options = ["--debug", "--locked", "cargo-deny", "--version", CARGO_DENY_VERSION, "--root"];
+            run(cargo("install").args(options).arg(&home))?;
+        }
     }
-    timed(
-        "licences",
-        Command::new("cargo").current_dir(crate::process::workspace()).env("PATH", path_with_tools()).args([
-            "deny",
-            "--offline",
-            "--all-features",
-            "check",
-            "licenses",
-            "bans",
-            "sources",
-        ]),
-    )
+    // It reads the manifests of crates for other platforms too, which no build has downloaded.
+    run(cargo("fetch").args(["--quiet", "--locked"]))?;
+    let checks = ["--offline", "--all-features", "check", "licenses", "bans", "sources"];
+    timed("licences", Command::new(program).current_dir(workspace()).args(checks))
 }

@@ -1,12 +1,10 @@
-//! `cargo xtask clients`: builds the clients that need Go or Node.js, and runs `tests/kubernetes/clients.rs` with them.
+//! Builds the clients of `tests/kubernetes/clients.rs`, which need Go or Node.js.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, on_path, output, run, step, workspace, write};
-use crate::{runner, setup};
-
-pub const TESTS: &str = "kubernetes::clients::";
+use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
 const GO_PROGRAMS: [(&str, &str); 10] = [
@@ -43,13 +41,14 @@ const JAVASCRIPT_CLIENT_VERSION: &str = "1.4.0";
 
 pub struct Clients {
     home: PathBuf,
-    /// Modules of tests whose toolchain is missing.
-    skipped: Vec<&'static str>,
+    /// Modules of tests, with the toolchain that they miss.
+    missing: Vec<(&'static str, &'static str)>,
 }
 
 impl Clients {
-    pub fn can_run(&self, title: &str) -> bool {
-        !self.skipped.iter().any(|module| title.contains(&format!("{TESTS}{module}::")))
+    pub fn missing_toolchain(&self, title: &str) -> Option<&'static str> {
+        let module = title.strip_prefix(tiers::CLIENTS)?.split("::").next()?;
+        self.missing.iter().find(|(missing, _)| *missing == module).map(|(_, toolchain)| *toolchain)
     }
 
     pub fn variable(&self) -> (&'static str, PathBuf) {
@@ -57,33 +56,22 @@ impl Clients {
     }
 }
 
-pub fn test() -> Result<(), Failure> {
-    setup::ensure(setup::ALL)?;
-    let clients = prepare()?;
-    if clients.skipped == ["go", "javascript"] {
-        return Ok(());
-    }
-    runner::run(|title| title.contains(TESTS) && clients.can_run(title), &[clients.variable()])
-}
-
-/// Builds the clients whose toolchain is installed, and names the others.
+/// Builds the clients whose toolchain is installed.
 pub fn prepare() -> Result<Clients, Failure> {
     let home = cache().join("suites/clients");
     create_dir(&home)?;
-    let mut skipped = Vec::new();
+    let mut missing = Vec::new();
     if on_path("go").is_some() {
         build_go(&home)?;
     } else {
-        step("skipped Helm, client-go and controller-runtime: Go is not installed");
-        skipped.push("go");
+        missing.push(("go", "Go"));
     }
     if on_path("npm").is_some() {
         install_javascript(&home)?;
     } else {
-        step("skipped the JavaScript client: Node.js is not installed");
-        skipped.push("javascript");
+        missing.push(("javascript", "Node.js"));
     }
-    Ok(Clients { home, skipped })
+    Ok(Clients { home, missing })
 }
 
 fn build_go(home: &Path) -> Result<(), Failure> {

@@ -9,6 +9,7 @@ use crate::process::{
     Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace, write,
 };
 use crate::programs::{self, Program};
+use crate::runner::report::{Report, Verdict};
 use crate::{rootfs, setup};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -26,7 +27,11 @@ struct Packages {
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     match rest {
         [] => setup::ensure(setup::BUILD)?,
-        [option] if option == "--test" => return test(),
+        [option] if option == "--test" => {
+            let mut report = Report::default();
+            report.run("packages", test);
+            return report.close();
+        }
         _ => return Err(Failure::new("usage: cargo xtask dist [--test]")),
     }
     step("building the release (about twenty minutes on two cores the first time)");
@@ -159,11 +164,11 @@ fn depend(package: &str) -> Result<String, Failure> {
 /// Installs packages of the debug build that the tests use, each in its own Debian, and runs the program.
 ///
 /// Skips other distributions: the program needs at least the C library that it was linked with.
-pub fn test() -> Result<(), Failure> {
+pub fn test() -> Result<Verdict, Failure> {
     if !fs::read_to_string("/etc/os-release").is_ok_and(|system| system.contains("VERSION_CODENAME=bookworm")) {
-        step("skipped the packages: they can only be tested on Debian 12, the release of the test image");
-        return Ok(());
+        return Ok(Verdict::Skipped("they can only be tested on Debian 12, the release of the test image".to_owned()));
     }
+    step("packages");
     setup::ensure(setup::PACKAGES)?;
     let packages = pack_program(&programs::build()?)?;
     let deb = packages.deb.ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
@@ -185,7 +190,8 @@ pub fn test() -> Result<(), Failure> {
         && kontiki --version && grep --quiet /usr/local/bin/kontiki /usr/local/lib/systemd/system/kontiki-server.service \
         && ./install.sh --uninstall && test ! -e /usr/local/bin/kontiki \
         && for file in *.tar.gz; do echo damaged >> $file; done && ! ./install.sh kontiki-*.tar.gz",
-    )
+    )?;
+    Ok(Verdict::Passed)
 }
 
 /// Runs a shell script as root of a fresh Debian, in a directory that holds `files`.

@@ -13,6 +13,7 @@ mod documents;
 #[cfg(test)]
 mod first_build;
 mod oracle;
+mod pinned;
 mod process;
 mod programs;
 mod rootfs;
@@ -20,6 +21,8 @@ mod runner;
 mod schema_table;
 mod setup;
 mod suites;
+mod test;
+mod tiers;
 mod vm;
 
 use std::process::ExitCode;
@@ -30,10 +33,11 @@ const USAGE: &str = "\
 cargo xtask <command>
 
   demo     set up what is missing, build, and show a command's way through a three-server cluster
-  test     set up what is missing, and run every test, or those whose names contain one of the arguments
+  test     set up what is missing, and run the quick tests; with --all, also the slow ones, the packages and vm-test;
+           with other arguments, the tests of either tier whose names contain one of them
   clients  test with Helm, client-go, controller-runtime and the JavaScript client (needs Go and Node.js)
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
-  ci       what CI runs: format, lints, documentation, licences, tests, clients, packages, vm-test
+  ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    run the criterion benchmarks and a short `kontiki bench`, and compare with the last run on this machine;
            with arguments, run only `cargo bench` with them
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
@@ -49,8 +53,8 @@ fn main() -> ExitCode {
     let rest: Vec<String> = arguments.collect();
     let result = match command.as_str() {
         "demo" => demo(&rest),
-        "test" => test(&rest),
-        "clients" => clients::test(),
+        "test" => test::command(&rest),
+        "clients" => test::command(&[tiers::CLIENTS.to_owned()]),
         "vm-test" => vm::test(&rest),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
@@ -84,9 +88,4 @@ fn demo(rest: &[String]) -> Result<(), Failure> {
         .args(["--quiet", "--package", "kontiki", "--example", "demo", "--", "--debian-image"])
         .arg(&image)
         .args(rest))
-}
-
-fn test(rest: &[String]) -> Result<(), Failure> {
-    setup::ensure(setup::ALL)?;
-    ci::tests(rest)
 }

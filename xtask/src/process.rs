@@ -106,15 +106,15 @@ pub fn cache() -> PathBuf {
     base.join("kontiki")
 }
 
-/// Programs that were unpacked instead of installed.
+/// Programs in the versions that the project has chosen. `tests/support/kubectls.rs` knows this place too.
 pub fn tools() -> PathBuf {
-    cache().join("tools/usr/bin")
+    cache().join("bin")
 }
 
-/// `PATH` with [`tools`] at its end.
+/// `PATH` with [`tools`] at its start.
 pub fn path_with_tools() -> OsString {
     let mut paths: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
-    paths.push(tools());
+    paths.insert(0, tools());
     std::env::join_paths(paths).unwrap_or_else(|_| std::env::var_os("PATH").unwrap_or_default())
 }
 

@@ -1,10 +1,10 @@
 //! Builds the `debian` image of the demonstration with debootstrap, and caches it.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::process::{Failure, cache, run, step};
+use crate::process::{Failure, cache, output, run, step};
 
 /// Returns the path of the tar archive.
 pub fn debian() -> Result<PathBuf, Failure> {
@@ -17,7 +17,7 @@ pub fn debian() -> Result<PathBuf, Failure> {
     fs::create_dir_all(&images).map_err(|e| Failure::new(format!("cannot create {}: {e}", images.display())))?;
     let root = images.join(format!("debian.{}", std::process::id()));
     let partial = images.join(format!("debian.tar.{}", std::process::id()));
-    let result = bootstrap(&root)
+    let result = debootstrap(&[], "bookworm", &root)
         .and_then(|()| {
             // Without device nodes, anyone can unpack the archive. The runtime creates them.
             run(Command::new("tar")
@@ -35,35 +35,26 @@ pub fn debian() -> Result<PathBuf, Failure> {
     result.map(|()| archive)
 }
 
-fn bootstrap(root: &PathBuf) -> Result<(), Failure> {
-    let log = root.with_extension("log");
+/// Runs debootstrap, with its output in a file that stays after a failure.
+pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Failure> {
+    let log = root.with_added_extension("log");
     let file = fs::File::create(&log).map_err(|e| Failure::new(format!("cannot create {}: {e}", log.display())))?;
     let errors = file.try_clone().map_err(|e| Failure::new(format!("cannot write {}: {e}", log.display())))?;
-    let mirror = mirror();
-    run(Command::new("debootstrap")
-        .args(["--variant=minbase", "bookworm"])
-        .arg(root)
-        .args(mirror)
-        .stdin(Stdio::null())
-        .stdout(file)
-        .stderr(errors))
-    .map_err(|failure| Failure::new(format!("{failure} (see {})", log.display())))?;
+    let mut command = Command::new("debootstrap");
+    command.args(options).args(["--variant=minbase", suite]).arg(root).args(mirror());
+    run(command.stdin(Stdio::null()).stdout(file).stderr(errors))
+        .map_err(|failure| Failure::new(format!("{failure} (see {})", log.display())))?;
     let _ = fs::remove_file(&log);
     Ok(())
 }
 
-/// The mirror that apt is configured with, or `None` for debootstrap's default.
+/// The mirror of Debian that apt is configured with, or `None` for debootstrap's default.
+///
+/// An address does not tell a mirror from a vendor's repository; the release file that apt has read from it does.
 fn mirror() -> Option<String> {
-    let mut sources = fs::read_to_string("/etc/apt/sources.list").unwrap_or_default();
-    for entry in fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten().filter_map(Result::ok) {
-        sources.push_str(&fs::read_to_string(entry.path()).unwrap_or_default());
-        sources.push('\n');
-    }
-    let lines = || sources.lines().map(str::trim).filter(|line| !line.starts_with('#'));
-    let one_line = lines().filter_map(|line| line.strip_prefix("deb ")).flat_map(str::split_whitespace);
-    let deb822 = lines().filter_map(|line| line.strip_prefix("URIs:")).flat_map(str::split_whitespace);
-    one_line
-        .chain(deb822)
-        .find(|word| word.contains("://") && word.trim_end_matches('/').ends_with("/debian"))
-        .map(str::to_owned)
+    let filter = ["Origin: Debian", "Label: Debian", "Identifier: Packages"];
+    let sources = output(Command::new("apt-get").args(["indextargets", "--format=$(REPO_URI)"]).args(filter)).ok()?;
+    // debootstrap knows none of apt's other transports, such as `mirror+file`.
+    let source = sources.lines().find(|source| source.starts_with("http://") || source.starts_with("https://"))?;
+    Some(source.trim_end_matches('/').to_owned())
 }

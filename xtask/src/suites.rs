@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, entries, registry_source, run, step, write};
+use crate::setup;
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
 /// Its test programs, and the environment variables through which `tests/store/etcd_client_suite.rs` finds them.
@@ -17,20 +18,15 @@ const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] =
 const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.7.0", "kubernetes==37.0.3"];
 const PYTHON: &str = "KONTIKI_PYTHON";
 
-/// Builds what is missing; returns the variables for the tests.
-pub fn prepare() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
-    let mut variables = etcd_client()?;
-    variables.push((PYTHON, python()?));
-    Ok(variables)
-}
-
-fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
+/// Builds the suite unless it exists; returns the variables for the tests.
+pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
     let home = cache().join(format!("suites/etcd-client-{ETCD_CLIENT_VERSION}"));
     let programs = home.join("bin");
     let variables = ETCD_CLIENT_PROGRAMS.map(|(name, variable)| (variable, programs.join(name)));
     if variables.iter().all(|(_, program)| program.is_file()) {
         return Ok(variables.into());
     }
+    setup::ensure(setup::ETCD_CLIENT)?;
     step(&format!("building the test suite of etcd-client {ETCD_CLIENT_VERSION} (once per machine)"));
     let source = home.join("source");
     unpack_crate("etcd-client", ETCD_CLIENT_VERSION, &home.join("fetch"), &source)?;
@@ -80,10 +76,12 @@ fn built(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
         .ok_or_else(|| Failure::new(format!("cargo left no program {name} in {}", dir.display())))
 }
 
-fn python() -> Result<PathBuf, Failure> {
+/// Installs the clients unless they exist; returns the variable for the tests.
+pub fn python() -> Result<(&'static str, PathBuf), Failure> {
     let home = cache().join("suites/python");
     let (python, done) = (home.join("bin/python"), home.join(PYTHON_CLIENTS.join("+")));
     if !done.is_file() {
+        setup::ensure(setup::PYTHON)?;
         step("installing Python clients (once per machine)");
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&home))?;
         run(Command::new(&python)
@@ -91,7 +89,7 @@ fn python() -> Result<PathBuf, Failure> {
             .args(PYTHON_CLIENTS))?;
         write(&done, "")?;
     }
-    Ok(python)
+    Ok((PYTHON, python))
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), Failure> {

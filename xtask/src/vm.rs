@@ -12,9 +12,12 @@ use std::process::Command;
 
 use crate::process::{Failure, output, step};
 use crate::programs::{self, Program};
+use crate::runner::report::Verdict;
 use crate::setup;
 use kernel::Kernel;
 
+/// What the whole run is called in the report of the tests.
+pub const TITLE: &str = "vm-test";
 const SHIM: &str = "kontiki-shim";
 
 /// `cargo xtask vm-test [--kernel DIR] [arguments of the test programs]`
@@ -35,18 +38,16 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
 }
 
 /// Like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu, other Debian releases).
-pub fn test_where_possible() -> Result<(), Failure> {
+pub fn test_where_possible() -> Result<Verdict, Failure> {
     if std::env::consts::ARCH != "x86_64" {
-        step("skipped vm-test: it needs an x86-64 machine");
-        return Ok(());
+        return Ok(Verdict::Skipped("it needs an x86-64 machine".to_owned()));
     }
-    match Kernel::of_debian_12() {
-        Ok(kernel) => run(&kernel, &[]),
-        Err(failure) => {
-            step(&format!("skipped vm-test: {failure}"));
-            Ok(())
-        }
-    }
+    let kernel = match Kernel::of_debian_12() {
+        Ok(kernel) => kernel,
+        Err(failure) => return Ok(Verdict::Skipped(failure.to_string())),
+    };
+    setup::ensure(setup::VM)?;
+    run(&kernel, &[]).map(|()| Verdict::Passed)
 }
 
 fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {

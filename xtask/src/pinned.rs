@@ -1,0 +1,75 @@
+//! The programs whose version the tests depend on, the same on every distribution.
+//!
+//! They come from stable releases of Debian, in which a package keeps its upstream version. debootstrap downloads them and
+//! checks them against the release's signed checksums; unlike apt it runs anywhere. Nothing is installed: the programs
+//! go to [`tools`], where the demonstration and the tests look first.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use crate::process::{Failure, create_dir, entries, run, step, tools};
+use crate::rootfs;
+
+/// Programs of one release of Debian.
+pub struct Release {
+    suite: &'static str,
+    programs: &'static [Pinned],
+}
+
+struct Pinned {
+    package: &'static str,
+    /// In the package's `usr/bin`.
+    file: &'static str,
+    /// In [`tools`].
+    name: &'static str,
+}
+
+/// kubectl 1.32.
+pub const DEBIAN_13: Release =
+    Release { suite: "trixie", programs: &[Pinned { package: "kubectl", file: "kubectl", name: "kubectl" }] };
+
+/// kubectl 1.20, etcd 3.4 and the image registry 2.8.
+pub const DEBIAN_12: Release = Release {
+    suite: "bookworm",
+    programs: &[
+        Pinned { package: "kubernetes-client", file: "kubectl", name: "kubectl.1.20" },
+        Pinned { package: "etcd-server", file: "etcd", name: "etcd" },
+        Pinned { package: "etcd-client", file: "etcdctl", name: "etcdctl" },
+        Pinned { package: "docker-registry", file: "docker-registry", name: "docker-registry" },
+    ],
+};
+
+impl Release {
+    /// Downloads the programs that are missing.
+    pub fn ensure(&self) -> Result<(), Failure> {
+        let missing = Vec::from_iter(self.programs.iter().filter(|program| !tools().join(program.name).is_file()));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let packages = Vec::from_iter(missing.iter().map(|program| program.package));
+        step(&format!("downloading {} of Debian {} (once per machine)", packages.join(", "), self.suite));
+        create_dir(&tools())?;
+        let scratch = tools().with_extension(std::process::id().to_string());
+        let options = ["--download-only", "--no-resolve-deps", &format!("--include={}", packages.join(","))];
+        let result = rootfs::debootstrap(&options, self.suite, &scratch)
+            .and_then(|()| missing.iter().try_for_each(|program| program.unpack(&scratch)));
+        let _ = fs::remove_dir_all(&scratch);
+        result
+    }
+}
+
+impl Pinned {
+    fn unpack(&self, scratch: &Path) -> Result<(), Failure> {
+        let prefix = format!("{}_", self.package);
+        let package = entries(&scratch.join("var/cache/apt/archives"))?
+            .into_iter()
+            .find(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix)))
+            .ok_or_else(|| Failure::new(format!("debootstrap has not downloaded {}", self.package)))?;
+        let file = format!("./usr/bin/{}", self.file);
+        run(Command::new("ar").current_dir(scratch).arg("x").arg(package).arg("data.tar.xz"))?;
+        run(Command::new("tar").current_dir(scratch).args(["--extract", "--file=data.tar.xz", &file]))?;
+        fs::rename(scratch.join(file), tools().join(self.name))
+            .map_err(|error| Failure::new(format!("cannot move {} to {}: {error}", self.name, tools().display())))
+    }
+}

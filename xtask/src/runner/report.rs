@@ -1,0 +1,112 @@
+//! Prints how tests ended: each as it ends, and then the slowest, the skipped, the failed and the counts.
+
+use std::cmp::Reverse;
+use std::time::{Duration, Instant};
+
+use crate::process::Failure;
+use crate::vm;
+
+const SLOWEST_SHOWN: usize = 10;
+/// Faster tests that pass are only counted.
+const WORTH_A_LINE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, PartialEq)]
+pub enum Verdict {
+    Passed,
+    /// With the reason.
+    Skipped(String),
+    /// With the test's output.
+    Failed(String),
+}
+
+pub struct Outcome {
+    pub title: String,
+    pub verdict: Verdict,
+    pub time: Duration,
+}
+
+impl Outcome {
+    pub fn print(&self) {
+        let line = format!("{:5.1} s {}", self.time.as_secs_f64(), self.title);
+        match &self.verdict {
+            Verdict::Passed if self.time < WORTH_A_LINE => {}
+            Verdict::Passed => eprintln!("    passed  {line}"),
+            Verdict::Skipped(reason) => eprintln!("    skipped {line}: {reason}"),
+            Verdict::Failed(output) => eprintln!("{output}\n    FAILED  {line}"),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Report(Vec<Outcome>);
+
+impl Report {
+    pub fn extend(&mut self, outcomes: Vec<Outcome>) {
+        self.0.extend(outcomes);
+    }
+
+    /// Runs a check that counts as one test.
+    pub fn run(&mut self, title: &str, check: impl FnOnce() -> Result<Verdict, Failure>) {
+        let start = Instant::now();
+        let verdict = check().unwrap_or_else(|failure| Verdict::Failed(failure.to_string()));
+        let outcome = Outcome { title: title.to_owned(), verdict, time: start.elapsed() };
+        outcome.print();
+        self.0.push(outcome);
+    }
+
+    /// Prints the summary, and fails if a test has.
+    pub fn close(self) -> Result<(), Failure> {
+        let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
+        let (summary, failed) = self.summary(is_ci);
+        print!("{summary}");
+        if failed == 0 { Ok(()) } else { Err(Failure::new("tests failed")) }
+    }
+
+    /// The text, and the number of failures.
+    fn summary(mut self, is_ci: bool) -> (String, usize) {
+        self.0.sort_by_key(|outcome| Reverse(outcome.time));
+        let mut text = "The slowest tests:\n".to_owned();
+        for Outcome { title, time, .. } in self.0.iter().take(SLOWEST_SHOWN) {
+            text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
+        }
+        // No single kernel runs every test of the node agent. Those that name the virtual machine cannot skip there.
+        let vm_has_passed =
+            self.0.iter().any(|outcome| outcome.title == vm::TITLE && outcome.verdict == Verdict::Passed);
+        let may_skip = |reason: &str| !is_ci || (vm_has_passed && reason.contains(vm::TITLE));
+        let (mut skipped, mut failed) = (Vec::new(), Vec::new());
+        for Outcome { title, verdict, .. } in &self.0 {
+            match verdict {
+                Verdict::Passed => {}
+                Verdict::Skipped(reason) if may_skip(reason) => skipped.push(format!("skipped {title}: {reason}\n")),
+                Verdict::Skipped(reason) => failed.push(format!("FAILED {title}: CI allows no skip: {reason}\n")),
+                Verdict::Failed(_) => failed.push(format!("FAILED {title}\n")),
+            }
+        }
+        let passed = self.0.len() - skipped.len() - failed.len();
+        let counts = format!("{passed} passed, {} failed, {} skipped\n", failed.len(), skipped.len());
+        (text + &skipped.concat() + &failed.concat() + &counts, failed.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn last_line(is_ci: bool, other: (&str, Verdict), reason: &str) -> String {
+        let outcomes = [other, ("b", Verdict::Skipped(reason.to_owned()))];
+        let outcomes =
+            outcomes.map(|(title, verdict)| Outcome { title: title.to_owned(), verdict, time: Duration::ZERO });
+        Report(outcomes.into()).summary(is_ci).0.lines().last().unwrap().to_owned()
+    }
+
+    #[test]
+    fn in_ci_a_skip_fails_unless_the_virtual_machine_has_run_the_test() {
+        let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
+        assert_eq!(last_line(false, ("a", Verdict::Passed), "no Go"), "1 passed, 0 failed, 1 skipped");
+        assert_eq!(last_line(true, ("a", Verdict::Passed), in_vm), "1 passed, 1 failed, 0 skipped");
+        assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), "no Go"), "1 passed, 1 failed, 0 skipped");
+        assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), in_vm), "1 passed, 0 failed, 1 skipped");
+        let no_vm = (vm::TITLE, Verdict::Skipped("no kernel".to_owned()));
+        assert_eq!(last_line(true, no_vm, in_vm), "0 passed, 2 failed, 0 skipped");
+    }
+}

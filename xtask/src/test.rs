@@ -1,0 +1,79 @@
+//! `cargo xtask test`: selects tests, prepares only what they need, and runs them.
+
+use std::path::PathBuf;
+
+use crate::clients::{self, Clients};
+use crate::process::{Failure, step};
+use crate::runner::report::{Report, Verdict};
+use crate::runner::{self, Test};
+use crate::{dist, setup, suites, tiers, vm};
+
+/// Tests that are built and have what they need.
+pub struct Selection {
+    tests: Vec<Test>,
+    variables: Vec<(&'static str, PathBuf)>,
+    clients: Option<Clients>,
+}
+
+/// `cargo xtask test [--all] [FILTER…]`
+pub fn command(arguments: &[String]) -> Result<(), Failure> {
+    let filters = Vec::from_iter(arguments.iter().filter(|argument| *argument != "--all"));
+    let is_all = filters.len() < arguments.len();
+    if filters.iter().any(|filter| filter.starts_with('-')) {
+        return Err(Failure::new("usage: cargo xtask test [--all] [FILTER…]"));
+    }
+    let selection = if filters.is_empty() {
+        Selection::prepare(|title| is_all || !tiers::is_slow(title))?
+    } else {
+        Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?
+    };
+    let mut report = selection.run();
+    if is_all && filters.is_empty() {
+        on_other_systems(&mut report);
+    }
+    report.close()
+}
+
+/// Installs the packages in a fresh Debian, and runs the node agent's suites in the virtual machine.
+pub fn on_other_systems(report: &mut Report) {
+    report.run("packages", dist::test);
+    report.run(vm::TITLE, vm::test_where_possible);
+}
+
+impl Selection {
+    pub fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
+        setup::ensure(setup::TESTS)?;
+        step("building the tests");
+        let mut tests = runner::list()?;
+        tiers::check(&Vec::from_iter(tests.iter().map(|test| test.title.as_str())))?;
+        tests.retain(|test| is_wanted(&test.title));
+        if tests.is_empty() {
+            return Err(Failure::new("no test matches"));
+        }
+        let has = |pattern: &str| tests.iter().any(|test| test.title.starts_with(pattern));
+        let mut variables = Vec::new();
+        if has(tiers::ETCD_CLIENT) {
+            variables.extend(suites::etcd_client()?);
+        }
+        if has(tiers::PYTHON) {
+            variables.push(suites::python()?);
+        }
+        let clients = has(tiers::CLIENTS).then(clients::prepare).transpose()?;
+        variables.extend(clients.as_ref().map(Clients::variable));
+        Ok(Self { tests, variables, clients })
+    }
+
+    pub fn run(mut self) -> Report {
+        let mut report = Report::default();
+        self.tests.retain(|test| {
+            let missing = self.clients.as_ref().and_then(|clients| clients.missing_toolchain(&test.title));
+            if let Some(toolchain) = missing {
+                report.run(&test.title, || Ok(Verdict::Skipped(format!("{toolchain} is not installed"))));
+            }
+            missing.is_none()
+        });
+        step(&format!("running {} tests", self.tests.len()));
+        report.extend(runner::run(&self.tests, &self.variables));
+        report
+    }
+}

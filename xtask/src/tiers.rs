@@ -1,0 +1,56 @@
+//! Says which tests are slow, and which need the machine to themselves.
+//!
+//! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for kills, watch guarantees,
+//! recorded answers, escapes, one whole cluster and the unit tests. Patterns are starts of titles, as the runner prints them.
+
+use crate::process::Failure;
+
+/// Tests of the `etcd-client` crate, which has to be built first.
+pub const ETCD_CLIENT: &str = "e2e store::etcd_client_suite::";
+/// Tests that need the Python clients.
+pub const PYTHON: &str = "e2e program::python_clients::";
+/// Tests that need Go or Node.js.
+pub const CLIENTS: &str = "e2e kubernetes::clients::";
+
+const SLOW: &[&str] =
+    &[ETCD_CLIENT, PYTHON, CLIENTS, "e2e kubernetes::storm::", "e2e program::bench::", "e2e store::large_store::"];
+
+/// Tests that measure time, or check that the whole machine is as it was.
+const ALONE: &[&str] = &[
+    "e2e kubernetes::failover::a_killed_leader_",
+    "e2e kubernetes::failover::a_leader_transfers_",
+    "e2e kubernetes::pods::pods_",
+    "e2e kubernetes::storm::",
+    "e2e program::bench::a_running_server_",
+    "e2e store::rolling_restart::",
+    "node-agent/runtime services::one_change_among_thousands_",
+];
+
+pub fn is_slow(title: &str) -> bool {
+    let is_upgrade = title.starts_with("e2e compatibility::") && title.contains("upgrade");
+    is_upgrade || SLOW.iter().any(|pattern| title.starts_with(pattern))
+}
+
+pub fn runs_alone(title: &str) -> bool {
+    ALONE.iter().any(|pattern| title.starts_with(pattern))
+}
+
+/// Fails if a pattern matches none of the titles: a renamed test would change its tier unnoticed.
+pub fn check(titles: &[&str]) -> Result<(), Failure> {
+    let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
+    let stale = Vec::from_iter(SLOW.iter().chain(ALONE).filter(is_stale));
+    if stale.is_empty() { Ok(()) } else { Err(Failure::new(format!("xtask/src/tiers.rs: no test matches {stale:?}"))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_without_a_test_is_named() {
+        let mut titles = [SLOW, ALONE].concat();
+        assert!(check(&titles).is_ok());
+        titles.retain(|title| *title != PYTHON);
+        assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));
+    }
+}
