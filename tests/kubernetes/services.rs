@@ -1,6 +1,9 @@
 //! Pods that find each other and the API server by name, on a whole cluster.
 
+use std::path::PathBuf;
+
 use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::images::libraries_of;
 use crate::support::wait_for;
 use serde_json::json;
 
@@ -22,25 +25,22 @@ fn pods_reach_services_by_name() {
 
 /// Runs a shell command once in a pod on a node, and returns its output.
 fn output(kubectl: &Kubectl, name: &str, node: &str, line: &str) -> String {
-    let program = kubectl.program.canonicalize().unwrap();
-    let spec = format!(
-        r#"apiVersion: v1
-kind: Pod
-metadata: {{name: {name}, labels: {{app: {name}}}}}
-spec:
-  nodeName: {node}
-  restartPolicy: Never
-  serviceAccountName: reader
-  volumes: [{{name: kubectl, hostPath: {{path: {}, type: File}}}}]
-  containers:
-  - name: c
-    image: busybox
-    command: [sh, -c, {line:?}]
-    volumeMounts: [{{name: kubectl, mountPath: /kubectl, readOnly: true}}]
-"#,
-        program.display()
-    );
-    kubectl.file("apply", &spec);
+    // The image has no C library, which kubectl may need.
+    let libraries = libraries_of(&kubectl.program).into_iter().map(|path| (PathBuf::from(&path), path));
+    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    for (number, (file, place)) in libraries.chain([(kubectl.program.clone(), "/kubectl".to_owned())]).enumerate() {
+        let name = format!("file-{number}");
+        volumes.push(json!({"name": name, "hostPath": {"path": file.canonicalize().unwrap(), "type": "File"}}));
+        mounts.push(json!({"name": name, "mountPath": place, "readOnly": true}));
+    }
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
+        "spec": {
+            "nodeName": node, "restartPolicy": "Never", "serviceAccountName": "reader", "volumes": volumes,
+            "containers": [{"name": "c", "image": "busybox", "command": ["sh", "-c", line], "volumeMounts": mounts}],
+        },
+    });
+    kubectl.file("apply", &pod.to_string());
     kubectl.await_field(&format!("pod/{name}"), ".status.phase", "Succeeded");
     kubectl.run(&["logs", name])
 }

@@ -11,7 +11,7 @@ use crate::support::{succeed, text};
 /// A command that runs a script of `tests/program/python_clients`.
 fn python(script: &str) -> Command {
     let python = std::env::var_os("KONTIKI_PYTHON")
-        .expect("KONTIKI_PYTHON is not set; `cargo xtask test` installs the clients and sets it");
+        .expect("KONTIKI_PYTHON is not set; `cargo xtask test python` installs the clients and sets it");
     let mut command = Command::new(python);
     command.arg("-B").arg(Path::new("tests/program/python_clients").join(script));
     command

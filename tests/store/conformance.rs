@@ -1,8 +1,8 @@
-//! Sends the same requests to the etcd on PATH and to Kontiki, and compares the responses field by field.
+//! Sends the same requests to etcd and to Kontiki, and compares the responses field by field.
 //!
 //! Cluster IDs, member IDs and Raft terms are excluded. Everything else must match: revisions, counts, order, and the
 //! codes and messages of errors. Kontiki follows etcd 3.7; requests that Debian's etcd 3.4 handles differently are
-//! skipped, with a comment. Features that are new in 3.7 are tested if that version is on PATH.
+//! skipped, with a comment. Features that are new in 3.7 are tested if that version is in `KONTIKI_TOOLS`.
 
 mod call;
 mod random;

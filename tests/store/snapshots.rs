@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use crate::support::kubectls::tool_folders;
 use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
 use serde_json::Value;
 
@@ -259,16 +260,15 @@ fn etcd_status(file: &Path) -> Value {
     serde_json::from_str(&text(&succeed(offline().args(status)).stdout)).unwrap()
 }
 
-/// etcd's tool for snapshot files: etcdutl, or an etcdctl before 3.6, perhaps behind a newer one on PATH.
+/// etcd's tool for snapshot files: etcdutl, or an etcdctl before 3.6, perhaps behind a newer one in `KONTIKI_TOOLS`.
 fn offline() -> Command {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let programs = |name: &'static str| std::env::split_paths(&path).map(move |dir| dir.join(name));
+    let programs = |name: &'static str| tool_folders().into_iter().map(move |dir| dir.join(name));
     let restores = |program: &PathBuf| {
         let help = Command::new(program).env("ETCDCTL_API", "3").args(["snapshot", "--help"]).output();
         help.is_ok_and(|help| text(&help.stdout).contains("restore"))
     };
     let program = programs("etcdutl").chain(programs("etcdctl")).find(restores);
-    let mut command = Command::new(program.expect("etcdutl, or an etcdctl before 3.6, must be on PATH"));
+    let mut command = Command::new(program.expect("etcdctl is missing: `cargo xtask setup` downloads it"));
     command.env("ETCDCTL_API", "3");
     command
 }

@@ -75,7 +75,7 @@ impl Dev {
         config.try_into().unwrap()
     }
 
-    /// `kubectl` as found on PATH.
+    /// The pinned `kubectl`.
     pub fn kubectl(&self) -> Kubectl<'_> {
         Kubectl { dev: self, program: client("kubectl"), home: self.dir.path().join("home") }
     }

@@ -29,9 +29,8 @@ pub fn busybox_image(dir: &Path) -> PathBuf {
 pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> PathBuf {
     let dir = dir.join(programs[0].0);
     for (name, program) in programs {
-        let libraries = text(&Command::new("ldd").arg(program).output().unwrap().stdout);
-        let libraries =
-            libraries.split_whitespace().filter(|word| word.starts_with('/')).map(|path| (Path::new(path), &path[1..]));
+        let libraries = libraries_of(program);
+        let libraries = libraries.iter().map(|path| (Path::new(path), &path[1..]));
         for (from, to) in libraries.chain([(program.as_path(), format!("usr/bin/{name}").as_str())]) {
             let to = dir.join("busybox").join(to);
             fs::create_dir_all(to.parent().unwrap()).unwrap();
@@ -49,6 +48,12 @@ pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> Path
     let manifest = json!([{"Config": "config.json", "RepoTags": tags, "Layers": ["busybox.tar"]}]);
     fs::write(dir.join("manifest.json"), manifest.to_string()).unwrap();
     pack(&dir)
+}
+
+/// The absolute paths of a program's shared libraries and dynamic loader; none if it is static.
+pub fn libraries_of(program: &Path) -> Vec<String> {
+    let listing = text(&Command::new("ldd").arg(program).output().unwrap().stdout);
+    listing.split_whitespace().filter(|word| word.starts_with('/')).map(str::to_owned).collect()
 }
 
 fn pack(dir: &Path) -> PathBuf {

@@ -1,39 +1,55 @@
-//! Finds the installed versions of kubectl. The tests of `control` use this file too.
+//! Finds kubectl and etcd in the versions that `cargo xtask setup` downloads, whatever is on PATH. The tests of `control`
+//! use this file too.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// The oldest and the newest of those on PATH, of the one that xtask has built, and of `kubectl.1.NN` beside them; all with `KONTIKI_EVERY_KUBECTL`.
+/// Where pinned programs are. `KONTIKI_TOOLS` names a directory that comes first, to try another etcd for example.
+pub fn tool_folders() -> Vec<PathBuf> {
+    let cache = env::var_os("XDG_CACHE_HOME").map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
+    env::var_os("KONTIKI_TOOLS").map(PathBuf::from).into_iter().chain([cache.join("kontiki/bin")]).collect()
+}
+
+/// The path of a pinned program. Fails the test if it is missing.
+#[track_caller]
+pub fn pinned(name: &str) -> PathBuf {
+    let found = tool_folders().into_iter().map(|folder| folder.join(name)).find(|file| file.is_file());
+    found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask setup` downloads it"))
+}
+
+/// The oldest and the newest kubectl: of the pinned ones, and of the one that the slow tier builds from source.
+///
+/// With `KONTIKI_EVERY_KUBECTL`, all of them, and also those on PATH and `kubectl.1.NN` beside them.
 pub fn kubectls() -> Vec<PathBuf> {
     static FOUND: LazyLock<Vec<PathBuf>> = LazyLock::new(find);
     FOUND.clone()
 }
 
 fn find() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap();
-    let mut by_version = BTreeMap::new();
-    let built = std::env::var_os("KONTIKI_CLIENTS").map(PathBuf::from);
-    for found in
-        std::env::split_paths(&path).chain(built).filter_map(|folder| folder.join("kubectl").canonicalize().ok())
-    {
-        by_version.entry(minor_version(&found)).or_insert_with(|| found.clone());
-        for entry in std::fs::read_dir(found.parent().unwrap()).unwrap().flatten() {
-            let minor = entry
-                .file_name()
-                .to_string_lossy()
-                .strip_prefix("kubectl.1.")
-                .and_then(|minor| minor.parse::<u32>().ok());
-            by_version.extend(minor.map(|minor| (minor, entry.path())));
-        }
+    let built = env::var_os("KONTIKI_CLIENTS").map(|clients| Path::new(&clients).join("kubectl"));
+    let newest = built.filter(|built| built.is_file()).unwrap_or_else(|| pinned("kubectl"));
+    let both = vec![pinned("kubectl.1.20"), newest];
+    if env::var_os("KONTIKI_EVERY_KUBECTL").is_none() {
+        return both;
     }
-    let mut all = Vec::from_iter(by_version.into_values());
-    assert!(!all.is_empty(), "kubectl must be installed: `cargo xtask setup`");
-    if all.len() > 2 && std::env::var_os("KONTIKI_EVERY_KUBECTL").is_none() {
-        all.drain(1..all.len() - 1);
+    let all = both.into_iter().chain([pinned("kubectl")]).chain(on_path());
+    let by_version = BTreeMap::from_iter(all.map(|kubectl| (minor_version(&kubectl), kubectl)));
+    by_version.into_values().collect()
+}
+
+fn on_path() -> Vec<PathBuf> {
+    let path = env::var_os("PATH").unwrap();
+    let mut found = Vec::new();
+    for kubectl in env::split_paths(&path).filter_map(|folder| folder.join("kubectl").canonicalize().ok()) {
+        let beside = std::fs::read_dir(kubectl.parent().unwrap()).unwrap().flatten();
+        let versions = beside.filter(|entry| entry.file_name().to_string_lossy().starts_with("kubectl.1."));
+        found.extend(versions.map(|entry| entry.path()));
+        found.push(kubectl);
     }
-    all
+    found
 }
 
 /// 33 for 1.33.

@@ -79,8 +79,10 @@ impl Machine {
             "-c",
             line,
         ]);
-        let path = std::env::var("PATH").unwrap_or_default();
-        command.env("PATH", format!("{}:{path}", self.dir.join("bin").display())).env("HOME", self.dir.join("home"));
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let first = [self.dir.join("bin")].into_iter().chain(super::kubectls::tool_folders());
+        let path = std::env::join_paths(first.chain(std::env::split_paths(&path))).unwrap();
+        command.env("PATH", path).env("HOME", self.dir.join("home"));
         command.current_dir(self.dir.join("home")).stdin(Stdio::null());
         command
     }

@@ -2,7 +2,7 @@
 
 pub mod dev;
 pub mod images;
-mod kubectls;
+pub mod kubectls;
 pub mod load;
 pub mod machines;
 pub mod pki;
@@ -110,6 +110,9 @@ pub fn free_ports(count: usize) -> Vec<u16> {
 /// The path of a client program. Fails the test if it is missing; `cargo xtask test` installs it.
 #[track_caller]
 pub fn client(name: &str) -> PathBuf {
+    if ["kubectl", "etcd", "etcdctl"].contains(&name) {
+        return kubectls::pinned(name);
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .map(|dir| dir.join(name))

@@ -166,7 +166,7 @@ fn start_etcd(dir: &std::path::Path) -> (Etcd, String) {
     let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let client = format!("http://127.0.0.1:{}", free());
     let peer = format!("http://127.0.0.1:{}", free());
-    let child = Command::new("etcd")
+    let child = Command::new(crate::support::pinned("etcd"))
         .arg("--data-dir")
         .arg(dir.join("etcd"))
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -177,6 +177,6 @@ fn start_etcd(dir: &std::path::Path) -> (Etcd, String) {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .expect("etcd starts; `cargo xtask test` installs it");
+        .expect("etcd starts");
     (Etcd(child), client)
 }

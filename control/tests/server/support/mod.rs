@@ -1,4 +1,4 @@
-//! Test fixtures: etcd, a control plane, and all installed versions of kubectl.
+//! Test fixtures: etcd, a control plane, and an old and a new kubectl.
 
 pub mod client;
 pub mod https;
@@ -6,7 +6,7 @@ pub mod https;
 mod kubectls;
 pub mod world;
 
-pub use kubectls::kubectls;
+pub use kubectls::{kubectls, minor_version as minor, pinned};
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -33,7 +33,7 @@ impl Etcd {
         let (client, peer) = (free_port(), free_port());
         let endpoint = format!("http://127.0.0.1:{client}");
         let peer = format!("http://127.0.0.1:{peer}");
-        let process = Command::new("etcd")
+        let process = Command::new(pinned("etcd"))
             .arg("--data-dir")
             .arg(data.path())
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
@@ -218,12 +218,4 @@ impl Drop for Watching {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// The minor version, such as 33.
-pub fn minor(kubectl: &Path) -> u32 {
-    let output = Command::new(kubectl).args(["version", "--client", "--output=json"]).output().expect("run kubectl");
-    let version: serde_json::Value = serde_json::from_slice(&output.stdout).expect("parse kubectl's version");
-    let minor = version["clientVersion"]["minor"].as_str().expect("kubectl has a minor version");
-    minor.trim_end_matches('+').parse().expect("parse the minor version")
 }
