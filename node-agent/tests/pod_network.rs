@@ -115,8 +115,7 @@ fn wireguard_carries_both_families_and_forgets_removed_nodes() {
     let site = Site::build(Mode::WireGuard);
     let [first, second, third] = &site.machines;
     if let Err(error) = first.wireguard_key() {
-        assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "{error}");
-        return eprintln!("this kernel has no WireGuard; `cargo xtask vm-test` runs this test");
+        return support::skip(&format!("this kernel has no WireGuard: {error}"));
     }
     site.route_all();
     assert!(first.routes().contains(&format!("{} dev kontiki0-wg", second.range)), "{}", first.routes());

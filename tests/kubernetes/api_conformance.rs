@@ -3,8 +3,8 @@
 //! `generated/` holds sequences for every kind, `written/` those made by hand. `known_differences.txt` lists the cases that
 //! still differ, with a reason for each. A new difference fails the test, and so does an entry that is no longer needed:
 //! `KONTIKI_UPDATE_DIFFERENCES=1 cargo xtask test api_conformance` rewrites the list. `KONTIKI_CASES=pods` runs only the files
-//! whose names contain `pods`, and prints all differences. `cargo xtask oracle` records upstream's answers. Files without any
-//! are skipped.
+//! whose names contain `pods`, and prints all differences. `cargo xtask oracle` records upstream's answers. A case without
+//! one fails the test.
 
 mod answer;
 mod differences;
@@ -37,11 +37,7 @@ async fn answers_match_those_of_kubernetes() {
         }
         return;
     }
-    let files: Vec<PathBuf> = files.into_iter().filter(|path| Transcript::read(path).is_recorded()).collect();
-    if files.is_empty() {
-        println!("no answers of upstream are recorded: see api_conformance/README.md");
-        return;
-    }
+    files.iter().for_each(|path| Transcript::read(path).assert_recorded());
     let store = StoreCluster::start(1).await;
     let dir = tempfile::tempdir().unwrap();
     let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path());

@@ -251,9 +251,6 @@ fn out_of_memory(kubectl: &Kubectl) {
 }
 
 fn resize(kubectl: &Kubectl) {
-    if kubectl.minor() < 32 {
-        return;
-    }
     let spec = r#"  terminationGracePeriodSeconds: 0
   containers:
   - name: c

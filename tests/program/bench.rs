@@ -61,6 +61,9 @@ fn every_load_runs_on_kontiki_and_etcd() {
     words.extend(["leader-kill", "leader-term", "leader-stop"]);
     let results = bench(&words);
     assert_complete(&results, 2);
+    assert_eq!(results["optimised"], !cfg!(debug_assertions));
+    assert_eq!(results["servers"].as_array().unwrap().len(), 2);
+    assert!(results["comparisons"].as_array().unwrap().len() >= LOADS.len());
     for server in results["servers"].as_array().unwrap() {
         assert!(server["version"].as_str().unwrap().starts_with("3."), "{server}");
         assert!(server["command"].as_str().unwrap().contains("--initial-cluster"), "{server}");
@@ -97,6 +100,7 @@ fn the_kubernetes_benchmarks_run_and_clean_up() {
         (&["pods", "--shrink=25", &image], "start 4 pods on two nodes"),
     ] {
         let printed = text(&succeed(Command::new(KONTIKI).env("TMPDIR", dir.path()).arg("bench").args(words)).stdout);
+        assert_eq!(printed.starts_with("warning: this is an unoptimised build"), cfg!(debug_assertions), "{printed}");
         assert!(printed.lines().last().unwrap().starts_with(last), "{printed}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }

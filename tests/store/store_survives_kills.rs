@@ -16,15 +16,16 @@ async fn no_acknowledged_write_is_lost() {
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = StoreCluster::start(3).await;
     let load = Load::start(WRITERS, (0..cluster.len()).map(|i| cluster.channel(i)).collect());
-    let mut kills = 0;
     for round in 0..ROUNDS {
         load.await_progress(random.random_range(50..400)).await;
         // One, two or all members in turn, chosen at random.
         let victims = round % 3 + 1;
         let first = random.random_range(0..cluster.len());
         for k in 0..victims {
-            cluster.kill((first + k) % cluster.len());
-            kills += 1;
+            let victim = (first + k) % cluster.len();
+            // The other two would hide a member that cannot recover from the kill before.
+            assert!(cluster.process(victim).is_running(), "member {victim} has exited by itself");
+            cluster.kill(victim);
         }
         for k in 0..victims {
             cluster.start_member((first + k) % cluster.len());
@@ -32,10 +33,9 @@ async fn no_acknowledged_write_is_lost() {
     }
     load.await_progress(100).await;
     let acknowledged = load.stop().await;
-    assert!(kills >= 20, "{kills} kills");
     for member in 0..cluster.len() {
         verify(&cluster, member, &acknowledged).await;
     }
     same_hash(&cluster).await;
-    println!("{kills} kills, {} acknowledged writes, all on every member", acknowledged.len());
+    println!("{} acknowledged writes, all on every member", acknowledged.len());
 }

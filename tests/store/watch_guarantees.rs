@@ -137,13 +137,15 @@ async fn await_writes(shared: &Writing, count: usize) {
     }
 }
 
-async fn compact(cluster: &StoreCluster, revision: i64) {
+/// Returns whether a member has accepted the request. None does if the revision is compacted already.
+async fn compact(cluster: &StoreCluster, revision: i64) -> bool {
     for member in (0..cluster.len()).filter(|member| cluster.is_running(*member)) {
         let request = pb::CompactionRequest { revision, physical: false };
         if KvClient::new(cluster.channel(member)).compact(request).await.is_ok() {
-            return;
+            return true;
         }
     }
+    false
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -173,6 +175,7 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
         .map(|writer| tokio::spawn(write(writer, seed ^ writer as u64, channels(&cluster), shared.clone())))
         .collect();
     let from = 2;
+    let mut has_compacted = false;
     for round in 0..6 {
         await_writes(&shared, EVENTS_MIN / 6).await;
         let victim = if round % 2 == 0 { cluster.leader().await } else { random.random_range(0..cluster.len()) };
@@ -182,8 +185,9 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
         cluster.await_ready(victim).await;
         // Compact only up to the slowest watcher, which would be cancelled otherwise.
         let slowest = observers.iter().map(Observer::position).min().unwrap();
-        compact(&cluster, slowest).await;
+        has_compacted |= compact(&cluster, slowest).await;
     }
+    assert!(has_compacted, "no compaction was accepted");
     await_writes(&shared, 200).await;
     shared.stop.store(true, Ordering::SeqCst);
     let mut acknowledged: BTreeMap<i64, Changes> = BTreeMap::new();

@@ -96,6 +96,7 @@ async fn write(
 
 /// Checks that a member has every acknowledged write at its revision.
 pub async fn verify(cluster: &StoreCluster, member: usize, acknowledged: &Acknowledged) {
+    assert!(!acknowledged.is_empty(), "no write was acknowledged");
     cluster.await_ready(member).await;
     let all = pb::RangeRequest { key: "w".into(), range_end: "x".into(), ..Default::default() };
     let mut client = KvClient::new(cluster.channel(member)).max_decoding_message_size(256 << 20);

@@ -8,6 +8,7 @@ const RECORDED: &str = include_str!("../oracle/strategic.jsonl");
 
 #[test]
 fn answers_are_those_of_kubernetes() {
+    assert!(RECORDED.lines().next().is_some(), "no answers are recorded");
     for line in RECORDED.lines() {
         let Value::Object(mut case) = serde_json::from_str(line).unwrap() else { panic!("a case is an object") };
         let mut take = |name: &str| case.shift_remove(name).unwrap();

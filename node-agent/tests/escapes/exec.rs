@@ -13,12 +13,24 @@ use crate::support::wait_until;
 impl Pods {
     /// Starts a container that runs `script`, and then sleeps.
     async fn prepare(&mut self, pod: Pod, script: &str, change: impl FnOnce(&mut ContainerPlan)) {
-        let mut plan = self.shell(pod, &format!("({script}) 2>&1; echo prepared; exec sleep 1000"));
+        let mut plan = self.shell(pod, &format!("(set -e; {script}) 2>&1; echo prepared $?; exec sleep 1000"));
         change(&mut plan);
         let log = plan.log_path.clone();
         self.node.runtime.start_container(pod.uid(), plan).await.unwrap();
         let is_prepared = || std::fs::read_to_string(&log).unwrap_or_default().contains("prepared");
         wait_until("the container's preparation", is_prepared).await;
+        let log = std::fs::read_to_string(&log).unwrap();
+        assert!(log.contains("prepared 0"), "{pod:?}: {script}: {log}");
+    }
+
+    /// Starts a container that runs [`STOP_ALL`], and returns a check of whether it has stopped a process.
+    async fn start_stopping(&mut self, pod: Pod) -> impl Fn() -> bool + use<> {
+        let plan = self.shell(pod, STOP_ALL);
+        let log = plan.log_path.clone();
+        self.node.runtime.start_container(pod.uid(), plan).await.unwrap();
+        let has_printed = move |text: &str| std::fs::read_to_string(&log).unwrap_or_default().contains(text);
+        wait_until("the container's loop", || has_printed("running")).await;
+        move || has_printed("stopped one")
     }
 
     async fn exec(&self, pod: Pod, argv: &[&str]) -> Result<CommandResult, RuntimeError> {
@@ -156,6 +168,7 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
             assert!(Instant::now() < deadline, "the container has not seen a process before its `execve`:\n{log}");
         };
         let seen = log.lines().filter_map(|line| line.splitn(4, ' ').nth(3));
+        assert!(seen.clone().any(|link| link == shim), "the log has another format:\n{log}");
         let is_harmless = |link: &&str| {
             ["/", "/bin/busybox", "/dev/null", shim].contains(link)
                 || link.starts_with("pipe:")
@@ -167,24 +180,23 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
 }
 
 /// Stops every other process of the container.
-const STOP_ALL: &str = "while :; do for process in /proc/[0-9]*; do process=${process#/proc/}
-    test $process = 1 || kill -STOP $process; done; done 2>/dev/null";
+const STOP_ALL: &str = "echo running; while :; do for process in /proc/[0-9]*; do process=${process#/proc/}
+    test $process != 1 && kill -STOP $process && test -z $told && told=yes && echo stopped one; done; done 2>/dev/null";
 
 /// A shim that waited for the stopped process could not kill the pod any more.
 #[test]
 fn a_container_that_stops_every_new_process_does_not_block_its_shim() {
     from_both_pods(|mut pods| async move {
-        let plan = pods.shell(Pod::Default, STOP_ALL);
-        pods.node.runtime.start_container(Pod::Default.uid(), plan).await.unwrap();
+        let has_stopped_one = pods.start_stopping(Pod::Default).await;
         let request = || ExecRequest { argv: vec!["sleep".to_owned(), "1000".to_owned()], ..ExecRequest::default() };
         let commands = (0..20).map(|_| {
-            let runtime = pods.node.runtime.clone();
-            async move {
-                let started = runtime.exec(Pod::Default.uid(), "c", request());
-                tokio::time::timeout(Duration::from_millis(500), started).await.map(drop)
-            }
+            let (runtime, request) = (pods.node.runtime.clone(), request());
+            tokio::spawn(async move { runtime.exec(Pod::Default.uid(), "c", request).await })
         });
-        futures::future::join_all(commands).await;
+        let mut commands = futures::future::join_all(commands);
+        wait_until("a stopped command", has_stopped_one).await;
+        // One that was stopped before its `execve` never reports its start.
+        let _started = tokio::time::timeout(Duration::from_millis(500), &mut commands).await;
         pods.node.runtime.kill(Pod::Default.uid(), "c").await.unwrap();
         assert_eq!(pods.node.exit().await.1.code, 137);
     });
@@ -195,14 +207,14 @@ fn a_container_cannot_stop_or_trace_one_that_joins_its_processes() {
     from_both_pods(|mut pods| async move {
         for pod in Pod::ALL {
             // One that has not been executed yet would stop the shim too.
-            let plan = pods.shell(pod, STOP_ALL);
-            pods.node.runtime.start_container(pod.uid(), plan).await.unwrap();
+            let has_stopped_one = pods.start_stopping(pod).await;
             for number in 0..20 {
                 let mut plan = pods.shell(pod, "exec sleep 1000");
                 plan.name = format!("joining-{number}");
                 plan.pid_namespace_of = Some("c".to_owned());
                 pods.node.runtime.start_container(pod.uid(), plan).await.unwrap();
             }
+            wait_until("a container that is stopped after its start", has_stopped_one).await;
         }
     });
 }

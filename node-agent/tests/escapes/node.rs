@@ -47,8 +47,7 @@ fn a_fork_bomb_is_contained_by_the_pids_limit() {
         let pod = format!("kubepods/besteffort/pod{}", Pod::Default.uid());
         let file = Path::new(root).join(&pods.node.config.cgroup_parent).join(pod).join("pids.max");
         if !file.exists() {
-            assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "{} is missing", file.display());
-            return eprintln!("skipped: no pids controller");
+            return crate::support::skip(&format!("{} is missing", file.display()));
         }
         assert_eq!(std::fs::read_to_string(file).unwrap().trim(), "4096");
         let mut small = sandbox("bomb");

@@ -25,6 +25,8 @@ async fn create(node: &Node, pod_uid: &str, share_pids: bool) -> bool {
     }
     let error = created.unwrap_err().to_string();
     assert!(error.contains("hostUsers: false needs user namespaces and Linux 6.3 or later"), "{error}");
+    // The virtual machine's kernel is too old as well.
+    eprintln!("skipped: user namespaces of pods need Linux 6.3");
     false
 }
 

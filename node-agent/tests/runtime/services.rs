@@ -219,8 +219,7 @@ fn sctp_associations_reach_the_endpoint() {
     Cluster::run(|mut cluster| {
         let open = || socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::SCTP));
         let Ok(listener) = open() else {
-            assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "the kernel has no SCTP");
-            return eprintln!("this kernel has no SCTP; `cargo xtask vm-test` runs this test");
+            return crate::support::skip("this kernel has no SCTP");
         };
         // SCTP does not associate a loopback address with another one.
         let endpoint = SocketAddr::from(([10, 96, 0, 1], 8080));

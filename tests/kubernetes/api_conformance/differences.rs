@@ -17,8 +17,8 @@ pub struct Difference {
 }
 
 pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
-    // Cases that upstream was never asked cannot differ.
-    let recorded = transcript.cases.iter().zip(answers).filter(|(case, _)| !case.answer.is_empty());
+    assert_eq!(answers.len(), transcript.cases.len(), "answers to {}", transcript.name);
+    let recorded = transcript.cases.iter().zip(answers);
     let comparable = |answer: &str| match transcript.name.as_str() {
         "apiregistration.k8s.io_v1_apiservices" => comparable(&without_availability(answer)),
         "custom_resources" | "discovery" => comparable(&discovery::comparable(answer)),

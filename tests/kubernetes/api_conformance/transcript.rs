@@ -33,8 +33,12 @@ impl Transcript {
         Self { name, cases }
     }
 
-    pub fn is_recorded(&self) -> bool {
-        self.cases.iter().any(|case| !case.answer.is_empty())
+    /// A case without upstream's answer would check nothing.
+    pub fn assert_recorded(&self) {
+        assert!(!self.cases.is_empty(), "{} has no cases", self.name);
+        for Case { title, answer, .. } in &self.cases {
+            assert!(!answer.is_empty(), "{}: {title}: no answer of upstream; see api_conformance/README.md", self.name);
+        }
     }
 
     /// The file's content with new answers.
