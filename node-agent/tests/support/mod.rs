@@ -68,6 +68,14 @@ async fn clean_up(config: RuntimeConfig) {
     }
 }
 
+/// Tells the runner of `cargo xtask test` that this machine lacks something. The virtual machine sets
+/// `KONTIKI_TEST_COMPLETE`, which makes that a failure.
+#[track_caller]
+pub(crate) fn skip(reason: &str) {
+    assert!(std::env::var_os("KONTIKI_TEST_COMPLETE").is_none(), "{reason}");
+    eprintln!("skipped: {reason}; `cargo xtask vm-test` runs this test");
+}
+
 /// Roots of all cgroup hierarchies. With cgroup v2 there is only one.
 pub(crate) fn hierarchies() -> Vec<PathBuf> {
     let root = PathBuf::from("/sys/fs/cgroup");
