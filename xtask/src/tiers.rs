@@ -12,8 +12,32 @@ pub const PYTHON: &str = "e2e program::python_clients::";
 /// Tests that need Go or Node.js.
 pub const CLIENTS: &str = "e2e kubernetes::clients::";
 
-const SLOW: &[&str] =
-    &[ETCD_CLIENT, PYTHON, CLIENTS, "e2e kubernetes::storm::", "e2e program::bench::", "e2e store::large_store::"];
+const SLOW: &[&str] = &[
+    // Third-party clients.
+    ETCD_CLIENT,
+    PYTHON,
+    CLIENTS,
+    // Whole clusters, except the one of `kubernetes::services`.
+    "e2e kubernetes::control_on_etcd::",
+    "e2e kubernetes::dead_nodes::",
+    "e2e kubernetes::ingress::",
+    "e2e kubernetes::join::",
+    "e2e kubernetes::kubectl::",
+    "e2e kubernetes::network::",
+    "e2e kubernetes::node::",
+    "e2e kubernetes::pods::",
+    "e2e kubernetes::server_flags::",
+    "e2e kubernetes::several_servers::",
+    "e2e kubernetes::storm::",
+    "e2e kubernetes::streaming::",
+    "e2e kubernetes::volumes::",
+    "e2e kubernetes::workloads::",
+    // Floods and large amounts of data.
+    "e2e program::bench::",
+    "e2e program::hostile_clients::",
+    "e2e store::large_store::",
+    "e2e store::rolling_restart::",
+];
 
 /// Tests that measure time, or check that the whole machine is as it was.
 const ALONE: &[&str] = &[
