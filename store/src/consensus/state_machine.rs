@@ -321,8 +321,10 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             return Ok(None);
         }
         if !self.running.load(Ordering::Relaxed) {
-            let snapshot = SnapshotData::Live(self.storage.clone());
-            return Ok(Some(Snapshot { meta: self.mark.meta(), snapshot }));
+            // Raft purges the log up to the position reported here, and what it has just replayed is only in memtables.
+            let storage = self.storage.clone();
+            let meta = Mark::decode(&blocking(move || storage.flush()).await?)?.meta();
+            return Ok(Some(Snapshot { meta, snapshot: SnapshotData::Live(self.storage.clone()) }));
         }
         let _shared = self.apply_lock.clone().read_owned().await;
         let (mark, dir) = copy(self.storage.clone(), &self.checkpoints).await?;

@@ -5,21 +5,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::storage::RaftStateMachine as _;
 use openraft::testing::log::{StoreBuilder, Suite};
 use parking_lot::Mutex;
 
 use super::log_store::LogStore;
 use super::requests::Requests;
 use super::state_machine::Machine;
-use super::types::Types;
+use super::types::{Entry, Payload, Types, log_id};
 use super::{StateMachine, Storage};
 use crate::command::{Command, Reply, Response};
 use crate::ids::MemberId;
 use crate::io::checkpoint::Checkpoints;
 use crate::io::disk::LocalDisk;
+use crate::io::engine;
 use crate::io::random::SystemRandom;
 use crate::io::wal::{Wal, WalOptions};
+use crate::state::watermark::read_applied;
 use crate::state::{Applied, Context, State, StateOptions};
+use crate::wal_format::EntryId;
 use crate::wal_format::segment::Owner;
 
 /// A state machine without data: it stores only its position.
@@ -146,4 +150,23 @@ fn openrafts_storage_suite_passes_with_a_stub_state() {
 fn openrafts_storage_suite_passes_with_the_real_state() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { Suite::test_all(OnState).await }).unwrap();
+}
+
+/// At startup, Raft replays the log and then asks for the snapshot, up to which it may purge the log.
+#[tokio::test]
+async fn the_snapshot_after_a_replay_survives_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || State::open(&dir.path().join("state"), StateOptions::default()).unwrap();
+    let checkpoints = Checkpoints::open(dir.path().join("checkpoints")).unwrap();
+    let mut machine = Machine::new(open(), checkpoints, Requests::new(MemberId(1), 0)).unwrap();
+    let last = log_id(EntryId { term: 1, leader: 1, index: 7 });
+    let replayed = Entry { log_id: last, payload: Payload::Blank };
+    machine.apply(futures::stream::iter([Ok((replayed, None))])).await.unwrap();
+
+    let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
+    assert_eq!(snapshot.meta.last_log_id, Some(last));
+    // A crash leaves the files as they are now.
+    let state = dir.path().join("state");
+    let files = engine::generation_path(&state, engine::current_generation(&state).unwrap().unwrap());
+    assert_eq!(read_applied(&files).unwrap().index.0, last.index);
 }
