@@ -10,6 +10,7 @@ pub mod join;
 pub mod raft_config;
 pub mod reconfig_check;
 pub mod table;
+pub mod versions;
 
 pub use table::MemberTable;
 

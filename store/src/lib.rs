@@ -2,7 +2,8 @@
 //!
 //! Read it in this order: [`command`] (the payload of a log entry), [`state`] (the replicated state machine: MVCC,
 //! leases, watch), [`auth`] (permissions), [`consensus`] (Raft), [`member`] (a running member), [`edge`] (etcd's gRPC
-//! and HTTP API). Only [`io`] accesses clock, disk, network and randomness.
+//! and HTTP API). [`io`] has the clock, disk, network and randomness, and [`member`] drives everything else with
+//! them. Any other code that spawns a task or reads the clock says so in an `allow`.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use clock, disk and network directly"))]
 

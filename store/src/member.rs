@@ -38,6 +38,7 @@ mod corruption_check;
 mod defragment;
 mod failover;
 mod force_new_cluster;
+mod format;
 mod identity;
 mod leadership;
 mod leases;
@@ -156,6 +157,8 @@ pub struct MemberConfig {
     pub maintenance: MaintenanceOptions,
     /// Only reported in the metrics. Gates with an effect are also part of the options above.
     pub gates: FeatureGates,
+    /// The newest data format that this member reads. Tests raise it to play a later release.
+    pub format_max: u16,
 }
 
 impl MemberConfig {
@@ -185,6 +188,7 @@ impl MemberConfig {
             auth: AuthOptions::default(),
             maintenance: MaintenanceOptions::default(),
             gates: FeatureGates::default(),
+            format_max: kontiki_data_dir::format::NEWEST,
         }
     }
 }
@@ -197,6 +201,8 @@ pub enum StartError {
     Config(String),
     #[error("data directory {dir}: {reason}", dir = .dir.display())]
     Data { dir: PathBuf, reason: String },
+    #[error(transparent)]
+    Format(#[from] kontiki_data_dir::format::FormatError),
     #[error("raft: {0}")]
     Raft(#[from] RaftError),
     #[error(transparent)]

@@ -3,8 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::fmt;
-use std::fs::DirBuilder;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -64,6 +63,17 @@ impl ServerKeys {
     }
 }
 
+/// Copies the cluster's keys from the folder where format 1 cached them, unless `folder` has its own.
+///
+/// # Errors
+/// When a folder cannot be read or written.
+pub fn adopt_keys(old: &Path, folder: &Path) -> Result<(), PkiError> {
+    match (ClusterKeys::cached(old)?, ClusterKeys::cached(folder)?) {
+        (Some(keys), None) => keys.cache(folder),
+        _ => Ok(()),
+    }
+}
+
 fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
     let pair = read(folder, STORE_CA_CERT)?.zip(read(folder, STORE_CA_KEY)?);
     Ok(pair.map(|(cert, key)| CaKeyPair { cert, key }))
@@ -72,6 +82,6 @@ fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
 /// Creates a folder that only its owner can access, or restricts an existing one.
 pub fn private_folder(folder: &Path) -> Result<(), PkiError> {
     let failed = |source| PkiError::File { path: folder.to_owned(), source };
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+    kontiki_data_dir::durable::create_dir(folder).map_err(failed)?;
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700)).map_err(failed)
 }

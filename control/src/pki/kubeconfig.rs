@@ -1,14 +1,10 @@
 //! Self-contained kubeconfig files, and writing files that only their owner can read.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
-
-use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_data_dir::durable;
 use kontiki_schema::yaml;
 use serde_json::{Value, json};
 
@@ -60,20 +56,7 @@ fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> V
     })
 }
 
-/// Atomically writes a file that only its owner can read.
+/// Atomically and durably writes a file that only its owner can read.
 pub fn write_private(path: &Path, contents: &str) -> Result<(), PkiError> {
-    let mut part = path.as_os_str().to_owned();
-    part.push(format!(".{}", std::process::id()));
-    let part = Path::new(&part);
-    let write = || {
-        // May be left over from a crashed process with the same id, with other permissions.
-        if part.exists() {
-            fs::remove_file(part)?;
-        }
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(part)?;
-        file.write_all(contents.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(part, path)
-    };
-    write().map_err(|source| PkiError::File { path: path.to_owned(), source })
+    durable::write(path, contents.as_bytes()).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }

@@ -35,7 +35,7 @@ use cluster_keys::ClusterKeys;
 
 pub use ca::{expiry, renewal_time, request};
 pub use cluster_keys::StoreTransport;
-pub use keys::{ServerKeys, private_folder};
+pub use keys::{ServerKeys, adopt_keys, private_folder};
 pub use kubeconfig::{agent_kubeconfig, kubeconfig, write_private};
 pub use renewing::RenewingCertificate;
 

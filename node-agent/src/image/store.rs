@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read, Write as _};
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -331,11 +331,7 @@ impl ImageStore {
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
         let mut index = self.index()?;
         let result = change(&mut index);
-        let mut file = tempfile::NamedTempFile::new_in(self.staging())?;
-        file.write_all(&serde_json::to_vec(&index)?)?;
-        file.as_file().sync_all()?;
-        file.persist(self.index_path()).map_err(|error| error.error)?;
-        File::open(&self.dir)?.sync_all()?;
+        kontiki_data_dir::durable::write(&self.index_path(), &serde_json::to_vec(&index)?)?;
         Ok(result)
     }
 

@@ -68,6 +68,7 @@ fn member(settings: &StoreSettings) -> Result<MemberConfig, ConfigError> {
             .map_err(|error| ConfigError(error.to_string()))?,
         maintenance: maintenance(settings),
         gates: settings.gates.clone(),
+        format_max: kontiki_data_dir::format::NEWEST,
         warn_apply: settings.requests.warning_apply_duration,
         tuning: tuning(settings),
         peer_tls: peer_tls(settings)?,

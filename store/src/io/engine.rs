@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use kontiki_data_dir::durable;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType,
@@ -335,11 +336,7 @@ pub fn generation_path(dir: &Path, number: u64) -> PathBuf {
 /// # Errors
 /// When an I/O error occurs.
 pub fn switch_generation(dir: &Path, number: u64) -> io::Result<()> {
-    let next = dir.join("current.next");
-    fs::write(&next, format!("{number}\n"))?;
-    fs::File::open(&next)?.sync_all()?;
-    fs::rename(&next, dir.join(CURRENT))?;
-    fs::File::open(dir)?.sync_all()
+    durable::write(&dir.join(CURRENT), format!("{number}\n").as_bytes())
 }
 
 /// Moves a received checkpoint into place as the current generation, and clears the damage marker.
@@ -366,9 +363,7 @@ pub fn adopt(dir: &Path, checkpoint_dir: &Path) -> io::Result<()> {
 /// # Errors
 /// When an I/O error occurs.
 pub fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
-    fs::write(dir.join(DAMAGED), reason)?;
-    fs::File::open(dir.join(DAMAGED))?.sync_all()?;
-    fs::File::open(dir)?.sync_all()
+    durable::write(&dir.join(DAMAGED), reason.as_bytes())
 }
 
 /// The reason why the database must not be used again, if it is marked as damaged.

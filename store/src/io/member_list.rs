@@ -7,9 +7,10 @@
 //! magic 8 | crc32c of the list u32 | list, encoded by `consensus::codec`
 //! ```
 
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::Path;
+use std::{fs, io};
+
+use kontiki_data_dir::durable;
 
 use crate::cluster::join::MemberList;
 use crate::consensus::codec;
@@ -24,12 +25,7 @@ const NAME: &str = "members";
 /// When it cannot be written.
 pub fn save(dir: &Path, list: &MemberList) -> io::Result<()> {
     let body = codec::encode(list);
-    let next = dir.join("members.next");
-    let mut file = File::create(&next)?;
-    file.write_all(&[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())?;
-    file.sync_all()?;
-    fs::rename(&next, dir.join(NAME))?;
-    File::open(dir)?.sync_all()
+    durable::write(&dir.join(NAME), &[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
 }
 
 /// Loads the list from `dir`, if there is one. Blocks on the disk.

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use kontiki_api::etcdserverpb as pb;
+use kontiki_data_dir::format::{self, FormatError};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
@@ -81,6 +82,8 @@ pub enum RestoreError {
     Bolt(#[from] BoltError),
     #[error(transparent)]
     Import(#[from] ImportError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
     #[error("the log: {0}")]
     Log(String),
 }
@@ -154,7 +157,8 @@ fn build(restore: &Restore, place: &Place, db: &Db<'_, File>, building: &Path) -
     member_list::save(building, &roster).map_err(at(building))?;
     let member = restore.data_dir.join("member");
     fs::rename(building, &member).map_err(at(&member))?;
-    File::open(&restore.data_dir).and_then(|dir| dir.sync_all()).map_err(at(&restore.data_dir))?;
+    // Also makes the rename durable.
+    format::open(&restore.data_dir)?;
     Ok(imported)
 }
 

@@ -28,6 +28,7 @@ use super::recovery::{self, Others, Recovered};
 use super::serving::Serving;
 use super::shared::Shared;
 use super::{Leadership, MemberConfig, StartError};
+use crate::cluster::versions::Versions;
 use crate::config::gates;
 use crate::config::url::Address as ListenAddress;
 use crate::consensus::raft::{Raft, RaftOptions};
@@ -52,12 +53,13 @@ use crate::metrics::Metrics;
 
 pub(super) async fn start(mut config: MemberConfig) -> Result<Arc<Shared>, StartError> {
     check(&config)?;
+    let versions = open_format(&config).await?;
     let authenticator = Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let network = peer_network(&config)?;
     let seeds = seeds(&config);
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
-    let dialer = Dialer::new(network, keyring(&config).await?);
+    let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
     let (admission, stop, tasks) = (Admission::new(dialer.clone()), CancellationToken::new(), TaskTracker::new());
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
@@ -153,6 +155,13 @@ fn check(config: &MemberConfig) -> Result<(), StartError> {
         }
     }
     Ok(())
+}
+
+/// Checks and records the format of the data directory, before anything else is written to it.
+async fn open_format(config: &MemberConfig) -> Result<Versions, StartError> {
+    let (dir, format_max) = (config.data_dir.clone(), config.format_max);
+    let opened = tokio::task::spawn_blocking(move || kontiki_data_dir::format::open_up_to(&dir, format_max));
+    Ok(Versions { format: opened.await.expect("reading does not panic")?, format_max, ..Versions::CURRENT })
 }
 
 /// Plain TCP or TLS. With `--peer-auto-tls`, generates the certificate first.
@@ -254,6 +263,7 @@ fn run_tasks(shared: &Arc<Shared>, leadership: watch::Sender<Leadership>, discon
     tasks.spawn(shared.clone().watch_quota());
     tasks.spawn(shared.clone().run_corruption_checks());
     tasks.spawn(shared.clone().update_cluster_version());
+    tasks.spawn(shared.clone().raise_format());
     tasks.spawn(shared.clone().run_auto_compaction());
 }
 

@@ -27,6 +27,7 @@ mod authentication;
 mod crashes;
 mod maintenance;
 mod membership;
+mod upgrades;
 
 /// Longer timeouts than in production, because other tests may keep the machine busy.
 const TIMING: Timing = Timing {
@@ -110,6 +111,7 @@ impl Cluster {
             auth: self.auth.clone(),
             maintenance: self.maintenance.clone(),
             gates: Default::default(),
+            format_max: kontiki_data_dir::format::NEWEST,
         }
     }
 

@@ -16,6 +16,11 @@ use super::{Offset, Position, Record};
 pub enum Damage {
     #[error("segment {segment}: the header is damaged")]
     Header { segment: u64 },
+    #[error(
+        "segment {segment} has log version {version}, which only a newer release of Kontiki reads: start a newer \
+         release. The log has not been changed"
+    )]
+    Newer { segment: u64, version: u8 },
     #[error("segment {segment} is missing")]
     Missing { segment: u64 },
     #[error(
@@ -43,11 +48,20 @@ pub struct Scan {
     pub stale: Vec<u64>,
 }
 
+/// Checks that this release can read segment `sequence`.
+///
+/// # Errors
+/// [`Damage::Newer`].
+pub fn check_version(header: &[u8], sequence: u64) -> Result<(), Damage> {
+    SegmentHeader::newer_version(header).map_or(Ok(()), |version| Err(Damage::Newer { segment: sequence, version }))
+}
+
 /// Decodes a segment header and checks that it belongs to `owner` and to segment `sequence`.
 ///
 /// # Errors
-/// [`Damage::Foreign`] or [`Damage::Header`].
+/// [`Damage::Newer`], [`Damage::Foreign`] or [`Damage::Header`].
 pub fn check_header(bytes: &[u8], owner: Owner, sequence: u64) -> Result<SegmentHeader, Damage> {
+    check_version(bytes, sequence)?;
     let header = SegmentHeader::decode(bytes).ok_or(Damage::Header { segment: sequence })?;
     if header.owner != owner {
         return Err(Damage::Foreign {

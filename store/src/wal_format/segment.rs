@@ -8,6 +8,7 @@ use super::{EntryId, Offset};
 
 /// The segment header's length.
 pub const SEGMENT_HEADER: usize = 4096;
+/// The last byte is the version of the log's layout.
 const MAGIC: &[u8; 8] = b"kontiki\x01";
 const VOTE_AT: usize = 96;
 const VOTE_MAX: usize = 1024;
@@ -57,6 +58,13 @@ impl SegmentHeader {
         let crc = crc32c::crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         bytes
+    }
+
+    /// The version of the layout, if it is newer than this one. Nothing else can be read then, not even the checksum.
+    #[must_use]
+    pub fn newer_version(bytes: &[u8]) -> Option<u8> {
+        let (known, name) = MAGIC.split_last()?;
+        bytes.strip_prefix(name)?.first().copied().filter(|version| version > known)
     }
 
     /// `None` if the header is missing or damaged.

@@ -2,9 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::PathBuf;
+use std::{fs, io};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -51,12 +50,7 @@ impl Records {
         }
         let mut all = self.find(|other| other.target != record.target);
         all.extend(is_present.then_some(record));
-        let new = self.path.with_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(&all)?)?;
-        file.sync_all()?;
-        fs::rename(new, &self.path)?;
-        File::open(self.path.with_file_name("."))?.sync_all()?;
+        kontiki_data_dir::durable::write(&self.path, &serde_json::to_vec(&all)?)?;
         *self.all.lock() = all;
         Ok(())
     }

@@ -18,6 +18,7 @@ use super::dial::Dialer;
 use super::handshake::{Caller, Refusal};
 use super::keys::{KeyStatus, Keyring, PublicKey};
 use super::{ANY_MEMBER, Identity, Service};
+use crate::cluster::versions::Versions;
 use crate::limits::{PEER_HANDSHAKES_MAX, PEER_KEY_LOOKUP_TIMEOUT, PEER_KEY_LOOKUPS_MAX};
 
 /// Admission to the peer port. Presents this member's key from the start, but admits callers only once
@@ -67,6 +68,10 @@ impl Admission {
 
     pub(super) fn keys(&self) -> &Keyring {
         self.dialer.keys()
+    }
+
+    pub(super) fn versions(&self) -> Versions {
+        self.dialer.versions()
     }
 
     /// Admits or rejects `caller`. `is_certified` means that TLS has verified its certificate.

@@ -15,6 +15,7 @@ use super::connection::{Call, Connection};
 use super::dial::Dialer;
 use super::handshake::Refusal;
 use super::{ANY_MEMBER, Identity, Kind, Lane, PeerError};
+use crate::cluster::versions::Versions;
 use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE};
@@ -183,6 +184,14 @@ impl Client {
         self.connect().await.map(drop)
     }
 
+    /// What the member announced when it was last connected to.
+    ///
+    /// # Errors
+    /// When the member cannot be reached.
+    pub async fn versions(self: &Arc<Self>) -> Result<Versions, PeerError> {
+        Ok(self.connect().await?.versions)
+    }
+
     /// A connection for calls that must stay in order.
     pub(crate) async fn ordered(self: &Arc<Self>) -> Result<Ordered, PeerError> {
         Ok(Ordered(self.connect().await?))
@@ -246,7 +255,7 @@ impl Client {
         for url in urls {
             let attempt = self.dialer.connect(&url, (self.me, self.member, self.lane));
             match tokio::time::timeout(PEER_CONNECT_TIMEOUT, attempt).await {
-                Ok(Ok(stream)) => return Ok(Connection::start(stream, self.traffic.clone())),
+                Ok(Ok((stream, versions))) => return Ok(Connection::start(stream, versions, self.traffic.clone())),
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = io::ErrorKind::TimedOut.into(),
             }
@@ -267,8 +276,8 @@ pub async fn call_url(
     timeout: Duration,
 ) -> Result<Bytes, PeerError> {
     let connect = async {
-        let stream = dialer.connect(url, (me, ANY_MEMBER, Lane::Bulk)).await?;
-        Ok::<_, io::Error>(Connection::start(stream, PeerTraffic::default()))
+        let (stream, versions) = dialer.connect(url, (me, ANY_MEMBER, Lane::Bulk)).await?;
+        Ok::<_, io::Error>(Connection::start(stream, versions, PeerTraffic::default()))
     };
     let deadline = Instant::now() + timeout;
     let not_sent = |error: &dyn std::fmt::Display| PeerError::NotSent(error.to_string());

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::frame::{Frame, FrameReader, write_frames};
 use super::{Kind, PeerError};
+use crate::cluster::versions::Versions;
 use crate::io::network::Stream;
 use crate::limits::PEER_CALLS_WAITING;
 use crate::metrics::PeerTraffic;
@@ -37,11 +38,13 @@ pub(super) struct Connection {
     waiting: Arc<Mutex<Waiting>>,
     next: AtomicU64,
     sent: IntCounter,
+    /// What the other end announced when the connection was opened.
+    pub(super) versions: Versions,
 }
 
 impl Connection {
     /// Starts the tasks that read and write `stream`.
-    pub(super) fn start(stream: Box<dyn Stream>, traffic: PeerTraffic) -> Self {
+    pub(super) fn start(stream: Box<dyn Stream>, versions: Versions, traffic: PeerTraffic) -> Self {
         let (out, queue) = mpsc::channel(PEER_CALLS_WAITING);
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (read, write) = tokio::io::split(stream);
@@ -58,7 +61,7 @@ impl Connection {
             close(&from_reader, &reason);
             writer.abort();
         });
-        Self { out, waiting, next: AtomicU64::new(0), sent: traffic.sent_bytes }
+        Self { out, waiting, next: AtomicU64::new(0), sent: traffic.sent_bytes, versions }
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -3,9 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use super::handshake::{self, greet};
 use super::keys::{KeyStatus, Keyring, PublicKey};
 use super::{ANY_MEMBER, Identity, Lane};
+use crate::cluster::versions::Versions;
 use crate::ids::MemberId;
 use crate::io::network::{Network, Stream};
 
@@ -14,12 +17,29 @@ use crate::io::network::{Network, Stream};
 pub struct Dialer {
     network: Arc<dyn Network>,
     keys: Arc<Keyring>,
+    versions: Arc<Mutex<Versions>>,
 }
 
 impl Dialer {
     #[must_use]
     pub fn new(network: Arc<dyn Network>, keys: Arc<Keyring>) -> Self {
-        Self { network, keys }
+        Self { network, keys, versions: Arc::new(Mutex::new(Versions::CURRENT)) }
+    }
+
+    #[must_use]
+    pub fn with_versions(self, versions: Versions) -> Self {
+        Self { versions: Arc::new(Mutex::new(versions)), ..self }
+    }
+
+    /// What this member announces to others.
+    #[must_use]
+    pub fn versions(&self) -> Versions {
+        *self.versions.lock()
+    }
+
+    /// Announces a newer data format on all future connections.
+    pub fn set_format(&self, format: u16) {
+        self.versions.lock().format = format;
     }
 
     #[must_use]
@@ -33,28 +53,29 @@ impl Dialer {
     }
 
     /// Connects to `to` at `url` as `me`. Without certificates, `to` must present the key it had before, because only
-    /// members may receive log entries and snapshots.
+    /// members may receive log entries and snapshots. Also returns what `to` has announced.
     pub(super) async fn connect(
         &self,
         url: &str,
         (me, to, lane): (Identity, MemberId, Lane),
-    ) -> io::Result<Box<dyn Stream>> {
+    ) -> io::Result<(Box<dyn Stream>, Versions)> {
         let mut stream = self.network.connect(url).await?;
-        let greeting = greet(&mut stream).await?;
+        let greeting = greet(&mut stream, self.versions()).await?;
         let is_by_key = to != ANY_MEMBER && !self.network.is_certified(url);
         if is_by_key && self.keys.check(to, &greeting.key) == KeyStatus::Mismatch {
             let reason = format!("the process at {url} does not have the key of member {to}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
+        handshake::negotiate(self.versions(), greeting.versions())?;
         handshake::introduce(&mut stream, &greeting, &self.keys, (me, to, lane)).await?;
         if is_by_key {
             self.keys.learn(to, greeting.key);
         }
-        Ok(stream)
+        Ok((stream, greeting.versions()))
     }
 
     /// The key that the process at `url` presents.
     pub(super) async fn key_at(&self, url: &str) -> io::Result<PublicKey> {
-        Ok(greet(&mut self.network.connect(url).await?).await?.key)
+        Ok(greet(&mut self.network.connect(url).await?, self.versions()).await?.key)
     }
 }

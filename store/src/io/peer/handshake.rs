@@ -12,6 +12,13 @@
 //! prevents relaying. The receiver reveals no ids. `admission` and `dial` check whether a key belongs to a member. A
 //! caller that only wants the receiver's key disconnects after the second message. Joiners send 0 for their ids, and 0
 //! as `to` addresses any member.
+//!
+//! The version above is that of the handshake. Each end announces its [`Versions`] inside its nonce, like the downgrade
+//! sentinel of TLS 1.3: the signatures cover them, and a member that does not negotiate sees an ordinary nonce.
+//!
+//! ```text
+//! nonce:    "versions" | protocol_min u16 | protocol_max u16 | format u16 | format_max u16 | random 16
+//! ```
 
 use std::io;
 
@@ -20,6 +27,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::keys::{KEY, Keyring, PublicKey, SIGNATURE, is_signed, random};
 use super::{Identity, JOINER, Lane};
+use crate::cluster::versions::Versions;
 use crate::ids::{ClusterId, MemberId};
 
 /// Length of the magic, which tells members from HTTP clients.
@@ -27,6 +35,7 @@ pub(super) const OPENING: usize = 8;
 const MAGIC: &[u8; OPENING] = b"kontikiP";
 const VERSION: u16 = 2;
 const CLAIM: usize = 25;
+const SENTINEL: &[u8] = b"versions";
 
 /// Reason for which a receiver rejects a caller. The texts are shown on the caller's side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +79,11 @@ pub(super) struct Greeting {
 }
 
 impl Greeting {
+    /// What the receiver has announced.
+    pub(super) fn versions(&self) -> Versions {
+        announced(&self.nonces[1])
+    }
+
     fn shown(&self) -> Vec<u8> {
         [b"kontiki peer receives", self.nonces.as_flattened()].concat()
     }
@@ -79,12 +93,34 @@ impl Greeting {
     }
 }
 
+fn announce(own: Versions) -> io::Result<[u8; KEY]> {
+    let Versions { protocol_min, protocol_max, format, format_max } = own;
+    let mut nonce: [u8; KEY] = random()?;
+    let mut start = &mut nonce[..];
+    start.put_slice(SENTINEL);
+    [protocol_min, protocol_max, format, format_max].into_iter().for_each(|version| start.put_u16_le(version));
+    Ok(nonce)
+}
+
+fn announced(nonce: &[u8; KEY]) -> Versions {
+    let Some(mut rest) = nonce.strip_prefix(SENTINEL) else { return Versions::UNANNOUNCED };
+    let [protocol_min, protocol_max, format, format_max] = std::array::from_fn(|_| rest.get_u16_le());
+    Versions { protocol_min, protocol_max, format, format_max }
+}
+
+/// Fails unless this member can work with `peer`.
+pub(super) fn negotiate(own: Versions, peer: Versions) -> io::Result<()> {
+    let protocol = own.negotiate(peer).map_err(|reason| io::Error::new(io::ErrorKind::Unsupported, reason))?;
+    tracing::debug!(protocol, ?peer, "negotiated the peer protocol");
+    Ok(())
+}
+
 /// Exchanges the first two messages, which reveal the receiver's key.
 ///
 /// # Errors
 /// When the receiver does not speak this protocol.
-pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> io::Result<Greeting> {
-    let nonce = random()?;
+pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, own: Versions) -> io::Result<Greeting> {
+    let nonce = announce(own)?;
     let mut hello = MAGIC.to_vec();
     hello.put_u16_le(VERSION);
     hello.extend_from_slice(&nonce);
@@ -157,11 +193,13 @@ pub(super) async fn opening<S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<
 /// Runs the receiver's side for a caller that sent `opening`, up to the verdict.
 ///
 /// # Errors
-/// `UnexpectedEof` when the caller only wanted the key; `InvalidData` when the handshake is invalid.
+/// `UnexpectedEof` when the caller only wanted the key; `InvalidData` when the handshake is invalid;
+/// `Unsupported` when its release is too old or too new.
 pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     opening: [u8; OPENING],
     keys: &Keyring,
+    own: Versions,
 ) -> io::Result<Caller> {
     if opening != *MAGIC {
         return Err(invalid("not the peer protocol: is this meant for the client port?"));
@@ -172,7 +210,7 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     }
     let mut nonce = [0; KEY];
     stream.read_exact(&mut nonce).await?;
-    let greeting = Greeting { key: keys.public(), nonces: [nonce, random()?] };
+    let greeting = Greeting { key: keys.public(), nonces: [nonce, announce(own)?] };
     let signature = keys.sign(&greeting.shown());
     stream.write_all(&[&greeting.key[..], &greeting.nonces[1], &signature].concat()).await?;
 
@@ -189,10 +227,11 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         _ => Lane::Bulk,
     };
     let key = rest.try_into().expect("the key is the rest of the claim");
-    match is_signed(&key, &greeting.claimed(&claim), &signature) {
-        true => Ok(Caller { identity, to, lane, key }),
-        false => Err(invalid("invalid signature")),
+    if !is_signed(&key, &greeting.claimed(&claim), &signature) {
+        return Err(invalid("invalid signature"));
     }
+    negotiate(own, announced(&nonce))?;
+    Ok(Caller { identity, to, lane, key })
 }
 
 /// Sends the verdict.
@@ -220,12 +259,12 @@ mod tests {
         let (mut caller, mut receiver) = tokio::io::duplex(1000);
         let receiving = async {
             let opening = opening(&mut receiver).await.unwrap();
-            let claim = accept(&mut receiver, opening, &far).await.unwrap();
+            let claim = accept(&mut receiver, opening, &far, Versions::CURRENT).await.unwrap();
             answer(&mut receiver, verdict).await.unwrap();
             claim
         };
         let calling = async {
-            let greeting = greet(&mut caller).await.unwrap();
+            let greeting = greet(&mut caller, Versions::CURRENT).await.unwrap();
             assert_eq!(greeting.key, far.public());
             introduce(&mut caller, &greeting, &near, (A, B, Lane::Append)).await
         };
@@ -239,6 +278,40 @@ mod tests {
         handshake(Ok(())).await.1.unwrap();
         for refusal in REFUSALS {
             assert_eq!(Refusal::of(&handshake(Err(refusal)).await.1.unwrap_err()), Some(refusal));
+        }
+    }
+
+    #[test]
+    fn versions_travel_in_the_nonce() {
+        let versions = Versions { protocol_min: 2, protocol_max: 3, format: 4, format_max: 5 };
+        let nonce = announce(versions).unwrap();
+        assert_eq!(nonce[..16], *b"versions\x02\0\x03\0\x04\0\x05\0");
+        assert_eq!(announced(&nonce), versions);
+        assert_ne!(announce(versions).unwrap(), nonce);
+    }
+
+    /// The caller's bytes are spelt out, as the first release of format 2 sends them.
+    #[tokio::test]
+    async fn a_caller_that_announces_nothing_is_admitted_until_the_format_changes() {
+        for (format, expected) in [(2, Ok(A)), (3, Err(io::ErrorKind::Unsupported))] {
+            let (near, far) = (Keyring::ephemeral().unwrap(), Keyring::ephemeral().unwrap());
+            let (mut caller, mut receiver) = tokio::io::duplex(1000);
+            let calling = async {
+                caller.write_all(&[&b"kontikiP\x02\0"[..], &[7; 32]].concat()).await.unwrap();
+                let mut greeting = [0; 128];
+                caller.read_exact(&mut greeting).await.unwrap();
+                let ids = [1u64, 0xa, 0xb].map(u64::to_le_bytes);
+                let claim = [ids.as_flattened(), &[1], &near.public()].concat();
+                let signed =
+                    [&b"kontiki peer calls"[..], &[7; 32], &greeting[32..64], &greeting[..32], &claim].concat();
+                caller.write_all(&[&claim[..], &near.sign(&signed)].concat()).await.unwrap();
+            };
+            let receiving = async {
+                let opening = opening(&mut receiver).await.unwrap();
+                accept(&mut receiver, opening, &far, Versions { format, format_max: 3, ..Versions::CURRENT }).await
+            };
+            let ((), accepted) = tokio::join!(calling, receiving);
+            assert_eq!(accepted.map(|caller| caller.identity).map_err(|error| error.kind()), expected);
         }
     }
 
@@ -263,14 +336,14 @@ mod tests {
             recorded
         };
         let calling = async {
-            let greeting = greet(&mut tap).await.unwrap();
+            let greeting = greet(&mut tap, Versions::CURRENT).await.unwrap();
             // The receiver sends no verdict.
             let introduction = introduce(&mut tap, &greeting, &near, (A, B, Lane::Control));
             let _ = tokio::time::timeout(std::time::Duration::from_millis(1), introduction).await;
         };
         let receiving = async {
             let opening = opening(&mut caller).await.unwrap();
-            accept(&mut caller, opening, &far).await.unwrap()
+            accept(&mut caller, opening, &far, Versions::CURRENT).await.unwrap()
         };
         let (recorded, (), claim) = tokio::join!(recorded, calling, receiving);
         assert_eq!(claim.identity, A);
@@ -278,7 +351,7 @@ mod tests {
         let (mut caller, mut receiver) = tokio::io::duplex(1000);
         caller.write_all(&recorded).await.unwrap();
         let opening = opening(&mut receiver).await.unwrap();
-        let refused = accept(&mut receiver, opening, &far).await.unwrap_err();
+        let refused = accept(&mut receiver, opening, &far, Versions::CURRENT).await.unwrap_err();
         assert_eq!(refused.to_string(), "invalid signature");
     }
 }

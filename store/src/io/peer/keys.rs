@@ -6,11 +6,10 @@
 //! is rejected, while the member itself may call from any address.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use kontiki_data_dir::durable;
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
@@ -56,14 +55,14 @@ impl Keyring {
     /// # Errors
     /// When the disk fails or this member's key is corrupt. A new one would be rejected by its peers.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        fs::create_dir_all(dir)?;
+        durable::create_dir(dir)?;
         let path = dir.join(OWN);
         let seed = match fs::read_to_string(&path) {
             Ok(text) => parse(text.trim())
                 .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt", path.display())))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let seed = random()?;
-                replace(dir, OWN, &format!("{}\n", hex(&seed)))?;
+                durable::write(&dir.join(OWN), format!("{}\n", hex(&seed)).as_bytes())?;
                 seed
             }
             Err(error) => return Err(error),
@@ -124,7 +123,7 @@ impl Keyring {
             let pinned = known.iter().filter(|(_, known)| known.is_pinned);
             pinned.map(|(id, known)| format!("{id} {}\n", hex(&known.key))).collect::<String>()
         };
-        self.dir.as_ref().map_or(Ok(()), |dir| replace(dir, KNOWN, &text))
+        self.dir.as_ref().map_or(Ok(()), |dir| durable::write(&dir.join(KNOWN), text.as_bytes()))
     }
 }
 
@@ -164,16 +163,6 @@ fn parse(text: &str) -> Option<[u8; KEY]> {
 fn known(line: &str) -> Option<(MemberId, Known)> {
     let (id, key) = line.split_once(' ')?;
     Some((MemberId(u64::from_str_radix(id, 16).ok()?), Known { key: parse(key)?, is_pinned: true }))
-}
-
-/// Replaces a file atomically and durably, readable only by its owner.
-fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let next = dir.join(format!("{name}.next"));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&next, dir.join(name))?;
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

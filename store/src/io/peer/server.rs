@@ -68,7 +68,9 @@ async fn receive(
         let opening = handshake::opening(&mut stream).await?;
         match status_pages::is_http(&opening) {
             true => Ok(Protocol::Http(opening)),
-            false => handshake::accept(&mut stream, opening, admission.keys()).await.map(Protocol::Peer),
+            false => handshake::accept(&mut stream, opening, admission.keys(), admission.versions())
+                .await
+                .map(Protocol::Peer),
         }
     };
     let caller = match tokio::time::timeout(PEER_CONNECT_TIMEOUT, introduction).await {

@@ -19,24 +19,30 @@ use super::writer::{Active, Closed, Writer};
 use super::{OpenError, Queue, Shared, Wal, WalOptions};
 use crate::metrics::WalMetrics;
 use crate::wal_format::Record;
-use crate::wal_format::recovery::{Damage, Scan, check_header, scan};
+use crate::wal_format::recovery::{Damage, Scan, check_header, check_version, scan};
 use crate::wal_format::segment::{Owner, SEGMENT_HEADER, SegmentHeader};
 
 /// The owner of the log in `dir`; `None` if there is no log.
 ///
 /// # Errors
-/// When the directory cannot be read.
+/// When the directory cannot be read, or a newer release has written to it.
 pub fn owner(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Owner>> {
     if !dir.exists() {
         return Ok(None);
     }
     // Read-only, because another process may be using the log; that is detected when it is opened.
     let names = disk.list(dir)?;
-    let sequences = names.iter().filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok());
-    let Some(first) = sequences.min() else { return Ok(None) };
-    let mut bytes = vec![0; SEGMENT_HEADER];
-    disk.open(&segment_path(dir, first))?.read_at(&mut bytes, 0)?;
-    let header = SegmentHeader::decode(&bytes);
+    let mut sequences =
+        Vec::from_iter(names.iter().filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok()));
+    sequences.sort_unstable();
+    let mut header = None;
+    for sequence in sequences.into_iter().rev() {
+        let mut bytes = vec![0; SEGMENT_HEADER];
+        disk.open(&segment_path(dir, sequence))?.read_at(&mut bytes, 0)?;
+        // Found here, before the state is opened and thereby rewritten.
+        check_version(&bytes, sequence).map_err(io::Error::other)?;
+        header = SegmentHeader::decode(&bytes);
+    }
     // A damaged header is reported when the log is opened.
     Ok(header.map(|header| header.owner))
 }
