@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 use kontiki_rules::network::Network;
@@ -132,41 +133,45 @@ impl Default for ControllersConfig {
 }
 
 /// Runs all controllers and the scheduler until `shutdown`, and returns when they have stopped.
-pub async fn run(clients: ClientFactory, config: ControllersConfig, shutdown: CancellationToken) {
-    let clock = Clock::start();
-    let client = clients.client(CONTROLLER_MANAGER);
-    let cluster = Cluster::default();
-    let mut tasks = JoinSet::new();
-    let (events, records) = events::queue();
-    tasks.spawn(events::write_queued(clock, records));
-    let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-    let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-    let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
-    watch::start(&client, &subscribers, &mut tasks);
-    let cached = cluster.graph.kinds().cloned().collect();
-    tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
-    tasks.spawn(usage::follow(client, subscribers));
+#[inline(never)]
+pub fn run(clients: ClientFactory, config: ControllersConfig, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+    Box::pin(async move {
+        let clock = Clock::start();
+        let client = clients.client(CONTROLLER_MANAGER);
+        let cluster = Cluster::default();
+        let mut tasks = JoinSet::new();
+        let (events, records) = events::queue();
+        tasks.spawn(events::write_queued(clock, records));
+        let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
+        let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
+        let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
+        watch::start(&client, &subscribers, &mut tasks);
+        let cached = cluster.graph.kinds().cloned().collect();
+        tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
+        tasks.spawn(usage::follow(client, subscribers));
 
-    let controllers = controllers(&config).into_iter().map(|controller| {
-        let client = clients.client(controller.name());
-        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
-        (controller, executor)
-    });
-    let driver = Driver::new(cluster, controllers, clock);
-    let scheduler = clients.client(SCHEDULER);
-    let recorder = EventRecorder::new(scheduler.clone(), &events);
-    tokio::join!(
-        driver.run(controller_events, shutdown.clone()),
-        scheduler::run(
-            scheduler,
-            recorder,
-            clock,
-            config.scheduler_profiles.clone(),
-            scheduler_events,
-            shutdown.clone()
-        ),
-    );
-    tasks.shutdown().await;
+        let controllers = controllers(&config).into_iter().map(|controller| {
+            let client = clients.client(controller.name());
+            let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
+            (controller, executor)
+        });
+        let driver = Driver::new(cluster, controllers, clock);
+        let scheduler = clients.client(SCHEDULER);
+        let recorder = EventRecorder::new(scheduler.clone(), &events);
+        tokio::join!(
+            driver.run(controller_events, shutdown.clone()),
+            scheduler::run(
+                scheduler,
+                recorder,
+                clock,
+                config.scheduler_profiles.clone(),
+                scheduler_events,
+                shutdown.clone()
+            ),
+        );
+        tasks.shutdown().await;
+    })
 }
 
 fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {

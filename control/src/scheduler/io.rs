@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Client;
 use kube::api::{Api, ListParams};
@@ -15,25 +16,29 @@ use crate::informers::untyped::Untyped;
 
 /// # Errors
 /// If the client may not list one of the kinds that matter.
-pub async fn read_cluster(client: &Client) -> kube::Result<ClusterView> {
-    let mut view = ClusterView::default();
-    for node in list::<Node>(client, &Resource::NODE).await? {
-        view.set_node(node);
-    }
-    fill(&mut view.namespaces, list(client, &Resource::NAMESPACE).await?);
-    fill(&mut view.owners.services, list(client, &Resource::SERVICE).await?);
-    fill(&mut view.owners.replication_controllers, list(client, &Resource::REPLICATION_CONTROLLER).await?);
-    fill(&mut view.owners.replica_sets, list(client, &Resource::REPLICA_SET).await?);
-    fill(&mut view.owners.stateful_sets, list(client, &Resource::STATEFUL_SET).await?);
-    fill(&mut view.budgets, list(client, &Resource::POD_DISRUPTION_BUDGET).await?);
-    fill(&mut view.storage.claims, list(client, &Resource::PERSISTENT_VOLUME_CLAIM).await?);
-    fill(&mut view.storage.volumes, list(client, &Resource::PERSISTENT_VOLUME).await?);
-    fill(&mut view.storage.classes, list(client, &Resource::STORAGE_CLASS).await?);
-    fill(&mut view.storage.csi_nodes, list(client, &Resource::CSI_NODE).await?);
-    for pod in list::<Pod>(client, &Resource::POD).await? {
-        view.update(&pod, false);
-    }
-    Ok(view)
+#[inline(never)]
+pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>> {
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+    Box::pin(async move {
+        let mut view = ClusterView::default();
+        for node in list::<Node>(client, &Resource::NODE).await? {
+            view.set_node(node);
+        }
+        fill(&mut view.namespaces, list(client, &Resource::NAMESPACE).await?);
+        fill(&mut view.owners.services, list(client, &Resource::SERVICE).await?);
+        fill(&mut view.owners.replication_controllers, list(client, &Resource::REPLICATION_CONTROLLER).await?);
+        fill(&mut view.owners.replica_sets, list(client, &Resource::REPLICA_SET).await?);
+        fill(&mut view.owners.stateful_sets, list(client, &Resource::STATEFUL_SET).await?);
+        fill(&mut view.budgets, list(client, &Resource::POD_DISRUPTION_BUDGET).await?);
+        fill(&mut view.storage.claims, list(client, &Resource::PERSISTENT_VOLUME_CLAIM).await?);
+        fill(&mut view.storage.volumes, list(client, &Resource::PERSISTENT_VOLUME).await?);
+        fill(&mut view.storage.classes, list(client, &Resource::STORAGE_CLASS).await?);
+        fill(&mut view.storage.csi_nodes, list(client, &Resource::CSI_NODE).await?);
+        for pod in list::<Pod>(client, &Resource::POD).await? {
+            view.update(&pod, false);
+        }
+        Ok(view)
+    })
 }
 
 async fn list<K: kube::Resource + DeserializeOwned>(client: &Client, kind: &Resource) -> kube::Result<Vec<Arc<K>>> {
