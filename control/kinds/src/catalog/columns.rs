@@ -49,19 +49,11 @@ pub const NAME_COLUMN: Column = Column {
     name: Cow::Borrowed("Name"),
     kind: Cow::Borrowed("string"),
     format: Cow::Borrowed("name"),
-    description: Cow::Borrowed(
-        "Name must be unique within a namespace. Is required when creating resources, although some resources may allow a \
-         client to request the generation of an appropriate name automatically. Name is primarily intended for creation \
-         idempotence and configuration definition. Cannot be updated. More info: \
-         https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names",
-    ),
+    description: Cow::Borrowed("Name of the object."),
     priority: 0,
 };
 
-const CREATION_TIMESTAMP: &str = "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed to be \
-     set in happens-before order across separate operations. Clients may not set this value. It is represented in RFC3339 \
-     form and is in UTC.\n\nPopulated by the system. Read-only. Null for lists. More info: \
-     https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
+const CREATION_TIMESTAMP: &str = "When the object was created.";
 
 pub const AGE_COLUMN: Column = Column::text("Age", CREATION_TIMESTAMP);
 
