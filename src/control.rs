@@ -22,6 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{etcd, logging, machine, signals};
 
+/// Where a server of format 1 cached the cluster's keys, within its data directory.
+pub const FORMAT_1_KEYS: &str = "control/pki";
+
 /// Flags of the control plane, embedded or alone.
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -174,6 +177,8 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, due: SystemTime) {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
+    kontiki_data_dir::format::open(&arguments.data_dir)?;
+    pki::adopt_keys(&arguments.data_dir.join(FORMAT_1_KEYS), &arguments.data_dir.join("pki"))?;
     if arguments.settings.end_with_parent {
         signals::end_with_parent()?;
     }

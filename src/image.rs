@@ -13,7 +13,6 @@ use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::signature::TrustedKey;
 use kontiki_node_agent::image::store::ImageStore;
 use kontiki_node_agent::image::{Image, Origin, pull_with_progress};
-use kontiki_node_agent::io::directory::make_private;
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 
@@ -95,8 +94,8 @@ pub fn store_dir(data_dir: &Path) -> PathBuf {
 }
 
 fn open(data_dir: &Path) -> Result<ImageStore> {
-    // With the agent's permissions: this command may run before the agent does.
-    make_private(data_dir).with_context(|| format!("--data-dir {}", data_dir.display()))?;
+    // This command may run before the agent does.
+    crate::node_agent::open_data_dir(data_dir)?;
     let dir = store_dir(data_dir);
     ImageStore::open(&dir).with_context(|| format!("cannot open the image store {}", dir.display()))
 }

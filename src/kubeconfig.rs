@@ -1,5 +1,6 @@
 //! `kontiki kubeconfig`: credentials for administrators and node agents, signed by the cluster's certificate authority.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -13,6 +14,9 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use crate::etcd::Access;
 use crate::net;
 use crate::server::DATA_DIR;
+
+/// Asked for the keys on a machine without a server's default directory.
+const LOCAL_STORE: &str = "http://127.0.0.1:2379";
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -31,15 +35,29 @@ pub struct Arguments {
     /// Create credentials for the node agent of this name instead of an administrator.
     #[arg(long)]
     node: Option<String>,
+    /// Has no effect: give the address to `kontiki node-agent --address`.
+    #[arg(long, hide = true, requires = "node", value_delimiter = ',')]
+    node_addresses: Vec<IpAddr>,
     /// Write to this file, readable only by this user, instead of standard output.
     #[arg(long)]
     out: Option<PathBuf>,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let pki = match arguments.etcd_servers.is_empty() {
-        true => on_disk(&arguments.data_dir)?,
-        false => net::current_thread()?.block_on(in_store(&arguments.etcd_servers, &arguments.access))?,
+    if !arguments.node_addresses.is_empty() {
+        eprintln!(
+            "kontiki: warning: --node-addresses has no effect, because an agent's certificate is valid at any address: \
+             give the address to `kontiki node-agent --address`"
+        );
+    }
+    let fetch = |endpoints: &[String]| net::current_thread()?.block_on(in_store(endpoints, &arguments.access));
+    let pki = if !arguments.etcd_servers.is_empty() {
+        fetch(&arguments.etcd_servers)?
+    } else if arguments.data_dir == Path::new(DATA_DIR) && !arguments.data_dir.exists() {
+        let context = format!("no server in {DATA_DIR}: give its --data-dir, or the store with --etcd-servers");
+        fetch(&[LOCAL_STORE.to_owned()]).context(context)?
+    } else {
+        on_disk(&arguments.data_dir)?
     };
     let text = match &arguments.node {
         None => pki.admin_kubeconfig(&arguments.servers)?,
@@ -55,6 +73,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn on_disk(data_dir: &Path) -> Result<ClusterPki> {
+    kontiki_data_dir::format::check(data_dir)?;
     let found = ClusterPki::cached(&data_dir.join("pki"), CERTIFICATE_LIFETIME)?;
     found.with_context(|| {
         format!(
@@ -68,7 +87,7 @@ fn on_disk(data_dir: &Path) -> Result<ClusterPki> {
 async fn in_store(endpoints: &[String], access: &Access) -> Result<ClusterPki> {
     let mut last = None;
     for endpoint in endpoints {
-        match access.connect(endpoint).await {
+        match access.connect(endpoint.trim()).await {
             Ok(connection) => {
                 let pki = ClusterPki::fetch(KvClient::new(connection), CERTIFICATE_LIFETIME).await;
                 return pki.context("cannot read the cluster's keys");

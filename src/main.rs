@@ -19,6 +19,8 @@ mod man_pages;
 mod net;
 mod node_agent;
 mod proxy;
+#[cfg(test)]
+mod reference;
 mod server;
 mod signals;
 mod snapshot;
@@ -57,7 +59,7 @@ enum Command {
     /// Run the control plane alone, on any etcd v3 cluster.
     Control(control::Arguments),
     /// Run pods on this Linux machine.
-    NodeAgent(node_agent::Arguments),
+    NodeAgent(Box<node_agent::Arguments>),
     /// Give kubectl one local address that fails over between the API servers.
     Proxy(proxy::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
@@ -77,6 +79,7 @@ enum Command {
     Snapshot(snapshot::Arguments),
     /// Print the completion script of a shell.
     Completion(completion::Arguments),
+    /// Write a man page for each subcommand.
     #[command(hide = true)]
     ManPages(man_pages::Arguments),
 }

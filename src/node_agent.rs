@@ -3,19 +3,22 @@
 mod credentials;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Taint;
+use kontiki_data_dir::{durable, format};
 use kontiki_node_agent::agent::{self, AgentConfig, ClusterAccess, PodLimits, flags};
+use kontiki_node_agent::io::directory::make_private;
 use kontiki_node_agent::limits::PODS_MAX_DEFAULT;
 use kontiki_node_agent::network::routes::table::Mode;
 use kontiki_node_agent::node::eviction::images::Policy;
 use kontiki_node_agent::node::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::runtime::limits::{LOG_FILE_SIZE_MAX, LOG_FILES_MAX, POD_PIDS_MAX};
 use kontiki_node_agent::runtime::plan::LogLimits;
+use kontiki_rules::network::Networks;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -60,9 +63,12 @@ pub struct Arguments {
     /// them].
     #[arg(long)]
     address: Option<IpAddr>,
-    /// Name of the bridge that pods are attached to; 12 bytes at most.
+    /// Name of the bridge that pods are attached to; 15 bytes at most.
     #[arg(long, default_value = "kontiki0")]
     bridge: String,
+    /// Addresses of this node's pods [default: the Node's spec.podCIDR]. Other machines only have routes to the latter.
+    #[arg(long, value_name = "RANGE")]
+    pod_cidr: Option<Networks>,
     /// Address on which to serve Ingresses over HTTP. The port is open only while there are any.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:80")]
     ingress_http_address: SocketAddr,
@@ -130,9 +136,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1.0)]
     lease_renew: f64,
     /// Seconds without a renewal after which the Lease expires. The agent then ends the node's pods of StatefulSets, so
-    /// that the cluster can start them on other nodes. Pods with local volumes keep running.
-    #[arg(long, default_value_t = 4)]
-    lease_duration: u64,
+    /// that the cluster can start them on other nodes. Pods with local volumes keep running [default: 4, or four
+    /// renewals if those are more than 2 seconds apart].
+    #[arg(long)]
+    lease_duration: Option<u64>,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     image: Vec<String>,
@@ -158,6 +165,19 @@ pub struct Arguments {
     log_level: String,
 }
 
+/// Creates the data directory for the agent alone, unless a newer release has written to it.
+pub fn open_data_dir(dir: &Path) -> Result<()> {
+    format::check(dir)?;
+    let created = durable::create_dir(dir).and_then(|()| make_private(dir));
+    created.with_context(|| format!("--data-dir {}", dir.display()))?;
+    format::open(dir)?;
+    Ok(())
+}
+
+fn default_lease_s(renew_s: f64) -> u64 {
+    if renew_s <= 2.0 { 4 } else { (4.0 * renew_s).ceil() as u64 }
+}
+
 /// Without time for a second attempt, one lost request would end the pods of StatefulSets.
 fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
     if renew_s <= 0.0 {
@@ -173,7 +193,7 @@ fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
-    check_lease(arguments.lease_renew, arguments.lease_duration)?;
+    check_lease(arguments.lease_renew, arguments.lease_s())?;
     if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
         bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
     }
@@ -183,6 +203,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(path) = &arguments.resolv_conf {
         std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
+    open_data_dir(&arguments.data_dir)?;
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -214,6 +235,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 impl Arguments {
+    fn lease_s(&self) -> u64 {
+        self.lease_duration.unwrap_or_else(|| default_lease_s(self.lease_renew))
+    }
+
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
         let (node_name, cluster) = self.identity(shutdown).await?;
         let address = match self.address {
@@ -231,7 +256,8 @@ impl Arguments {
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
         config.address = address;
         config.bridge.clone_from(&self.bridge);
-        config.lease_duration = Duration::from_secs(self.lease_duration);
+        config.pod_cidr = self.pod_cidr;
+        config.lease_duration = Duration::from_secs(self.lease_s());
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
         // Other data directories are for several agents on one machine.
@@ -290,7 +316,12 @@ impl Arguments {
 
 #[cfg(test)]
 mod tests {
-    use super::check_lease;
+    use super::{check_lease, default_lease_s};
+
+    #[test]
+    fn any_renewal_interval_works_without_a_duration() {
+        assert_eq!([0.5, 2.0, 2.1, 10.0].map(default_lease_s), [4, 4, 9, 40]);
+    }
 
     #[test]
     fn a_lease_outlasts_a_lost_renewal() {

@@ -54,10 +54,16 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let mut notices = Vec::new();
-    let values = gather(arguments.store.0.clone(), &mut notices)?;
+    let mut values = gather(arguments.store.0.clone(), &mut notices)?;
     match ["log-format", "log-outputs"].iter().any(|flag| values.is_given(flag)) {
         true => logging::etcd(&LogSettings::from_values(&values)?)?,
         false => logging::text(values.text("log-level"))?,
+    }
+    if let Some(dir) = membership::find_format_1_directory(&values) {
+        tracing::warn!(
+            "using the data of an earlier release in {dir}: set --data-dir, whose default is now {DATA_DIR}"
+        );
+        settings::default(&mut values, "data-dir", &dir);
     }
     if arguments.control.end_with_parent {
         signals::end_with_parent()?;

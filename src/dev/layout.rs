@@ -1,21 +1,17 @@
 //! Layout of a development cluster: names, ports, directories, bridges, and the arguments of each child process.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ClusterPki, ServerKeys, write_private};
 
-use super::Arguments;
+use super::{Arguments, directory};
 use crate::etcd;
-
-/// A file that marks the directory of a development cluster.
-const MARKER: &str = "kontiki-dev";
 
 pub struct Layout {
     root: PathBuf,
@@ -31,7 +27,7 @@ pub struct Server {
     pub name: String,
     data_dir: PathBuf,
     client_port: u16,
-    peer_port: u16,
+    peer_url: String,
     api_port: u16,
 }
 
@@ -76,10 +72,6 @@ impl Server {
     pub fn api_url(&self) -> String {
         format!("https://127.0.0.1:{}", self.api_port)
     }
-
-    fn peer_url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.peer_port)
-    }
 }
 
 impl Layout {
@@ -91,12 +83,16 @@ impl Layout {
             None => (std::env::temp_dir().join(format!("kontiki-dev-{pid}")), true),
         };
         let ports = Ports::choose(arguments)?;
-        let servers = (0..usize::from(arguments.servers)).map(|i| Server {
-            name: format!("server-{}", i + 1),
-            data_dir: root.join(format!("server-{}", i + 1)),
-            client_port: ports.client[i],
-            peer_port: ports.peer[i],
-            api_port: ports.api[i],
+        directory::claim(&root)?;
+        let servers = (0..usize::from(arguments.servers)).map(|i| {
+            let name = format!("server-{}", i + 1);
+            Server {
+                data_dir: root.join(&name),
+                client_port: ports.client[i],
+                peer_url: directory::peer_url(&root, &name, ports.peer[i]),
+                api_port: ports.api[i],
+                name,
+            }
         });
         // Unique to this process, for development clusters side by side. Bridge names are limited to 15 bytes.
         let agents = (0..usize::from(arguments.agents)).map(|i| {
@@ -120,7 +116,6 @@ impl Layout {
             agents: agents.collect(),
             root,
         };
-        claim(&layout.root)?;
         fs::create_dir_all(layout.logs()).with_context(|| format!("cannot create {}", layout.logs().display()))?;
         Ok(layout)
     }
@@ -181,14 +176,14 @@ impl Layout {
     }
 
     pub fn server_arguments(&self, server: &Server, arguments: &Arguments) -> Vec<OsString> {
-        let cluster: Vec<String> = self.servers.iter().map(|s| format!("{}={}", s.name, s.peer_url())).collect();
+        let cluster: Vec<String> = self.servers.iter().map(|s| format!("{}={}", s.name, s.peer_url)).collect();
         let mut words = ArgumentList::new("server");
         words.pair("--name", &server.name);
         words.pair("--data-dir", &server.data_dir);
         words.pair("--listen-client-urls", server.client_url());
         words.pair("--advertise-client-urls", server.client_url());
-        words.pair("--listen-peer-urls", server.peer_url());
-        words.pair("--initial-advertise-peer-urls", server.peer_url());
+        words.pair("--listen-peer-urls", &server.peer_url);
+        words.pair("--initial-advertise-peer-urls", &server.peer_url);
         words.pair("--initial-cluster", cluster.join(","));
         words.pair("--initial-cluster-token", format!("dev-{}", self.root.display()));
         words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
@@ -242,29 +237,6 @@ impl Layout {
             }
         }
         if self.temporary { remove_tree(&self.root) } else { Ok(()) }
-    }
-}
-
-/// Creates a private directory for the cluster, or reuses that of an earlier development cluster of this user. Rejects
-/// any other existing directory, since another user may have planted links and files there.
-fn claim(root: &Path) -> Result<()> {
-    let parent = root.parent().unwrap_or(root);
-    fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-    match DirBuilder::new().mode(0o700).create(root) {
-        Ok(()) => fs::write(root.join(MARKER), "").context("cannot write to the cluster's directory"),
-        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
-            let found = fs::symlink_metadata(root).with_context(|| format!("cannot read {}", root.display()))?;
-            let is_ours = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
-            if !is_ours || !root.join(MARKER).is_file() {
-                bail!(
-                    "{} exists, but is not a development cluster of this user: choose a new directory with --data-dir",
-                    root.display()
-                );
-            }
-            fs::set_permissions(root, Permissions::from_mode(0o700))
-                .context("cannot restrict access to the cluster's directory")
-        }
-        Err(error) => Err(error).with_context(|| format!("cannot create {}", root.display())),
     }
 }
 
@@ -329,30 +301,5 @@ impl Ports {
             ports.api.push(if arguments.api_port == 0 { any()? } else { arguments.api_port + i });
         }
         Ok(ports)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_clusters_directory_is_private() {
-        let parent = tempfile::tempdir().unwrap();
-        let root = parent.path().join("a/b");
-        claim(&root).unwrap();
-        assert_eq!(fs::metadata(&root).unwrap().permissions().mode() & 0o777, 0o700);
-        claim(&root).expect("its own directory can be reused");
-    }
-
-    #[test]
-    fn a_foreign_directory_is_rejected() {
-        let parent = tempfile::tempdir().unwrap();
-        let (open, link) = (parent.path().join("open"), parent.path().join("link"));
-        fs::create_dir(&open).unwrap();
-        assert!(claim(&open).unwrap_err().to_string().contains("is not a development cluster of this user"));
-        fs::write(open.join(MARKER), "").unwrap();
-        std::os::unix::fs::symlink(&open, &link).unwrap();
-        assert!(claim(&link).is_err(), "a link");
     }
 }

@@ -5,6 +5,7 @@
 //! this process, so kubectl keeps working.
 
 mod child;
+mod directory;
 mod layout;
 
 use std::ffi::OsString;

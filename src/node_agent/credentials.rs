@@ -2,8 +2,6 @@
 //!
 //! They are stored in the data directory as a kubeconfig, so the next start needs no token.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -54,10 +52,6 @@ server, or --kubeconfig",
 
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
         let joined = retry(async || join_agent(&target.url, &target.token, node_name).await).await?;
-        if let Some(dir) = file.parent() {
-            let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-            made.with_context(|| format!("cannot create {}", dir.display()))?;
-        }
         write(&file, node_name, &joined)?;
         tracing::info!(node = node_name, "joined the cluster");
         Self::read(&file).await

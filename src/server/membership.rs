@@ -7,11 +7,14 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, bail};
 use kontiki_control::join::client::join_server;
+use kontiki_control::pki::adopt_keys;
 use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ServerKeys, private_folder, write_private};
+use kontiki_data_dir::format;
 use kontiki_store::config::values::Values;
 
 use super::settings::{self, Uncertified};
+use crate::control::FORMAT_1_KEYS;
 use crate::joining::{Join, retry};
 use crate::machine;
 
@@ -34,6 +37,14 @@ pub struct StoreCertificates {
     due: SystemTime,
 }
 
+/// Finds a server of format 1 that ran without `--data-dir`, and so kept its data where etcd does. Starting an empty
+/// cluster in today's default directory instead would look as if all data were lost.
+pub fn find_format_1_directory(values: &Values) -> Option<String> {
+    let old = format!("{}.etcd", values.text("name"));
+    let is_used = !values.is_given("data-dir") && Path::new(&old).join(FORMAT_1_KEYS).is_dir();
+    (is_used && !has_log(values, Path::new(settings::DATA_DIR))).then_some(old)
+}
+
 /// Founds or joins the cluster, and sets the flags in `values` that depend on it.
 pub async fn establish(
     values: &mut Values,
@@ -44,6 +55,8 @@ pub async fn establish(
 ) -> Result<Membership> {
     let data_dir = PathBuf::from(values.text("data-dir"));
     let (folder, invitation) = (data_dir.join("pki"), data_dir.join("initial-cluster"));
+    format::check(&data_dir)?;
+    adopt_keys(&data_dir.join(FORMAT_1_KEYS), &folder)?;
     let is_member = has_log(values, &data_dir);
     if is_member {
         // The member's own data supersedes it.

@@ -116,7 +116,7 @@ pub fn join_existing(values: &mut Values, initial_cluster: &str) {
 }
 
 /// Sets a flag unless the user gave it.
-fn default(values: &mut Values, name: &str, text: &str) {
+pub(super) fn default(values: &mut Values, name: &str, text: &str) {
     if !values.is_given(name) {
         let flag = flags::find(name).unwrap_or_else(|| panic!("there is no flag {name}"));
         let set = values.set(flag, text, Origin::CommandLine);

@@ -1,11 +1,11 @@
-//! Creates the data directory with etcd's permissions, and rejects one that etcd itself has written.
+//! Creates the data directory with etcd's permissions, and rejects one of etcd itself or of a newer release.
 
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
+use kontiki_data_dir::{durable, format};
 
 /// Access for the owner only, as in etcd.
 const MODE: u32 = 0o700;
@@ -13,6 +13,7 @@ const MODE: u32 = 0o700;
 /// Creates a member's directories, and returns whether they already hold a member. `wal_dir` is the log's directory, if
 /// it is separate.
 pub fn prepare(dir: &Path, wal_dir: Option<&Path>) -> Result<bool> {
+    format::check(dir)?;
     let member = dir.join("member");
     if member.join("wal").exists() || member.join("snap").join("db").exists() {
         bail!(
@@ -45,9 +46,7 @@ fn make(dir: &Path) -> io::Result<()> {
             }
             Ok(())
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            DirBuilder::new().recursive(true).mode(MODE).create(dir)
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => durable::create_dir(dir),
         Err(error) => Err(error),
     }
 }

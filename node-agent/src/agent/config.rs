@@ -16,6 +16,7 @@ use super::AgentError;
 use super::flags::Reserved;
 use crate::io::files::Files;
 use crate::limits::PODS_MAX_DEFAULT;
+use crate::network::routes::Networks;
 use crate::network::routes::table::Mode;
 use crate::node::eviction::images::Policy;
 use crate::node::eviction::threshold::Thresholds;
@@ -38,8 +39,10 @@ pub struct AgentConfig {
     pub listen: SocketAddr,
     /// The Node's `InternalIP`, at which API servers reach this agent.
     pub address: IpAddr,
-    /// Name of the pod network's bridge, at most 12 bytes.
+    /// Name of the pod network's bridge, at most 15 bytes.
     pub bridge: String,
+    /// Replaces the ranges that the cluster has assigned to this node.
+    pub pod_cidr: Option<Networks>,
     /// How the pods of other nodes are reached.
     pub network: Mode,
     /// For [`Mode::Cni`].
@@ -115,6 +118,7 @@ impl AgentConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             address: IpAddr::from([127, 0, 0, 1]),
             bridge: "kontiki0".to_owned(),
+            pod_cidr: None,
             network: Mode::default(),
             cni: Cni { config_dir: "/etc/cni/net.d".into(), bin_dir: "/opt/cni/bin".into() },
             cluster_dns: Vec::new(),

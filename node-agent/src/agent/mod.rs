@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -64,22 +65,30 @@ pub enum AgentError {
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails only if the machine or the
 /// configuration prevents a start.
-pub async fn run(config: AgentConfig, images: Arc<dyn Images>, shutdown: CancellationToken) -> Result<(), AgentError> {
-    // The provider is process-wide, so a second agent finds it installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let files = config.files();
-    files
-        .make_directories()
-        .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
-    let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
-    let runtime = Runtime::open(runtime_config(&config)).await?;
-    runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
-    for warning in runtime.warnings() {
-        tracing::warn!(warning, "this machine limits the runtime");
-    }
-    let restored = recover(&runtime, files).await?;
-    let agent = Agent { config: Arc::new(config), client, runtime, images };
-    Box::pin(agent.serve(restored, shutdown)).await
+#[inline(never)]
+pub fn run(
+    config: AgentConfig,
+    images: Arc<dyn Images>,
+    shutdown: CancellationToken,
+) -> LocalBoxFuture<'static, Result<(), AgentError>> {
+    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
+    Box::pin(async move {
+        // The provider is process-wide, so a second agent finds it installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let files = config.files();
+        files
+            .make_directories()
+            .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
+        let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
+        let runtime = Runtime::open(runtime_config(&config)).await?;
+        runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
+        for warning in runtime.warnings() {
+            tracing::warn!(warning, "this machine limits the runtime");
+        }
+        let restored = recover(&runtime, files).await?;
+        let agent = Agent { config: Arc::new(config), client, runtime, images };
+        Box::pin(agent.serve(restored, shutdown)).await
+    })
 }
 
 /// Adopts the pods of the previous agent, and deletes the writable layers that a crash or a reboot has orphaned.
@@ -296,7 +305,10 @@ impl Agent {
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.
     async fn set_up_network(&self, node: &Node, outcome: &watch::Sender<Outcome>) -> Option<Networks> {
-        let range = self.await_range(node, outcome).await;
+        let range = match self.config.pod_cidr {
+            Some(ranges) => chosen_range(ranges, node),
+            None => self.await_range(node, outcome).await,
+        };
         let set_up = async {
             let ranges = range.parse().map_err(|why| RuntimeError::InvalidPlan(format!("spec.podCIDRs: {why}")))?;
             self.runtime.set_pod_cidr(ranges).await.map(|()| ranges)
@@ -335,6 +347,17 @@ impl Agent {
             }
         }
     }
+}
+
+fn chosen_range(ranges: Networks, node: &Node) -> String {
+    let chosen = Vec::from_iter(ranges.iter().map(|range| range.to_string())).join(",");
+    if assigned_range(node).as_ref() != Some(&chosen) {
+        tracing::warn!(
+            "--pod-cidr {chosen} is not the Node's spec.podCIDR, so other machines have no route to its pods: choose \
+             the range with the servers' --pod-network instead, or create the Node with this one"
+        );
+    }
+    chosen
 }
 
 fn assigned_range(node: &Node) -> Option<String> {

@@ -263,11 +263,20 @@ fn set_up_device(netlink: &mut Netlink, name: &str, overhead: u32, own: &OwnNode
 }
 
 fn wireguard_name(bridge: &str) -> String {
-    format!("{bridge}-wg")
+    companion_name(bridge, "wg")
 }
 
 fn device_name(bridge: &str) -> String {
-    format!("{bridge}-vx")
+    companion_name(bridge, "vx")
+}
+
+/// The name of an interface has at most 15 bytes, which the bridge's may use up.
+fn companion_name(bridge: &str, suffix: &str) -> String {
+    if bridge.len() <= 12 {
+        return format!("{bridge}-{suffix}");
+    }
+    let hash = Sha256::digest(bridge.as_bytes());
+    format!("kt{:08x}-{suffix}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
 }
 
 /// Tells the routes of this machine's agents apart. The kernel prefers the lowest, and goes on to the next one when an

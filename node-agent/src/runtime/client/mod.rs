@@ -40,7 +40,7 @@ pub struct RuntimeConfig {
     pub run_dir: PathBuf,
     /// Relative to the root of each cgroup hierarchy, e.g. `kontiki/node-1`. Pods are in `<cgroup_parent>/kubepods/…`.
     pub cgroup_parent: PathBuf,
-    /// Name of the node's bridge, at most 12 bytes and unique per agent of a machine.
+    /// Name of the node's bridge, at most 15 bytes and unique per agent of a machine.
     pub bridge: String,
     /// Plugins that connect pods, instead of the bridge.
     pub cni: Option<Cni>,
