@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests do I/O")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod compatibility;
 mod kubernetes;
 mod program;
 mod store;

@@ -12,6 +12,7 @@ mod dist;
 mod documents;
 #[cfg(test)]
 mod first_build;
+mod fixtures;
 mod oracle;
 mod pinned;
 mod process;
@@ -42,6 +43,8 @@ cargo xtask <command>
            with arguments, run only `cargo bench` with them
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
+  fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
+           other than this tree's
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig
   schema-table  rewrite control/schema/src/table.txt from Kubernetes' Go types (needs Go)
   setup    only install what the build and the tests need
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         "vm-test" => vm::test(&rest),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
+        "fixtures" => fixtures::record(&rest),
         "oracle" => oracle::record(&rest),
         "schema-table" => schema_table::generate(),
         "dist" => dist::command(&rest),

@@ -1,0 +1,126 @@
+//! Unpacks an archive that `record.sh` wrote, and compares today's answers with the recorded ones.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use kontiki_node_agent::runtime::unshare_mounts_of_thread;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{KONTIKI, Process, poll, succeed, text};
+
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Fields that change while a cluster runs, or with the member that answers.
+const VOLATILE: [&str; 6] = ["member_id", "raft_term", "ttl", "status", "resourceVersion", "managedFields"];
+
+/// An archive, mounted at `/srv` for this thread and its children.
+pub struct Fixture {
+    pub format: u16,
+    processes: Vec<Process>,
+    dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    pub fn unpack(format: u16, name: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("srv");
+        fs::create_dir_all(data.join("tools")).unwrap();
+        fs::copy("/bin/busybox", data.join("tools/busybox")).unwrap();
+        let archive = format!("tests/compatibility/fixtures/format-{format}/{name}.tar.gz");
+        succeed(Command::new("tar").args(["--extract", "--xattrs", "--file", &archive, "-C"]).arg(&data));
+        unshare_mounts_of_thread().expect("these tests need root");
+        succeed(Command::new("mount").arg("--bind").arg(&data).arg("/srv"));
+        Self { format, processes: Vec::new(), dir }
+    }
+
+    /// As in `record.sh`.
+    pub fn port(&self, number: u16) -> u16 {
+        20000 + 100 * self.format + number
+    }
+
+    pub fn url(&self, number: u16) -> String {
+        format!("http://127.0.0.1:{}", self.port(number))
+    }
+
+    /// Starts `kontiki` with these words.
+    pub fn start(&mut self, words: &str) {
+        let log = self.dir.path().join("log");
+        self.processes.push(Process::spawn(words, Command::new(KONTIKI).args(words.split_whitespace()), &log));
+    }
+
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
+    /// Stops all processes in reverse order: an agent needs its server to remove its pods.
+    pub fn stop(&mut self) {
+        while let Some(mut process) = self.processes.pop() {
+            if process.is_running() {
+                process.signal(Signal::TERM);
+                poll(TIMEOUT, || (!process.is_running()).then_some(()));
+            }
+        }
+    }
+
+    /// Asks `client` each recorded query.
+    pub fn compare(&self, client: impl Fn(&str) -> String) {
+        let answers = fs::read_to_string("/srv/answers").unwrap();
+        assert!(!answers.is_empty(), "no answers were recorded");
+        for (query, recorded) in answers.lines().map(|line| line.split_once('\t').unwrap()) {
+            let parse = |answer: &str| serde_json::from_str::<Value>(answer).unwrap();
+            assert_kept(&parse(recorded), &parse(&client(query)), &format!("format {}: {query}: ", self.format));
+        }
+    }
+}
+
+impl Drop for Fixture {
+    fn drop(&mut self) {
+        self.stop();
+        if std::thread::panicking() {
+            let logs = fs::read_dir("/srv/dev/logs").into_iter().flatten().flatten();
+            for log in logs.map(|log| fs::read_to_string(log.path()).unwrap_or_default()).chain([self.log()]) {
+                let lines = Vec::from_iter(log.lines());
+                eprintln!("---\n{}", lines[lines.len().saturating_sub(25)..].join("\n"));
+            }
+        }
+        let _ = Command::new("umount").args(["--lazy", "/srv"]).status();
+    }
+}
+
+/// A later release may add fields, but loses and changes none.
+fn assert_kept(recorded: &Value, now: &Value, path: &str) {
+    match (recorded, now) {
+        (Value::Object(fields), Value::Object(_)) => {
+            for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
+                assert_kept(value, &now[name], &format!("{path}.{name}"));
+            }
+        }
+        (Value::Array(items), Value::Array(now)) if items.len() == now.len() => {
+            for (index, (item, now)) in items.iter().zip(now).enumerate() {
+                assert_kept(item, now, &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(now, recorded, "{path}"),
+    }
+}
+
+/// Repeats a client's command until it succeeds with an output that contains `expected`.
+#[track_caller]
+pub fn await_output(command: &mut Command, expected: &str) {
+    let mut last = String::new();
+    let found = poll(TIMEOUT, || {
+        let output = command.output().unwrap();
+        last = text(&output.stdout) + &text(&output.stderr);
+        (output.status.success() && last.contains(expected)).then_some(())
+    });
+    assert!(found.is_some(), "{command:?} does not print {expected:?}, but {last}");
+}
+
+#[track_caller]
+pub fn assert_has_current_format(dir: &str) {
+    let format = fs::read_to_string(Path::new(dir).join("format")).unwrap();
+    assert_eq!(format.trim().parse(), Ok(kontiki_data_dir::format::NEWEST), "{dir}");
+}

@@ -1,0 +1,6 @@
+//! The two promises to users: programs keep working, and stored data opens. `docs/upgrades.md` has the rules.
+
+mod fixture;
+mod newer_data;
+mod old_data;
+mod routes;

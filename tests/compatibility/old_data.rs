@@ -1,0 +1,130 @@
+//! Opens the data that the first release of each format wrote, compares its content, and uses it.
+
+use std::fs;
+use std::process::Command;
+
+use kontiki_data_dir::format::NEWEST;
+
+use super::fixture::{Fixture, assert_has_current_format, await_output};
+use crate::support::{KONTIKI, client, succeed, text};
+
+fn etcdctl(endpoint: &str, words: &str) -> Command {
+    let mut command = Command::new(client("etcdctl"));
+    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoint]).args(words.split_whitespace());
+    command
+}
+
+fn kubectl(kubeconfig: &str, words: &str) -> Command {
+    let mut command = Command::new(client("kubectl"));
+    command.env("HOME", "/srv/home").args(["--kubeconfig", kubeconfig]).args(words.split_whitespace());
+    command
+}
+
+fn output(mut command: Command) -> String {
+    text(&succeed(&mut command).stdout)
+}
+
+#[test]
+fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
+    for format in 1..=NEWEST {
+        let mut fixture = Fixture::unpack(format, "store");
+        let cluster = format!("m1={},m2={},m3={}", fixture.url(11), fixture.url(12), fixture.url(13));
+        for i in 1..=3 {
+            let (client, peer) = (fixture.url(i), fixture.url(10 + i));
+            fixture.start(&format!(
+                "store --name m{i} --data-dir /srv/m{i} --initial-cluster {cluster} --listen-client-urls {client} \
+                 --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+            ));
+        }
+        for i in 1..=3 {
+            await_output(&mut etcdctl(&fixture.url(i), "--user root:root get history"), "history\n5\n");
+            fixture.compare(|query| output(etcdctl(&fixture.url(i), query)));
+            assert_has_current_format(&format!("/srv/m{i}"));
+        }
+        let refusal = |words| text(&etcdctl(&fixture.url(1), words).output().unwrap().stderr);
+        assert!(refusal("--user alice:secret get history").contains("permission denied"));
+        assert!(refusal("--user root:root get history --rev 2").contains("has been compacted"));
+        output(etcdctl(&fixture.url(1), "--user root:root put history 6"));
+        assert_eq!(output(etcdctl(&fixture.url(3), "--user root:root get history")), "history\n6\n");
+    }
+}
+
+#[test]
+fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
+    for format in 1..=NEWEST {
+        let mut fixture = Fixture::unpack(format, "server");
+        let authority = || fs::read_to_string("/srv/server/pki/ca.crt");
+        let before = authority().or_else(|_| fs::read_to_string("/srv/server/control/pki/ca.crt")).unwrap();
+        let (client, peer, api) = (fixture.url(21), fixture.url(22), fixture.port(23));
+        fixture.start(&format!(
+            "server --name first --data-dir /srv/server --kubeconfig /srv/new.kubeconfig --api-listen 127.0.0.1:{api} \
+             --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
+             --initial-advertise-peer-urls {peer}"
+        ));
+        await_output(&mut kubectl("/srv/new.kubeconfig", "get --raw /readyz"), "ok");
+        assert_eq!(authority().unwrap(), before);
+
+        // The recorded certificates expire after a year. These commands use the flags of format 1.
+        let issue = format!(
+            "kubeconfig --etcd-servers {client} --servers https://127.0.0.1:{api} --node node-1 \
+             --node-addresses 127.0.0.1 --out /srv/agent.kubeconfig"
+        );
+        let issued = succeed(Command::new(KONTIKI).args(issue.split_whitespace()));
+        assert!(text(&issued.stderr).contains("`kontiki node-agent --address`"), "{}", text(&issued.stderr));
+        let id = std::process::id();
+        fixture.start(&format!(
+            "node-agent --node-name node-1 --kubeconfig /srv/agent.kubeconfig --data-dir /srv/agent \
+             --address 127.0.0.1 --listen 127.0.0.1:0 --run-dir /run/kontiki-old-{id} --cgroup-parent kontiki-old-{id} \
+             --bridge kt{id:013} --pod-cidr 10.77.{format}.0/24 --lease-renew 3 --remove-pods-at-exit"
+        ));
+        use_cluster(&fixture, "/srv/new.kubeconfig");
+        let address = output(kubectl("/srv/new.kubeconfig", "get pod new --output jsonpath={.status.podIP}"));
+        assert!(address.starts_with(&format!("10.77.{format}.")), "{address}");
+        assert!(fixture.log().contains("is not the Node's spec.podCIDR"));
+        ["/srv/server", "/srv/agent"].into_iter().for_each(assert_has_current_format);
+        fixture.stop();
+        let _ = fs::remove_dir_all(format!("/run/kontiki-old-{id}"));
+    }
+}
+
+#[test]
+fn a_development_cluster_starts_again() {
+    for format in 1..=NEWEST {
+        let mut fixture = Fixture::unpack(format, "dev");
+        fs::remove_file("/srv/dev/admin.kubeconfig").unwrap();
+        let (client, api) = (fixture.port(30), fixture.port(40));
+        fixture.start(&format!("dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"));
+        await_output(&mut kubectl("/srv/dev/admin.kubeconfig", "get --raw /readyz"), "ok");
+        use_cluster(&fixture, "/srv/dev/admin.kubeconfig");
+        ["/srv/dev", "/srv/dev/server-3", "/srv/dev/node-1"].into_iter().for_each(assert_has_current_format);
+    }
+}
+
+/// The objects are as recorded and can be changed, pods find their volumes, and a new pod runs the stored image.
+fn use_cluster(fixture: &Fixture, kubeconfig: &str) {
+    let kubectl = |words: &str| kubectl(kubeconfig, words);
+    await_output(&mut kubectl("get --filename /srv/objects.yaml"), "settings");
+    fixture.compare(|query| output(kubectl(query)));
+    output(kubectl("label --filename /srv/objects.yaml upgraded=yes"));
+
+    let greeting = format!("hello from format {}", fixture.format);
+    let keepers = output(kubectl("get pods --selector keeps=data --output name"));
+    assert_eq!(keepers.lines().count(), if fixture.format == 1 { 1 } else { 2 });
+    for pod in keepers.lines() {
+        await_output(&mut kubectl(&format!("logs {pod}")), &format!("found {greeting}"));
+    }
+
+    let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "new"}, "spec": {
+        "restartPolicy": "Never",
+        "containers": [{
+            "name": "main", "image": "greeter", "imagePullPolicy": "Never",
+            "command": ["/tools/busybox", "cat", "/greeting"],
+            "volumeMounts": [{"name": "tools", "mountPath": "/tools"}],
+        }],
+        "volumes": [{"name": "tools", "hostPath": {"path": "/srv/tools"}}],
+    }});
+    fs::write("/srv/new.json", pod.to_string()).unwrap();
+    output(kubectl("create --filename /srv/new.json"));
+    await_output(&mut kubectl("logs new"), &greeting);
+    await_output(&mut kubectl("get pod new"), "Completed");
+}
