@@ -10,6 +10,7 @@ use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_control::join::token::fingerprint_of_pem;
 use kontiki_control::pki::{Identity, agent_kubeconfig, expiry, renewal_time, write_private};
 use kontiki_node_agent::agent::ClusterAccess;
+use kontiki_rules::backoff::Backoff;
 use kube::config::Kubeconfig;
 use tokio::sync::watch;
 
@@ -94,25 +95,26 @@ server, or --kubeconfig",
     /// Renews the certificate in time, and keeps the list of API servers up to date.
     pub async fn keep(mut self) {
         // Starts short and backs off: more servers are likely to join while a cluster is being set up.
-        let mut interval = REFRESH_INTERVAL_FIRST;
+        let intervals = Backoff::new(REFRESH_INTERVAL_FIRST, REFRESH_INTERVAL);
+        let mut unchanged = 0;
         let mut pause = Duration::ZERO;
         loop {
             tokio::time::sleep(pause).await;
             let due = renewal_time(&self.joined.identity.cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
             match self.refresh(due).await {
                 Ok(Some(joined)) => {
-                    interval = REFRESH_INTERVAL_FIRST;
+                    unchanged = 0;
                     if let Err(error) = self.replace(joined).await {
                         tracing::error!("cannot store new credentials: {error:#}");
                     }
                 }
-                Ok(None) => interval = (interval * 2).min(REFRESH_INTERVAL),
+                Ok(None) => unchanged += 1,
                 Err(error) if due <= SystemTime::now() => {
                     tracing::warn!(%error, "cannot renew the certificate yet, retrying")
                 }
                 Err(error) => tracing::debug!(%error, "cannot refresh the list of API servers"),
             }
-            pause = self.pause(SystemTime::now()).min(interval);
+            pause = self.pause(SystemTime::now()).min(intervals.delay(unchanged));
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub mod affinity;
 pub mod annotations;
+pub mod backoff;
 pub mod csi;
 pub mod gateway;
 pub mod images;

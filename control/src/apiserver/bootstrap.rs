@@ -16,6 +16,7 @@ use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Kind, Ranges, User, kind};
+use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
@@ -70,12 +71,11 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
 pub async fn maintain_cluster_objects(api: Api, address: SocketAddr, authority: String, shutdown: CancellationToken) {
-    let mut pause = Duration::from_millis(20);
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
         while let Err(error) = create_objects(&api, address.port(), &authority).await {
             tracing::debug!(%error, "cannot create the built-in objects yet, retrying");
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_secs(1));
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         loop {
             if let Err(error) = addresses::update(&api, address).await {

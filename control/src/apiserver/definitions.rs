@@ -11,6 +11,7 @@ use kontiki_kinds::catalog::{Catalog, Context, User};
 use kontiki_kinds::verbs::list::{At, ListOptions};
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::verbs::{DeleteOptions, Target, set_meta};
+use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -96,7 +97,7 @@ async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str) + Sync) -
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
 async fn clean_up(api: &Api, name: String) -> String {
-    let mut pause = Duration::from_millis(10);
+    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
     loop {
         match remove_objects(api, &name).await {
             Ok(true) => match edit(api, &name, finish).await {
@@ -115,8 +116,7 @@ async fn clean_up(api: &Api, name: String) -> String {
                 let _ = edit(api, &name, fail).await;
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(2));
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::backoff::Backoff;
 use serde_json::json;
 
 use self::failure_policy::Consequence;
 use self::tracking::Tally;
-use self::workers::Backoff;
 use super::ControllersConfig;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
@@ -50,7 +50,7 @@ pub struct Jobs {
 impl Jobs {
     #[must_use]
     pub fn new(config: &ControllersConfig) -> Self {
-        Self { backoff: Backoff { first: config.job_backoff, max: config.job_backoff_max } }
+        Self { backoff: Backoff::new(config.job_backoff, config.job_backoff_max) }
     }
 }
 
@@ -209,7 +209,7 @@ impl Jobs {
         } else if verdict.is_some() || view.is_suspended() {
             workers::suspend(view)
         } else {
-            workers::run(view, status, tally, self.backoff)
+            workers::run(view, status, tally, &self.backoff)
         }
     }
 }

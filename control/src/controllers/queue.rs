@@ -8,6 +8,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::backoff::Backoff;
 
 use super::limits;
 use super::plan::{Attempt, Failure};
@@ -118,7 +119,7 @@ fn backoff(failures: u32, failure: &Failure) -> Duration {
             limits::RETRY_STALE_FIRST
         }
     };
-    first.saturating_mul(1 << failures.min(16)).min(limits::RETRY_MAX)
+    Backoff::new(first, limits::RETRY_MAX).delay(failures)
 }
 
 #[cfg(test)]

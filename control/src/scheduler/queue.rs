@@ -4,9 +4,9 @@
 //! not before the end of its backoff, and after five minutes in any case. The current time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::backoff::Backoff;
 
 use super::limits;
 use crate::informers::resource::Key;
@@ -179,8 +179,8 @@ impl PendingQueue {
 
     fn back_off(&mut self, key: &Key, now: Timestamp) {
         if let Some(entry) = self.entries.get_mut(key) {
-            let delay: Duration = limits::BACKOFF_FIRST.saturating_mul(1 << entry.failures.min(16));
-            entry.backoff_until = now + delay.min(limits::BACKOFF_MAX);
+            let delay = Backoff::new(limits::BACKOFF_FIRST, limits::BACKOFF_MAX).delay(entry.failures);
+            entry.backoff_until = now + delay;
             entry.failures += 1;
         }
     }

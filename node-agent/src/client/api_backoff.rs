@@ -3,18 +3,18 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use kube::runtime::utils::Backoff;
+use kontiki_rules::backoff::Backoff;
 
 use crate::limits::{API_RETRY_FIRST, API_RETRY_MAX};
 
 /// An endless sequence of delays that double up to a limit. Starts short, because another API server may take over at
 /// once.
 #[derive(Debug, Clone)]
-pub struct ApiBackoff(Duration);
+pub struct ApiBackoff(Backoff);
 
 impl Default for ApiBackoff {
     fn default() -> Self {
-        Self(API_RETRY_FIRST)
+        Self(Backoff::new(API_RETRY_FIRST, API_RETRY_MAX))
     }
 }
 
@@ -22,15 +22,13 @@ impl Iterator for ApiBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let delay = self.0;
-        self.0 = (delay * 2).min(API_RETRY_MAX);
-        Some(delay)
+        Some(self.0.next_delay())
     }
 }
 
-impl Backoff for ApiBackoff {
+impl kube::runtime::utils::Backoff for ApiBackoff {
     fn reset(&mut self) {
-        *self = Self::default();
+        self.0.reset();
     }
 }
 
@@ -40,12 +38,12 @@ where
     F: Future<Output = Result<T, E>>,
     E: Display,
 {
-    let mut backoff = ApiBackoff::default();
+    let ApiBackoff(mut backoff) = ApiBackoff::default();
     loop {
         match attempt().await {
             Ok(value) => return value,
             Err(error) => tracing::warn!(%error, "cannot {what}, retrying"),
         }
-        tokio::time::sleep(backoff.next().unwrap_or(API_RETRY_MAX)).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }

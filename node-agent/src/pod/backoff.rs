@@ -4,33 +4,31 @@
 //! delays, for failures that are likely to be transient.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kontiki_rules::backoff;
 
 use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, RETRY_FIRST, RETRY_MAX};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backoff {
-    delay: SignedDuration,
+    attempts: u32,
     updated: Option<Timestamp>,
 }
 
 impl Backoff {
     /// The end of a delay that began at `since`, if it is in the future.
     pub fn until(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
-        let until = after(since, self.delay);
+        let until = after(since, self.delay());
         (!self.is_expired(now) && until > now).then_some(until)
     }
 
     pub fn delay(&self) -> SignedDuration {
-        self.delay
+        let delays = backoff::Backoff::new(BACKOFF_FIRST, BACKOFF_MAX);
+        self.attempts.checked_sub(1).map_or(SignedDuration::ZERO, |doublings| signed(delays.delay(doublings)))
     }
 
     /// Counts an attempt, which increases the next delay.
     pub fn step(&mut self, now: Timestamp) {
-        let first = signed(BACKOFF_FIRST);
-        self.delay = match self.delay {
-            delay if delay.is_zero() || self.is_expired(now) => first,
-            delay => delay.saturating_mul(2).min(signed(BACKOFF_MAX)),
-        };
+        self.attempts = if self.is_expired(now) { 1 } else { self.attempts.saturating_add(1) };
         self.updated = Some(now);
     }
 
@@ -48,7 +46,7 @@ pub struct Retry {
 
 impl Retry {
     pub fn failed(&mut self, now: Timestamp) {
-        let delay = signed(RETRY_FIRST).saturating_mul(1 << self.failures.min(10)).min(signed(RETRY_MAX));
+        let delay = signed(backoff::Backoff::new(RETRY_FIRST, RETRY_MAX).delay(self.failures));
         self.failures += 1;
         self.not_before = Some(after(now, delay));
     }

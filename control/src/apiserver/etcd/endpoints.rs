@@ -12,6 +12,7 @@ use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
+use kontiki_rules::backoff::Backoff;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 use tonic::transport::ClientTlsConfig;
@@ -107,7 +108,7 @@ impl Endpoints {
     pub(super) async fn call<T>(&self, call: impl Fn(Endpoint) -> Call<T>) -> Result<(T, usize), StoreFailure> {
         let deadline = Instant::now() + limits::STORE_DEADLINE;
         let timeout = if self.len() == 1 { limits::STORE_DEADLINE } else { limits::STORE_ATTEMPT_TIMEOUT };
-        let mut pause = Duration::from_millis(5);
+        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
         for attempts in 1.. {
             let (index, endpoint) = self.current();
             let failure = match tokio::time::timeout(timeout, call(endpoint.clone())).await {
@@ -115,12 +116,12 @@ impl Endpoints {
                 Ok(Err(status)) => StoreFailure::from(status),
                 Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
             };
+            let pause = backoff.next_delay();
             if !matches!(failure, StoreFailure::Unavailable(_)) || Instant::now() + pause >= deadline {
                 return Err(failure);
             }
             self.leave(index);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_millis(200));
         }
         unreachable!("the loop ends by returning")
     }

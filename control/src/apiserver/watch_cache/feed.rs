@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kontiki_api::mvccpb;
+use kontiki_rules::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use super::{Change, Entry, WatchCache};
@@ -37,7 +38,7 @@ impl WatchCache {
     /// Runs until `shutdown`.
     pub async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
         let _ended = EndGuard(&self);
-        let mut pause = Duration::from_millis(5);
+        let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         let mut next = Next::Relist;
         while !shutdown.is_cancelled() {
             let begun = Instant::now();
@@ -57,13 +58,12 @@ impl WatchCache {
             };
             // Back off only while watches keep failing at once.
             if begun.elapsed() > Duration::from_secs(1) {
-                pause = Duration::from_millis(5);
+                backoff.reset();
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            pause = (pause * 2).min(Duration::from_millis(500));
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::stream::select;
 use futures::{FutureExt, StreamExt};
+use kontiki_rules::backoff::Backoff;
 use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, watcher};
@@ -25,7 +26,7 @@ pub async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscrib
         watcher(api, watcher::Config::default()).backoff(WatchBackoff::default()).boxed()
     };
     let mut changes = select(changes(&Resource::CUSTOM_RESOURCE_DEFINITION), changes(&Resource::API_SERVICE));
-    let mut retries = WatchBackoff::default();
+    let mut retries = Backoff::new(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX);
     let mut watches: BTreeMap<Resource, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         let next = match discovery::discover(&client).await {
@@ -46,12 +47,12 @@ pub async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscrib
                         )))
                     });
                 }
-                retries = WatchBackoff::default();
+                retries.reset();
                 limits::DISCOVERY_PERIOD
             }
             Err(error) => {
                 tracing::debug!(%error, "discovery failed, retrying");
-                retries.next().unwrap_or(limits::WATCH_RETRY_MAX)
+                retries.next_delay()
             }
         };
         if tokio::time::timeout(next, changes.next()).await.is_ok() {

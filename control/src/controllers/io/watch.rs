@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use kontiki_rules::backoff::Backoff;
 use kontiki_rules::gateway::{SECRET_NAMESPACE, SECRET_TYPE};
 use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
-use kube::runtime::utils::Backoff;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
 use serde::de::DeserializeOwned;
@@ -144,11 +144,11 @@ async fn pump<T>(
 
 /// Starts at 50 ms, because most interruptions are short leader changes, and doubles up to 5 s.
 #[derive(Debug)]
-pub(super) struct WatchBackoff(Duration);
+pub(super) struct WatchBackoff(Backoff);
 
 impl Default for WatchBackoff {
     fn default() -> Self {
-        Self(limits::WATCH_RETRY_FIRST)
+        Self(Backoff::new(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX))
     }
 }
 
@@ -156,14 +156,12 @@ impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let delay = self.0;
-        self.0 = (delay * 2).min(limits::WATCH_RETRY_MAX);
-        Some(delay)
+        Some(self.0.next_delay())
     }
 }
 
-impl Backoff for WatchBackoff {
+impl kube::runtime::utils::Backoff for WatchBackoff {
     fn reset(&mut self) {
-        *self = Self::default();
+        self.0.reset();
     }
 }

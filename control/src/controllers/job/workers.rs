@@ -6,6 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::JobStatus;
 use k8s_openapi::api::core::v1::{EnvVar, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::backoff::Backoff;
 
 use super::indexes::{self, ANNOTATION, Indexes};
 use super::retries::{self, Failures};
@@ -15,20 +16,6 @@ use crate::controllers::plan::{Plan, Step};
 use crate::controllers::pods;
 use crate::controllers::pods::names::Suffixes;
 use crate::informers::object::{self, Object};
-
-/// The delay before a failed pod is replaced.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Backoff {
-    pub first: Duration,
-    pub max: Duration,
-}
-
-impl Backoff {
-    fn after(self, failures: u32) -> Duration {
-        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
-        self.first.saturating_mul(1 << doublings.min(16)).min(self.max)
-    }
-}
 
 /// Stops the remaining pods of a finished Job, which count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
@@ -53,7 +40,7 @@ fn delete_uncounted(view: &View<'_>, unwanted: &[Arc<Pod>]) -> Plan {
 }
 
 /// Creates or deletes pods to match the desired number.
-pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: Backoff) -> Plan {
+pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &Backoff) -> Plan {
     let mut active: Vec<Arc<Pod>> = view.active().cloned().collect();
     if view.is_indexed() {
         let (kept, surplus) = split_duplicates(view, active, tally);
@@ -113,7 +100,7 @@ fn split_duplicates(view: &View<'_>, active: Vec<Arc<Pod>>, tally: &Tally) -> (V
 }
 
 /// The backoff doubles with each failure since the last success.
-fn retry_at(view: &View<'_>, backoff: Backoff) -> Option<Timestamp> {
+fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
     let last_success =
         view.pods.iter().filter(|p| pods::phase(p) == "Succeeded").map(|p| finished_at(p, view.now)).max();
     let failures: Vec<Timestamp> = view
@@ -124,7 +111,12 @@ fn retry_at(view: &View<'_>, backoff: Backoff) -> Option<Timestamp> {
         .filter(|at| last_success.is_none_or(|success| *at > success))
         .collect();
     let last = failures.iter().max()?;
-    Some(*last + backoff.after(u32::try_from(failures.len()).unwrap_or(u32::MAX)))
+    Some(*last + delay_after(backoff, u32::try_from(failures.len()).unwrap_or(u32::MAX)))
+}
+
+/// The delay before a failed pod is replaced.
+fn delay_after(backoff: &Backoff, failures: u32) -> Duration {
+    failures.checked_sub(1).map_or(Duration::ZERO, |doublings| backoff.delay(doublings))
 }
 
 fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
@@ -164,14 +156,14 @@ fn create(view: &View<'_>, count: usize) -> Vec<Step> {
 }
 
 /// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up instead.
-fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: Backoff, plan: &mut Plan) -> Vec<Step> {
+fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: &Backoff, plan: &mut Plan) -> Vec<Step> {
     let mut taken = tally.succeeded_indexes.union(&tally.failed_indexes);
     let ending = view.terminating().filter(|_| view.only_replaces_failed());
     view.active().chain(ending).filter_map(|p| indexes::of(p)).for_each(|index| taken.insert(index));
     let latest = retries::latest(view);
     let create = |index: i64| {
         let failures = latest.get(&index).map(|pod| Failures::up_to(view, pod)).unwrap_or_default();
-        let due = latest.get(&index).map(|pod| finished_at(pod, view.now) + backoff.after(failures.total()));
+        let due = latest.get(&index).map(|pod| finished_at(pod, view.now) + delay_after(backoff, failures.total()));
         if let Some(at) = due.filter(|at| *at > view.now) {
             plan.wake(at);
             return None;

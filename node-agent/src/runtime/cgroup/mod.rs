@@ -17,6 +17,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kontiki_rules::backoff::Backoff;
 use rustix::fs::{Mode, OFlags};
 
 use super::limits::FREEZE_TIMEOUT;
@@ -100,14 +101,13 @@ pub(super) fn shim_path(parent: &Path) -> PathBuf {
 /// Kills all processes in `path` and removes it. Blocks for up to `timeout`.
 pub(super) fn kill_and_remove(driver: &dyn CgroupDriver, path: &Path, timeout: Duration) -> io::Result<()> {
     let deadline = Instant::now() + timeout;
-    let mut pause = Duration::from_micros(200);
+    let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(20));
     loop {
         driver.kill(path)?;
         match driver.remove_once(path) {
             Ok(()) => return Ok(()),
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline => {
-                std::thread::sleep(pause);
-                pause = (pause * 2).min(Duration::from_millis(20));
+                std::thread::sleep(backoff.next_delay());
             }
             Err(error) => return Err(error),
         }

@@ -16,6 +16,7 @@ use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::{Context, Kind, User, kind};
 use kontiki_kinds::verbs::Target;
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
@@ -70,7 +71,7 @@ impl HttpServer {
     }
 
     async fn keep_checking(self, name: String, service: Arc<ApiService>) {
-        let mut retry = limits::AVAILABILITY_RETRY_MIN;
+        let mut backoff = Backoff::new(limits::AVAILABILITY_RETRY_MIN, limits::AVAILABILITY_INTERVAL);
         loop {
             let mut endpoints = self.watch_endpoints(&service.spec["service"]);
             let checked = self.fetch_published(&service).await;
@@ -84,10 +85,11 @@ impl HttpServer {
             if let Err(error) = self.report_availability(&name, failure.as_deref()).await {
                 tracing::debug!(%error, name, "cannot update the status of an APIService");
             }
-            let pause;
-            (pause, retry) = match failure {
-                None => (limits::AVAILABILITY_INTERVAL, limits::AVAILABILITY_RETRY_MIN),
-                Some(_) => (retry, (retry * 2).min(limits::AVAILABILITY_INTERVAL)),
+            let pause = if failure.is_some() {
+                backoff.next_delay()
+            } else {
+                backoff.reset();
+                limits::AVAILABILITY_INTERVAL
             };
             let _ = tokio::time::timeout(pause, changed(&mut endpoints)).await;
         }
