@@ -7,7 +7,6 @@
 
 pub mod command_line;
 pub mod dump;
-pub mod duration;
 pub mod environment;
 pub mod exposure;
 pub mod file;
@@ -29,6 +28,7 @@ pub mod wiring;
 use std::io;
 use std::path::Path;
 
+pub use kontiki_encodings::duration;
 use notice::Notice;
 pub use settings::StoreSettings;
 use values::Values;

@@ -33,6 +33,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_encodings::duration;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -80,10 +81,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pairs: u32,
     /// Measured time of each run.
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, default_value = "5s", value_parser = duration::parse)]
     duration: Duration,
     /// Warm-up time of each run, which is not measured.
-    #[arg(long, default_value = "1s", value_parser = duration)]
+    #[arg(long, default_value = "1s", value_parser = duration::parse)]
     warm_up: Duration,
     /// Number of concurrent clients, instead of each load's default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -115,20 +116,6 @@ pub struct Arguments {
 enum Output {
     Table,
     Json,
-}
-
-/// A number and its unit, such as `5s`, `1.5m` or `300ms`.
-fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit_s = match unit {
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err("expected a number with the unit ms, s, m or h".to_owned()),
-    };
-    let number: f64 = number.parse().map_err(|_| format!("{number:?} is not a number"))?;
-    Duration::try_from_secs_f64(number * unit_s).map_err(|error| error.to_string())
 }
 
 /// All results, as printed by `--output json`.

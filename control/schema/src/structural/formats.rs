@@ -4,6 +4,8 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use kontiki_encodings::duration;
+
 use super::pattern;
 
 /// Whether `text` has the format; `None` if Kubernetes does not know the format.
@@ -228,10 +230,9 @@ fn is_date_time(text: &str) -> bool {
 
 /// Go's `1h30m`, or a number with a word that starts like a unit: `22 ns`, `5 minutes`.
 fn is_duration(text: &str) -> bool {
-    let go = r"^[-+]?(0|((\d+(\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h))+)$";
     let words =
         concat!(r"(?i)\d+\s*((ns|us|µs|ms|s|m|h|hr|d|w|wk)([^a-zµ]|$)|", "(nano|micro|milli|sec|min|hour|day|week))");
-    is_match(go, text) || is_match(words, text)
+    duration::parse_nanos(text).is_ok() || is_match(words, text)
 }
 
 #[cfg(test)]

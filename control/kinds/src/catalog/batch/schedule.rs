@@ -2,6 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use kontiki_encodings::duration;
+
 /// When a CronJob starts jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schedule {
@@ -53,10 +55,11 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
         "@hourly" => "0 * * * *",
         other => other,
     };
-    if let Some(duration) = expanded.strip_prefix("@every ") {
-        let nanos = duration_nanos(duration)
-            .ok_or_else(|| format!("failed to parse duration {text}: time: invalid duration {duration:?}"))?;
-        return Ok(Schedule::Every { nanos });
+    if let Some(interval) = expanded.strip_prefix("@every ") {
+        let nanos =
+            duration::parse_nanos(interval).map_err(|why| format!("failed to parse duration {text}: time: {why}"))?;
+        // A negative interval means every second, like any other below a second.
+        return Ok(Schedule::Every { nanos: u64::try_from(nanos).unwrap_or(0) });
     }
     if expanded.starts_with('@') {
         return Err(format!("unrecognized descriptor: {text}"));
@@ -142,30 +145,6 @@ fn number(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A duration such as `1h30m`, without fractions.
-fn duration_nanos(text: &str) -> Option<u64> {
-    let (mut rest, mut total) = (text, 0_u64);
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let (digits, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
-        let nanos = match unit {
-            "ns" => 1,
-            "us" | "µs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        total = total.checked_add(digits.parse::<u64>().ok()?.checked_mul(nanos)?)?;
-        rest = after;
-    }
-    Some(total)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -188,6 +167,7 @@ mod tests {
         assert!(calendar("0 0 13 * 5").either_day);
         assert_eq!(calendar("@weekly"), calendar("0 0 * * sun"));
         assert_eq!(parse("@every 1h30m"), Ok(Schedule::Every { nanos: 5_400_000_000_000 }));
+        assert_eq!(parse("@every 1.5h"), parse("@every 1h30m"));
     }
 
     #[test]

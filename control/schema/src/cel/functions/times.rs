@@ -2,6 +2,7 @@
 
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
+use kontiki_encodings::duration;
 
 use super::super::budget::{Budget, Error};
 use super::super::value::Value;
@@ -63,40 +64,7 @@ fn time_zone(name: &str) -> Option<TimeZone> {
 
 /// Parses Go's durations, such as `1h30m` and `1.5s`, into nanoseconds.
 pub(in crate::cel) fn parse_duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total = 0_i128;
-    while !rest.is_empty() || total == 0 && text.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, after) = rest.split_at(end);
-        let (unit, nanos) = [
-            ("ns", 1),
-            ("us", 1_000),
-            ("µs", 1_000),
-            ("μs", 1_000),
-            ("ms", 1_000_000),
-            ("s", 1_000_000_000),
-            ("m", 60_000_000_000),
-            ("h", 3_600_000_000_000_i128),
-        ]
-        .into_iter()
-        .find(|(unit, _)| after.starts_with(unit))?;
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if whole.len() > 18 || (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-            return None;
-        }
-        // More digits are below a nanosecond.
-        let fraction = &fraction[..fraction.len().min(15)];
-        let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
-        total += whole.parse::<i128>().unwrap_or(0) * nanos + fraction.parse::<i128>().unwrap_or(0) * nanos / scale;
-        rest = &after[unit.len()..];
-    }
-    (!text.is_empty()).then(|| i64::try_from(sign * total).ok()).flatten()
+    duration::parse_nanos(text).ok()
 }
 
 /// Seconds: `90s`, `0.5s`.
