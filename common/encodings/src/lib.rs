@@ -3,3 +3,4 @@
 //! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes' types.
 
 pub mod duration;
+pub mod metrics;

@@ -6,6 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Response, StatusCode};
+use kontiki_encodings::metrics::Page;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
@@ -87,12 +88,12 @@ impl HttpServer {
     }
 
     fn metrics(&self) -> Response<Body> {
-        let mut text = String::new();
-        self.inner.requests.write(&mut text);
-        metrics::write_objects(&mut text, &self.inner.api.object_counts());
-        metrics::write_process(&mut text);
+        let mut page = Page::default();
+        self.inner.requests.write(&mut page);
+        metrics::write_objects(&mut page, &self.inner.api.object_counts());
+        metrics::write_process(&mut page);
         let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        respond::bytes(StatusCode::OK, content_type, text.into())
+        respond::bytes(StatusCode::OK, content_type, page.into_text().into())
     }
 
     /// Lists our own documents and those of aggregated servers, to which requests for them are forwarded.

@@ -6,13 +6,13 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
 
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write as _;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
 use http::{Method, StatusCode};
+use kontiki_encodings::metrics::{Kind, Page};
 use parking_lot::{Mutex, RwLock};
 
 use super::route::{ResourcePath, Route};
@@ -36,8 +36,8 @@ pub(super) struct RequestMetrics {
 
 /// The requests with the same labels.
 struct Series {
-    /// In the text format, without `dry_run`.
-    labels: String,
+    /// Names and values, without `dry_run`.
+    labels: [(&'static str, String); 7],
     is_dry_run: bool,
     long_running: AtomicI64,
     counts: Mutex<Counts>,
@@ -107,12 +107,18 @@ impl<'a> Labels<'a> {
         Self { verb, subresource, ..Self::default() }
     }
 
-    fn text(&self) -> String {
-        let Self { verb, group, version, resource, subresource, scope, is_dry_run: _ } = self;
-        format!(
-            "component=\"apiserver\",group={group:?},resource={resource:?},scope={scope:?},\
-             subresource={subresource:?},verb={verb:?},version={version:?}"
-        )
+    fn pairs(&self) -> [(&'static str, String); 7] {
+        let Self { verb, group, version, resource, subresource, scope, is_dry_run: _ } = *self;
+        let pairs = [
+            ("component", "apiserver"),
+            ("group", group),
+            ("resource", resource),
+            ("scope", scope),
+            ("subresource", subresource),
+            ("verb", verb),
+            ("version", version),
+        ];
+        pairs.map(|(name, value)| (name, value.to_owned()))
     }
 }
 
@@ -168,59 +174,53 @@ impl RequestMetrics {
         }
         let new = || {
             let (long_running, counts) = (AtomicI64::new(0), Mutex::default());
-            Arc::new(Series { labels: labels.text(), is_dry_run: labels.is_dry_run, long_running, counts })
+            Arc::new(Series { labels: labels.pairs(), is_dry_run: labels.is_dry_run, long_running, counts })
         };
         Some(series.entry(hash).or_insert_with(new).clone())
     }
 
-    pub(super) fn write(&self, text: &mut String) {
+    pub(super) fn write(&self, page: &mut Page) {
         let mut all: Vec<Arc<Series>> = self.series.read().values().cloned().collect();
         all.sort_by(|a, b| (&a.labels, a.is_dry_run).cmp(&(&b.labels, b.is_dry_run)));
-        family(
-            text,
-            "apiserver_current_inflight_requests",
-            "gauge",
-            "Requests that are being handled, by request kind.",
-        );
+        page.family("apiserver_current_inflight_requests", "Requests that are being handled, by request kind.");
         for (kind, count) in [("mutating", &self.mutating), ("readOnly", &self.read_only)] {
-            let count = count.load(Ordering::Relaxed);
-            let _ = writeln!(text, "apiserver_current_inflight_requests{{request_kind=\"{kind}\"}} {count}");
+            page.add(&[("request_kind", kind)], count.load(Ordering::Relaxed) as f64);
         }
-        family(text, "apiserver_longrunning_requests", "gauge", "Active watches and other long-running requests.");
+        page.family("apiserver_longrunning_requests", "Active watches and other long-running requests.");
         for series in &all {
             let count = series.long_running.load(Ordering::Relaxed);
             if count > 0 {
-                let _ = writeln!(text, "apiserver_longrunning_requests{{{}}} {count}", series.labels);
+                page.add(&series.labels_after(&[]), count as f64);
             }
         }
-        family(text, "apiserver_request_total", "counter", "Requests by verb, resource and response code.");
+        page.family("apiserver_request_total", "Requests by verb, resource and response code.");
         for series in &all {
             for (code, count) in &series.counts.lock().codes {
-                let labels = series.all_labels();
-                let _ = writeln!(text, "apiserver_request_total{{code=\"{code}\",{labels}}} {count}");
+                page.add(&series.labels_after(&[("code", &code.to_string()), series.dry_run()]), *count as f64);
             }
         }
-        family(text, "apiserver_request_duration_seconds", "histogram", "Duration of requests in seconds.");
-        all.iter().for_each(|series| series.write_duration(text));
+        page.family_of_kind("apiserver_request_duration_seconds", Kind::Histogram, "Duration of requests in seconds.");
+        all.iter().for_each(|series| series.write_duration(page));
     }
 }
 
 impl Series {
-    fn all_labels(&self) -> String {
-        format!("dry_run=\"{}\",{}", if self.is_dry_run { "All" } else { "" }, self.labels)
+    fn labels_after<'a>(&'a self, first: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+        first.iter().copied().chain(self.labels.iter().map(|(name, value)| (*name, value.as_str()))).collect()
     }
 
-    fn write_duration(&self, text: &mut String) {
-        const NAME: &str = "apiserver_request_duration_seconds";
-        let labels = self.all_labels();
+    fn dry_run(&self) -> (&'static str, &'static str) {
+        ("dry_run", if self.is_dry_run { "All" } else { "" })
+    }
+
+    fn write_duration(&self, page: &mut Page) {
         let counts = self.counts.lock();
-        let mut total = 0;
-        let bounds = BUCKETS_S.iter().map(ToString::to_string).chain(["+Inf".to_owned()]);
-        for (bound, count) in bounds.zip(&counts.buckets) {
-            total += count;
-            let _ = writeln!(text, "{NAME}_bucket{{{labels},le=\"{bound}\"}} {total}");
-        }
-        let _ = writeln!(text, "{NAME}_sum{{{labels}}} {}\n{NAME}_count{{{labels}}} {total}", counts.sum_s);
+        let cumulative = counts.buckets.iter().scan(0, |total, count| {
+            *total += count;
+            Some(*total)
+        });
+        let buckets = BUCKETS_S.into_iter().zip(cumulative);
+        page.add_histogram(&self.labels_after(&[self.dry_run()]), buckets, counts.sum_s, counts.buckets.iter().sum());
     }
 
     fn record(&self, code: StatusCode, duration_s: f64) {
@@ -264,30 +264,24 @@ impl Drop for Running {
     }
 }
 
-fn family(text: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-}
-
 /// The number of objects of each resource.
-pub(super) fn write_objects(text: &mut String, counts: &BTreeMap<String, usize>) {
-    family(text, "apiserver_storage_objects", "gauge", "Stored objects by resource, of those that are in use.");
+pub(super) fn write_objects(page: &mut Page, counts: &BTreeMap<String, usize>) {
+    page.family("apiserver_storage_objects", "Stored objects by resource, of those that are in use.");
     for (resource, count) in counts {
-        let _ = writeln!(text, "apiserver_storage_objects{{resource={resource:?}}} {count}");
+        page.add(&[("resource", resource)], *count as f64);
     }
 }
 
 /// The standard metrics of a process, from the files in `/proc`.
-pub(super) fn write_process(text: &mut String) {
+pub(super) fn write_process(page: &mut Page) {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let files = ["/proc/self/stat", "/proc/self/status", "/proc/self/limits", "/proc/stat"].map(read);
     let [stat, status, limits, machine] = &files;
     for (name, help, value) in process(stat, status, limits, machine) {
-        family(text, name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
-        let _ = writeln!(text, "{name} {value}");
+        page.family(name, help).add(&[], value);
     }
-    family(text, "process_open_fds", "gauge", "Number of open file descriptors.");
-    let _ = writeln!(text, "process_open_fds {open_files}");
+    page.family("process_open_fds", "Number of open file descriptors.").add(&[], open_files as f64);
 }
 
 fn process(stat: &str, status: &str, limits: &str, machine: &str) -> [(&'static str, &'static str, f64); 5] {
@@ -327,8 +321,9 @@ mod tests {
     }
 
     fn lines(metrics: &RequestMetrics, name: &str) -> Vec<String> {
-        let mut text = String::new();
-        metrics.write(&mut text);
+        let mut page = Page::default();
+        metrics.write(&mut page);
+        let text = page.into_text();
         let matching = text.lines().filter(|line| line.starts_with(name));
         matching.map(|line| line.replace("component=\"apiserver\",", "")).collect()
     }

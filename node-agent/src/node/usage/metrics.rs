@@ -3,10 +3,10 @@
 //! Names and labels are those that common dashboards and alerts select.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_encodings::metrics::Page;
 use kube::ResourceExt as _;
 
 use super::{Account, PodAccount, Sample};
@@ -33,7 +33,8 @@ const CADVISOR: [Metric; 8] = [
 
 /// `/metrics/resource`, for metrics-server.
 pub fn resource(sample: &Sample) -> String {
-    let mut page = Page { timestamp: format!(" {}", sample.at.as_millisecond()), ..Page::default() };
+    let mut page = Page::default();
+    page.set_timestamp_ms(Some(sample.at.as_millisecond()));
     for (name, help, value) in [CPU, WORKING_SET, START] {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
@@ -51,9 +52,9 @@ pub fn resource(sample: &Sample) -> String {
             page.add(&[("namespace", &pod.namespace), ("pod", &pod.total.name)], value(&pod.total));
         }
     }
-    page.timestamp.clear();
+    page.set_timestamp_ms(None);
     page.family("resource_scrape_error", "1 if there was an error while getting container metrics").add(&[], 0.0);
-    page.text
+    page.into_text()
 }
 
 /// `/metrics/cadvisor`. `traffic` returns `/proc/net/dev` of a pod by its uid.
@@ -78,7 +79,7 @@ pub fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>) -> St
             }
         }
     }
-    page.text
+    page.into_text()
 }
 
 /// `/metrics/probes`
@@ -102,7 +103,7 @@ pub fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
             );
         }
     }
-    page.text
+    page.into_text()
 }
 
 /// `/metrics`
@@ -112,7 +113,7 @@ pub fn agent(sample: &Sample, node_name: &str) -> String {
     page.family("kubelet_running_pods", "Pods with a sandbox").add(&[], sample.pods.len() as f64);
     page.family("kubelet_running_containers", "Containers by state");
     page.add(&[("container_state", "running")], containers(sample).count() as f64);
-    page.text
+    page.into_text()
 }
 
 fn containers(sample: &Sample) -> impl Iterator<Item = (&PodAccount, &Account)> {
@@ -123,29 +124,4 @@ fn containers(sample: &Sample) -> impl Iterator<Item = (&PodAccount, &Account)> 
 fn counters(table: &str) -> Option<[f64; 16]> {
     let row = table.lines().find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
     Vec::from_iter(row.split_whitespace().map_while(|number| number.parse().ok())).try_into().ok()
-}
-
-#[derive(Default)]
-struct Page {
-    text: String,
-    /// Of the current family.
-    name: String,
-    /// Follows each value.
-    timestamp: String,
-}
-
-impl Page {
-    fn family(&mut self, name: &str, help: &str) -> &mut Self {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        name.clone_into(&mut self.name);
-        self
-    }
-
-    fn add(&mut self, labels: &[(&str, &str)], value: f64) {
-        let escape = |text: &str| text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
-        let pairs = Vec::from_iter(labels.iter().map(|(name, text)| format!("{name}=\"{}\"", escape(text))));
-        let labels = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
-        let _ = writeln!(self.text, "{}{labels} {value}{}", self.name, self.timestamp);
-    }
 }
