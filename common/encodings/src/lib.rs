@@ -3,4 +3,5 @@
 //! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes' types.
 
 pub mod duration;
+pub mod jwt;
 pub mod metrics;

@@ -6,8 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kontiki_encodings::jwt;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair, UnparsedPublicKey};
 use ring::{hmac, signature::RsaEncoding, signature::VerificationAlgorithm};
@@ -188,10 +187,7 @@ impl Jwt {
         let signer = self.signer.as_ref().ok_or(AuthError::VerifyOnly)?;
         let header = json!({"alg": self.method.name(), "typ": "JWT"});
         let claims = json!({"exp": now_s + self.ttl.as_secs(), "revision": revision, "username": user});
-        let part = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-        let message = format!("{}.{}", part(&header), part(&claims));
-        let signed = signer.sign(message.as_bytes()).ok_or(AuthError::Failed)?;
-        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signed)))
+        jwt::sign(&header, &claims, |message| signer.sign(message)).ok_or(AuthError::Failed)
     }
 
     /// The user and the auth revision of a valid, unexpired token.
@@ -203,15 +199,9 @@ impl Jwt {
     }
 
     fn check(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
-        let (message, signed) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.')?;
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let header: Value = serde_json::from_slice(&decode(header)?).ok()?;
-        if header.get("alg")?.as_str()? != self.method.name() {
-            return None;
-        }
-        self.is_genuine(message.as_bytes(), &decode(signed)?).then_some(())?;
-        let claims: Value = serde_json::from_slice(&decode(claims)?).ok()?;
+        let claims: Value = jwt::verify(token, |proof| {
+            proof.algorithm == self.method.name() && self.is_genuine(proof.message, proof.signature)
+        })?;
         let now = now_s as f64;
         // Optional, as in etcd, but enforced if present.
         if claims.get("exp").is_some_and(|exp| exp.as_f64().is_none_or(|exp| now >= exp))
@@ -282,6 +272,9 @@ fn sections(pem: &[u8]) -> impl Iterator<Item = (SectionKind, Vec<u8>)> {
 
 #[cfg(test)]
 mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
     use super::*;
 
     const TTL: Duration = Duration::from_secs(300);

@@ -4,6 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kontiki_encodings::jwt;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
     RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
@@ -46,25 +47,17 @@ impl Keys {
     /// The claims of a token that one of the keys has signed.
     #[must_use]
     pub fn verify(&self, token: &str) -> Option<Value> {
-        let (signed, signature) = token.rsplit_once('.')?;
-        let header = part(signed, 0)?;
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        let algorithm = header["alg"].as_str()?;
-        let id = header["kid"].as_str();
-        let mut candidates = self.0.iter().filter(|key| id.is_none_or(|id| key.id == id));
-        let is_signed = candidates.any(|key| key.material.verifies(algorithm, signed.as_bytes(), &signature));
-        is_signed.then(|| part(signed, 1)).flatten()
+        jwt::verify(token, |proof| {
+            let mut candidates = self.0.iter().filter(|key| proof.key_id.is_none_or(|id| key.id == id));
+            candidates.any(|key| key.material.verifies(proof.algorithm, proof.message, proof.signature))
+        })
     }
 }
 
 /// The issuer that a token claims to have. Nothing is verified.
 #[must_use]
 pub fn claimed_issuer(token: &str) -> Option<String> {
-    part(token, 1)?["iss"].as_str().map(str::to_owned)
-}
-
-fn part(token: &str, index: usize) -> Option<Value> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(index)?).ok()?).ok()
+    jwt::unverified_claims(token)?["iss"].as_str().map(str::to_owned)
 }
 
 fn key(key: &Value) -> Option<Key> {

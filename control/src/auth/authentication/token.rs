@@ -6,6 +6,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kontiki_encodings::jwt;
 use kontiki_schema::status::ApiError;
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -173,12 +174,8 @@ impl SigningKey {
             sub: format!("system:serviceaccount:{namespace}:{service_account}"),
         };
         let header = json!({"alg": "ES256", "kid": self.id, "typ": "JWT"});
-        let payload = serde_json::to_vec(&payload).expect("claims serialize to JSON");
-        let mut token = format!("{}.{}", URL_SAFE_NO_PAD.encode(header.to_string()), URL_SAFE_NO_PAD.encode(payload));
-        let signature =
-            self.pair.sign(&self.random, token.as_bytes()).map_err(|_| ApiError::internal("cannot sign a token"))?;
-        token.push('.');
-        token.push_str(&URL_SAFE_NO_PAD.encode(signature));
+        let token = jwt::sign(&header, &payload, |message| self.pair.sign(&self.random, message).ok());
+        let token = token.ok_or_else(|| ApiError::internal("cannot sign a token"))?;
         Ok((token, expires_s))
     }
 
@@ -208,27 +205,14 @@ impl SigningKey {
     }
 
     fn verified_payload(&self, token: &str) -> Option<Payload> {
-        let (signed, signature) = token.rsplit_once('.')?;
-        let (header, payload) = signed.split_once('.')?;
-        let header: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-        if header["alg"] != "ES256" {
-            return None;
-        }
-        let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref())
-            .verify(signed.as_bytes(), &signature)
-            .ok()?;
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
+        jwt::verify(token, |proof| proof.algorithm == "ES256" && key.verify(proof.message, proof.signature).is_ok())
     }
 
     /// Body of `/openid/v1/jwks`.
     #[must_use]
     pub fn jwks(&self) -> Value {
-        let point = self.pair.public_key().as_ref();
-        // 0x04, followed by two 32-byte coordinates.
-        let (x, y) = point[1..].split_at(32);
-        let [x, y] = [x, y].map(|c| URL_SAFE_NO_PAD.encode(c));
-        json!({"keys": [{"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y}]})
+        self.key_set()
     }
 }
 
