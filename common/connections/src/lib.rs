@@ -11,12 +11,15 @@
 //!
 //! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the store's client ports
 //! use this crate.
+//!
+//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate.
 
 mod gate;
 pub mod limits;
 mod request_body;
 mod response_body;
 pub mod table;
+pub mod unverified_tls;
 
 pub use gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use limits::raise_descriptor_limit;

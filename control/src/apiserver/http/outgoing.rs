@@ -13,6 +13,7 @@ use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use kontiki_connections::unverified_tls;
 use kontiki_kinds::catalog::json_fields::text;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
@@ -21,7 +22,6 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use super::proxy::trust_all;
 use super::services::Server;
 use super::{HttpServer, Inner};
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
@@ -108,7 +108,7 @@ impl HttpServer {
         let stream = self.open(&destination.place).await?;
         let mut tls = match destination.is_verified {
             true => ClientConfig::builder().with_root_certificates(destination.roots()?).with_no_client_auth(),
-            false => trust_all().map_err(|error| error.to_string())?,
+            false => unverified_tls::config().map_err(|error| error.to_string())?,
         };
         if destination.names_us {
             tls.client_auth_cert_resolver = self.inner.access.agent_tls.client_auth_cert_resolver.clone();

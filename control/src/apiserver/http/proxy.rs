@@ -7,7 +7,6 @@
 
 mod html;
 mod location;
-mod tls;
 
 use axum::body::Body;
 use http::header::{
@@ -20,12 +19,13 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kontiki_connections::unverified_tls;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use location::{Links, Target};
+use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
-pub(super) use tls::trust_all;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connect::is_upgrade;
@@ -208,8 +208,11 @@ async fn exchange(
     is_https: bool,
     request: Request<Body>,
 ) -> Result<Response<Incoming>, ApiError> {
+    // As in Kubernetes, certificates are not verified: no authority signs them for an address in the cluster. Servers
+    // get no name, as from a client that knows only their address.
+    let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
     let stream = match is_https {
-        true => tokio_util::either::Either::Left(tls::connect(stream).await.map_err(unreachable)?),
+        true => tokio_util::either::Either::Left(unverified_tls::connect(stream, name).await.map_err(unreachable)?),
         false => tokio_util::either::Either::Right(stream),
     };
     let (mut sender, connection) =

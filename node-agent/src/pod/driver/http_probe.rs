@@ -7,10 +7,11 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kontiki_connections::unverified_tls;
+use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::unverified_tls;
 use crate::limits::PROBE_REDIRECTS_MAX;
 
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
@@ -94,7 +95,9 @@ async fn get(action: &HTTPGetAction, target: &Target, purpose: &str) -> Result<R
     let stream = TcpStream::connect((target.host.as_str(), target.port)).await;
     let stream = stream.map_err(|error| failed(&dial_error(&target.authority(), &error)))?;
     if target.is_https {
-        let stream = unverified_tls::connect(stream, &target.host).await.map_err(|error| failed(&error))?;
+        // Pods use self-signed certificates, and the answer is not trusted anyway.
+        let name = ServerName::try_from(target.host.clone()).map_err(|error| failed(&error))?;
+        let stream = unverified_tls::connect(stream, name).await.map_err(|error| failed(&error))?;
         return exchange(stream, request).await.map_err(|error| failed(&error));
     }
     exchange(stream, request).await.map_err(|error| failed(&error))

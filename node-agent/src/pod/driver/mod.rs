@@ -19,5 +19,4 @@ pub(crate) mod static_pods;
 pub(crate) mod status_sync;
 #[cfg(test)]
 mod tests;
-pub(crate) mod unverified_tls;
 pub mod worker;

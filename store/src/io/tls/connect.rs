@@ -8,11 +8,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
+use kontiki_connections::unverified_tls;
 use rustls::ClientConfig;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
@@ -34,7 +32,7 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
         Some(ca) => builder.dangerous().with_custom_certificate_verifier(ServerVerifier::new(ca, settings, provider)?),
         // Every member has a self-signed certificate, so there is nothing to verify.
         None if settings.auto_tls => {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAll { provider }))
+            builder.dangerous().with_custom_certificate_verifier(unverified_tls::verifier(provider))
         }
         None => return Ok(None),
     };
@@ -173,47 +171,6 @@ impl AsyncWrite for Handshaking {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_done(cx))?.poll_shutdown(cx)
-    }
-}
-
-/// Accepts any server certificate; the connection is only encrypted.
-#[derive(Debug)]
-struct TrustAll {
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for TrustAll {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 

@@ -1,6 +1,9 @@
-//! TLS to proxied servers. As in Kubernetes, their certificates are not verified: no authority signs them for an
-//! address in the cluster.
+//! TLS clients that accept any certificate, so the connection is only encrypted.
+//!
+//! For servers whose certificates no authority signs: pods behind probes and the API server's proxy, APIServices with
+//! `insecureSkipTLSVerify`, and members with `--peer-auto-tls`. The server must still hold its certificate's key.
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -12,19 +15,32 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(stream: I) -> std::io::Result<TlsStream<I>> {
-    let config = trust_all().map_err(std::io::Error::other)?;
-    // Servers get no name, as from a client that knows only their address.
-    let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
+/// Sends `name` to the server unless it is an address.
+///
+/// # Errors
+/// The handshake has failed.
+pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
+    stream: I,
+    name: ServerName<'static>,
+) -> io::Result<TlsStream<I>> {
+    let config = config().map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
-/// Accepts any certificate.
-pub fn trust_all() -> Result<ClientConfig, Error> {
+/// A client with the default cipher suites and no certificate of its own.
+///
+/// # Errors
+/// The provider supports no safe version of TLS.
+pub fn config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(default_provider());
     let config = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(TrustAll { provider });
-    Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+    Ok(config.dangerous().with_custom_certificate_verifier(verifier(provider)).with_no_client_auth())
+}
+
+/// For a client with other settings than [`config`].
+#[must_use]
+pub fn verifier(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(TrustAll { provider })
 }
 
 #[derive(Debug)]
