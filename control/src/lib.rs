@@ -11,6 +11,7 @@ pub mod apiserver;
 pub mod auth;
 pub mod clock;
 pub mod controllers;
+mod http_client;
 pub mod informers;
 pub mod join;
 pub mod limits;

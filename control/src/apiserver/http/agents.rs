@@ -1,7 +1,5 @@
 //! Requests to node agents, which serve the kubelet's API.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
-
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
@@ -9,7 +7,6 @@ use axum::body::Body;
 use http::header::{HOST, HeaderValue};
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
 use kontiki_schema::status::ApiError;
@@ -21,6 +18,7 @@ use tokio_rustls::TlsConnector;
 
 use super::HttpServer;
 use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::http_client::send_once;
 use crate::limits;
 use crate::pki::agent_server_name;
 
@@ -67,13 +65,7 @@ impl HttpServer {
         // The certificate is for the node's name, not its address.
         let name = ServerName::try_from(agent_server_name(node_name))?;
         let tls = TlsConnector::from(self.inner.access.agent_tls.clone()).connect(name, stream).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "connection to a node agent failed");
-            }
-        });
-        Ok(sender.send_request(request).await?)
+        Ok(send_once(tls, "a node agent", request).await?)
     }
 }
 

@@ -1,7 +1,5 @@
 //! Requests to servers that objects name by URL or Service: webhooks and aggregated API servers.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
-
 use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
@@ -12,7 +10,6 @@ use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use kontiki_connections::unverified_tls;
 use kontiki_kinds::catalog::json_fields::text;
 use rustls::{ClientConfig, RootCertStore};
@@ -25,6 +22,7 @@ use tokio_rustls::TlsConnector;
 use super::services::Server;
 use super::{HttpServer, Inner};
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
+use crate::http_client::send_once;
 use crate::limits;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -116,17 +114,10 @@ impl HttpServer {
         let name = ServerName::try_from(destination.host.clone()).map_err(|error| error.to_string())?;
         let tls = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
         let tls = tls.map_err(|error| format!("tls: {error}"))?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.map_err(|error| error.to_string())?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "a connection to a configured server failed");
-            }
-        });
         if let Ok(host) = destination.host.parse() {
             request.headers_mut().insert(HOST, host);
         }
-        sender.send_request(request).await.map_err(|error| error.to_string())
+        send_once(tls, "a configured server", request).await.map_err(|error| error.to_string())
     }
 
     async fn open(&self, place: &Place) -> Result<Box<dyn Stream>, String> {

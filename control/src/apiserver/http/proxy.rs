@@ -3,8 +3,6 @@
 //! Pods may only be reachable from their own node, so requests to them go through a connection that the node's agent
 //! opens. [`location`] decides where a request goes, and [`html`] keeps the links of web pages working.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
-
 mod html;
 mod location;
 
@@ -31,6 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::connect::is_upgrade;
 use super::{Call, HandlerResult, HttpServer, agents};
 use crate::apiserver::api::ObjectKey;
+use crate::http_client::send_once;
 use crate::limits;
 
 /// Headers that concern only one connection.
@@ -215,14 +214,7 @@ async fn exchange(
         true => tokio_util::either::Either::Left(unverified_tls::connect(stream, name).await.map_err(unreachable)?),
         false => tokio_util::either::Either::Right(stream),
     };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a proxied connection failed");
-        }
-    });
-    sender.send_request(request).await.map_err(unreachable)
+    send_once(stream, "a proxied server", request).await.map_err(unreachable)
 }
 
 fn unreachable(why: impl std::fmt::Display) -> ApiError {

@@ -3,18 +3,16 @@
 //! A machine with only a token connects to servers whose certificate chain contains the CA that the token names
 //! ([`pinned`]), and sends nothing, not even the secret, to any other. After joining it uses its client certificate.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
-
 pub mod messages;
 mod pinned;
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
@@ -25,6 +23,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::http_client::send_once;
 use crate::join::JoinToken;
 use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
 use crate::pki::{API_SERVER_NAME, Identity, PkiError, request};
@@ -205,11 +204,8 @@ async fn exchange(
     let stream = stream.map_err(|error| unreachable(url, error))?;
     let name = ServerName::try_from(API_SERVER_NAME).expect("a valid name");
     let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| handshake_error(url, &error))?;
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(|error| unreachable(url, error))?;
-    // Ends with the sender. Its errors also fail the request.
-    tokio::spawn(connection);
-    let response = sender.send_request(request).await.map_err(|error| unreachable(url, error))?;
+    let response = send_once(stream, "an API server", request.map(Body::new)).await;
+    let response = response.map_err(|error| unreachable(url, error))?;
     let status = response.status();
     let body = Limited::new(response.into_body(), REQUEST_BODY_SIZE_MAX).collect().await;
     Ok((status, body.map_err(|error| unreachable(url, error))?.to_bytes()))
