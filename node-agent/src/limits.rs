@@ -43,7 +43,7 @@ pub const GRACE_DEFAULT_S: i64 = 30;
 pub const POD_QUEUE_LEN: usize = 64;
 /// Kubernetes Events queued for the API. Further ones are dropped, because recording must never block a pod.
 pub const EVENT_QUEUE_LEN: usize = 1024;
-/// Event series whose repeats are counted. When full, all are forgotten and repeats start new Events.
+/// Event series whose repeats are counted. When full, the oldest is forgotten.
 pub const EVENT_SERIES_MAX: usize = 4096;
 
 /// A server that sends no response headers within this time is skipped for the next one.

@@ -4,6 +4,7 @@ pub mod affinity;
 pub mod annotations;
 pub mod backoff;
 pub mod csi;
+pub mod events;
 pub mod gateway;
 pub mod images;
 pub mod ingress;

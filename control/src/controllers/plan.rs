@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
+pub use kontiki_rules::events::EventRecord;
 use serde_json::Value;
 
 use crate::informers::resource::{Key, Resource, Target};
@@ -110,16 +111,6 @@ impl From<Action> for Step {
     fn from(action: Action) -> Self {
         Self { action, outcome_events: None }
     }
-}
-
-/// A Kubernetes event to be recorded.
-#[derive(Clone, Debug, PartialEq)]
-pub struct EventRecord {
-    pub about: ObjectReference,
-    pub component: &'static str,
-    pub warning: bool,
-    pub reason: &'static str,
-    pub message: String,
 }
 
 impl From<EventRecord> for Step {
