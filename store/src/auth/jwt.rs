@@ -247,7 +247,7 @@ fn signer(method: SignMethod, key: &[u8]) -> Option<Signer> {
         }
         (Algorithm::Ecdsa(algorithm, _), SectionKind::EcPrivateKey) => {
             let (private, public) = der::sec1_keys(&der)?;
-            let pair = EcdsaKeyPair::from_private_key_and_public_key(algorithm, private, public, &random);
+            let pair = EcdsaKeyPair::from_private_key_and_public_key(algorithm, &private, &public, &random);
             Some(Signer::Ecdsa(pair.ok()?))
         }
         // OpenSSL omits the public key.
@@ -260,8 +260,8 @@ fn signer(method: SignMethod, key: &[u8]) -> Option<Signer> {
 
 fn public_key(pem: &[u8]) -> Option<Vec<u8>> {
     sections(pem).find_map(|(kind, der)| match kind {
-        SectionKind::PublicKey => der::public_key(&der).map(<[u8]>::to_vec),
-        SectionKind::Certificate => der::certificate_key(&der).map(<[u8]>::to_vec),
+        SectionKind::PublicKey => der::public_key(&der),
+        SectionKind::Certificate => der::certificate_key(&der),
         _ => None,
     })
 }
