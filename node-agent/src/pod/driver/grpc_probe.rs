@@ -1,5 +1,7 @@
-//! The client of `grpc.health.v1.Health/Check`, for probes. Two messages with one field each do not need a gRPC
-//! library.
+//! The client of `grpc.health.v1.Health/Check`, for probes.
+//!
+//! The messages are those of `tonic-health`, but the call is made with hyper: tonic's client panics on a
+//! `grpc-status-details-bin` that is not base64, which any pod can send, and its errors are not worded as Go's.
 
 use std::time::Duration;
 
@@ -8,14 +10,13 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::core::v1::GRPCAction;
+use prost::Message as _;
 use tokio::net::TcpStream;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::http_probe::{authority, dial_error, user_agent};
 use crate::limits::HEALTH_RESPONSE_BYTES_MAX;
-
-const SERVING: u64 = 1;
-/// Values of `HealthCheckResponse.ServingStatus`.
-const STATUSES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 
 const CODE_DEADLINE_EXCEEDED: u32 = 4;
 const CODE_UNIMPLEMENTED: u32 = 12;
@@ -72,12 +73,12 @@ impl Status {
     }
 }
 
-fn verdict(response: Result<u64, Status>, timeout_s: u64) -> Result<(), String> {
+fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), String> {
     match response {
-        Ok(SERVING) => Ok(()),
+        Ok(status) if status == i32::from(ServingStatus::Serving) => Ok(()),
         Ok(status) => {
-            let name = usize::try_from(status).ok().and_then(|status| STATUSES.get(status)).copied();
-            let name = name.map_or_else(|| status.to_string(), str::to_owned);
+            let name = ServingStatus::try_from(status).map(|known| known.as_str_name().to_owned());
+            let name = name.unwrap_or_else(|_| status.to_string());
             Err(format!("service unhealthy (responded with \"{name}\")"))
         }
         Err(Status { code: CODE_UNIMPLEMENTED, message }) => Err(format!(
@@ -94,7 +95,7 @@ fn verdict(response: Result<u64, Status>, timeout_s: u64) -> Result<(), String> 
     }
 }
 
-async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<u64, Status> {
+async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, Status> {
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
         .await
         .map_err(|error| Status::unavailable(&error))?;
@@ -141,57 +142,23 @@ fn status_of(headers: &HeaderMap) -> Result<(), Status> {
     }
 }
 
-/// A `HealthCheckRequest`, whose field 1 is the service, with the prefix of gRPC: no compression, and the length.
+/// A `HealthCheckRequest` with the prefix of gRPC: no compression, and the length.
 fn encode(service: &str) -> Bytes {
-    let mut message = BytesMut::new();
-    if !service.is_empty() {
-        message.put_u8(0x0a);
-        put_varint(&mut message, service.len() as u64);
-        message.put_slice(service.as_bytes());
-    }
+    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
     let mut frame = BytesMut::with_capacity(message.len() + 5);
     frame.put_u8(0);
     frame.put_u32(u32::try_from(message.len()).expect("invariant: the API limits the size of a pod"));
-    frame.put(message);
+    frame.put_slice(&message);
     frame.freeze()
 }
 
-/// The status in a `HealthCheckResponse`: field 1, a varint, absent if it is 0.
-fn decode(mut frame: Bytes) -> Option<u64> {
+/// The status in a `HealthCheckResponse`.
+fn decode(mut frame: Bytes) -> Option<i32> {
     if frame.remaining() < 5 || frame.get_u8() != 0 {
         return None;
     }
     let length = usize::try_from(frame.get_u32()).ok()?;
-    let mut message = frame.get(..length)?;
-    match message {
-        [] => Some(0),
-        [0x08, rest @ ..] => {
-            message = rest;
-            take_varint(&mut message)
-        }
-        _ => None,
-    }
-}
-
-fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8((value & 0x7f) as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    Some(HealthCheckResponse::decode(frame.get(..length)?).ok()?.status)
 }
 
 #[cfg(test)]
@@ -204,9 +171,10 @@ mod tests {
         assert_eq!(&encode("ab")[..], [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
         let long = encode(&"x".repeat(300));
         assert_eq!(long[4..8], [47, 0x0a, 0xac, 0x02]);
-        let rows: [(&[u8], Option<u64>); 5] = [
+        let rows: [(&[u8], Option<i32>); 6] = [
             (&[0, 0, 0, 0, 0], Some(0)),
             (&[0, 0, 0, 0, 2, 8, 1], Some(1)),
+            (&[0, 0, 0, 0, 4, 16, 7, 8, 1], Some(1)),
             (&[0, 0, 0, 0, 9, 8, 1], None),
             (&[1, 0, 0, 0, 2, 8, 1], None),
             (&[], None),
