@@ -5,12 +5,13 @@ mod test_cluster;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Endpoints, Event, Namespace, Pod, ReplicationController};
+use kontiki_eventually::eventually;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PropagationPolicy};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use self::fake_node::FakeNode;
-use self::test_cluster::{TestCluster, eventually};
+use self::test_cluster::TestCluster;
 
 fn controller(name: &str, replicas: i32) -> Value {
     json!({

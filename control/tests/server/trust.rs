@@ -5,10 +5,11 @@
 use http::Request;
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
+use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{PATIENCE, World, call, create, eventually, send};
+use crate::support::world::{PATIENCE, World, call, create, send};
 
 /// Status code for a request that has only a bearer token.
 async fn code_with_token(anonymous: &Client, token: &str) -> u16 {

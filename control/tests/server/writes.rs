@@ -5,10 +5,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
+use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{Reply, World, call, create, eventually, send};
+use crate::support::world::{Reply, World, call, create, send};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

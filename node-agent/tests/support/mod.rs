@@ -4,8 +4,10 @@
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+#[allow(unused_imports, reason = "not every test program waits")]
+pub(crate) use kontiki_eventually::wait_until;
 use kontiki_node_agent::runtime::plan::{
     CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, SandboxPlan, Seccomp, UserPlan, default_masked_paths,
     default_read_only_paths,
@@ -189,14 +191,5 @@ impl Node {
         let (key, exit) = self.exit().await;
         assert_eq!(key.pod_uid, pod_uid);
         (exit, self.log(pod_uid))
-    }
-}
-
-/// Polls until `check` holds, for at most a minute. `what` names the condition.
-pub(crate) async fn wait_until(what: &str, mut check: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !check() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

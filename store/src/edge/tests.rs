@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::Body;
+use kontiki_eventually::wait_until;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -50,16 +50,6 @@ async fn send(address: SocketAddr, request: &str) -> (String, String) {
 async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let (head, body) = ask(address, &format!("GET {path} HTTP/1.1\nHost: x\nConnection: close\n\n")).await;
     (head[9..12].parse().unwrap(), body)
-}
-
-/// Polls until the server has noticed a change.
-async fn until(mut holds: impl FnMut() -> bool) {
-    within(async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    })
-    .await;
 }
 
 #[test]
@@ -212,9 +202,10 @@ fn a_watch_over_http_ends_when_its_client_disconnects() {
         }
         assert!(!alone.member.reader().nobody_watches());
         drop(stream);
-        until(|| alone.member.reader().nobody_watches()).await;
+        wait_until("the watch has ended", || alone.member.reader().nobody_watches()).await;
         let metrics = alone.member.metrics();
-        until(|| metrics.rpc.handled("/etcdserverpb.Watch/Watch", Code::Cancelled) == 1).await;
+        wait_until("the call is counted", || metrics.rpc.handled("/etcdserverpb.Watch/Watch", Code::Cancelled) == 1)
+            .await;
         alone.member.shutdown().await;
     });
 }
@@ -263,7 +254,7 @@ fn a_websocket_carries_a_watch() {
         stream.get_mut().write_all(&text_frame(r#"{"create_request":{"key":"Zm9v"}}"#)).await.unwrap();
         read_frame(&mut stream).await;
         drop(stream);
-        until(|| alone.member.reader().nobody_watches()).await;
+        wait_until("the watch has ended", || alone.member.reader().nobody_watches()).await;
         alone.member.shutdown().await;
     });
 }

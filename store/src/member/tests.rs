@@ -134,13 +134,8 @@ impl Cluster {
     }
 }
 
-pub(super) async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    within(async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+pub(super) async fn until(holds: impl AsyncFnMut() -> bool) {
+    kontiki_eventually::eventually("the cluster reaches the expected state", holds).await;
 }
 
 pub(super) fn put(key: &str, value: &str) -> Command {

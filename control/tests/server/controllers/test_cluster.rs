@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Debug;
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::controllers::{self, ControllersConfig};
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_eventually::eventually;
 use kube::api::PostParams;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -24,15 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout of every wait, generous for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Polls until `holds` returns true, or fails with `what`.
-pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 struct Etcd(Child);
 

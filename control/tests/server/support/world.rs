@@ -1,11 +1,12 @@
 //! API servers that tests call over HTTP. Two share a store, and the second receives its responses late.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Request;
 use http::header::CONTENT_TYPE;
 use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_eventually::eventually;
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
@@ -82,14 +83,6 @@ pub async fn call(client: &Client, method: &str, path: &str, body: Value) -> Rep
     let bytes = if body.is_null() { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
     let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, content_type);
     send(client, request.body(bytes).unwrap()).await
-}
-
-pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 impl World {

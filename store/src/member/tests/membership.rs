@@ -1,9 +1,8 @@
 //! Membership changes under load: members join, leave, move, fail and are replaced.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::time::Duration;
 
+use kontiki_eventually::{eventually, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
@@ -21,19 +20,6 @@ use crate::member::{Member, MemberConfig, Peer, StartError, Tuning};
 
 /// Disables the checks, which require members to be active for five seconds.
 const LAX: MembershipOptions = MembershipOptions { strict_reconfig_check: false, max_learners: 1 };
-
-async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let waiting = async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap_or_else(|_| panic!("within a minute: {what}"));
-}
-
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    until(what, || std::future::ready(holds())).await;
-}
 
 fn new_url() -> String {
     format!("http://127.0.0.1:{}", free_ports(1)[0])
@@ -84,14 +70,14 @@ impl Cluster {
     /// Waits until `id` is a voter on every running member.
     async fn await_voter(&self, id: MemberId) {
         for member in self.members.values() {
-            eventually("the new member is a voter", || voters(member).contains(&id)).await;
+            wait_until("the new member is a voter", || voters(member).contains(&id)).await;
         }
     }
 
     /// Waits until `count` members have published their names.
     async fn await_names(&self, count: usize) {
         let named = || self.any().members().iter().filter(|member| !member.name.is_empty()).count();
-        eventually("all names are published", || named() == count).await;
+        wait_until("all names are published", || named() == count).await;
     }
 
     async fn stop_all(&self) {
@@ -210,7 +196,7 @@ fn a_member_that_was_down_when_it_was_removed_learns_of_it_later() {
         let url = new_url();
         let learner = cluster.add(&url, true).await;
         cluster.join(&url).await;
-        eventually("the learner joins", || cluster.members[&MemberId(1)].reader().member_attributes(learner).is_some())
+        wait_until("the learner joins", || cluster.members[&MemberId(1)].reader().member_attributes(learner).is_some())
             .await;
         let joining = cluster.joining(&url);
         let voter = MemberId(3);
@@ -221,7 +207,7 @@ fn a_member_that_was_down_when_it_was_removed_learns_of_it_later() {
         let gone =
             |id| move |member: &Member| member.shared.raft.state().membership.membership().get_node(&id).is_none();
         for member in cluster.members.values() {
-            eventually("both are removed from raft's configuration", || gone(voter)(member) && gone(learner)(member))
+            wait_until("both are removed from raft's configuration", || gone(voter)(member) && gone(learner)(member))
                 .await;
         }
         for config in [cluster.config(voter), joining] {
@@ -249,9 +235,9 @@ fn a_failed_member_can_be_replaced() {
         for member in cluster.members.values() {
             let raft = &member.shared.raft;
             raft.snapshot().await;
-            eventually("the state is flushed", || raft.snapshot_end() > 3).await;
+            wait_until("the state is flushed", || raft.snapshot_end() > 3).await;
             raft.purge_log(raft.snapshot_end() - 1).await;
-            eventually("the log is truncated", || member.shared.log.bounds().0.is_some()).await;
+            wait_until("the log is truncated", || member.shared.log.bounds().0.is_some()).await;
         }
         assert_eq!(cluster.join(&url).await, id);
         cluster.await_voter(id).await;
@@ -288,11 +274,11 @@ fn a_learner_becomes_a_voter_once_it_is_promoted() {
         assert_eq!(leader.promote_member(MemberId(77)).await, Err(StoreError::MemberNotFound));
         assert_eq!(cluster.join(&url).await, id);
         let learner = cluster.members[&id].clone();
-        eventually("the learner has the data", || get(&learner, "k").is_some()).await;
+        wait_until("the learner has the data", || get(&learner, "k").is_some()).await;
         assert!(learner.status().is_learner);
-        until("the learner is in sync", || async { leader.promote_member(id).await.is_ok() }).await;
-        eventually("the learner votes", || voters(&leader).contains(&id)).await;
-        eventually("the promotion is known", || !learner.status().is_learner).await;
+        eventually("the learner is in sync", || async { leader.promote_member(id).await.is_ok() }).await;
+        wait_until("the learner votes", || voters(&leader).contains(&id)).await;
+        wait_until("the promotion is known", || !learner.status().is_learner).await;
         within(learner.read_barrier()).await.unwrap();
         cluster.stop_all().await;
     });
@@ -337,7 +323,7 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
             let answer = within(member.add_member(&[new_url()], false)).await;
             assert_eq!(answer, Err(StoreError::UnhealthyCluster));
         }
-        until("the cluster counts as healthy", || async {
+        eventually("the cluster counts as healthy", || async {
             let added = within(cluster.members[&MemberId(2)].add_member(&[new_url()], true)).await;
             assert!(matches!(added, Ok(_) | Err(StoreError::UnhealthyCluster)), "{added:?}");
             added.is_ok()
@@ -350,7 +336,7 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
         };
         cluster.stop_member(down).await;
         let leading = &cluster.members[&leader];
-        eventually("the leader detects the failure", || {
+        wait_until("the leader detects the failure", || {
             View::of(&leading.shared).is_some_and(|view| !view.is_active(down))
         })
         .await;
@@ -396,7 +382,7 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
         let member = cluster.members[&survivor].clone();
         within(member.propose(put("after", "v"))).await.unwrap();
         assert_eq!(get(&member, "k19").as_deref(), Some("v"));
-        eventually("the other members are removed", || member.members().len() == 1).await;
+        wait_until("the other members are removed", || member.members().len() == 1).await;
         assert_eq!((voters(&member), member.members()[0].id), (vec![survivor], survivor.0));
         // The cluster can grow again, but the old members cannot rejoin.
         let url = new_url();
@@ -440,7 +426,7 @@ fn members_that_joined_or_moved_later_can_rebuild_each_other() {
                 let members = known().members;
                 members.len() == 2 && members.iter().any(|member| member.peer_urls == [moved.clone()])
             };
-            eventually("the member list is saved", there).await;
+            wait_until("the member list is saved", there).await;
             cluster.stop_member(which).await;
             // By their configuration, the first member knows only itself, and the joiner only the first one's old
             // address.
@@ -480,7 +466,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
         let mut cluster = Cluster::lax(1).await;
         let (member, url) = (MemberId(1), new_url());
         cluster.await_names(1).await;
-        eventually("the cluster version is decided", || cluster.any().cluster_version().is_some()).await;
+        wait_until("the cluster version is decided", || cluster.any().cluster_version().is_some()).await;
         let learner = cluster.add(&url, true).await;
         let answer =
             http_to_peer_port(&cluster, member, "GET /members HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").await;
