@@ -165,7 +165,7 @@ impl<'s> Check<'s> {
 
     /// Literals that a function would refuse each time.
     fn check_literal(&mut self, function: &str, args: &[Node]) {
-        let Some(Node { at, expr: Expr::Literal(Literal::String(text)) }) = args.last() else { return };
+        let Some(Node { at, expr: Expr::Literal(Literal::String(text)), .. }) = args.last() else { return };
         let is_valid = match function {
             "matches" => pattern::compile(text).is_ok(),
             "duration" => super::functions::parse_duration(text).is_some(),

@@ -98,11 +98,15 @@ impl Parser {
             let then = self.logical("||")?;
             self.expect(":")?;
             let otherwise = self.expression()?;
-            Node { at, expr: Expr::Conditional(Box::new([condition, then, otherwise])) }
+            Node::new(at, Expr::Conditional(Box::new([condition, then, otherwise])))
         } else {
             condition
         };
         self.depth = depth - 1;
+        // A chain deepens its first operand after that has been parsed, so the count above does not bound the tree.
+        if node.height > limits::CEL_TREE_HEIGHT_MAX {
+            return Err(self.issue(&format!("expression recursion limit exceeded: {}", limits::CEL_TREE_HEIGHT_MAX)));
+        }
         Ok(node)
     }
 
@@ -119,7 +123,7 @@ impl Parser {
         while self.take(operator) {
             operands.push(operand(self)?);
         }
-        Ok(Node { at, expr: if is_or { Expr::Or(operands) } else { Expr::And(operands) } })
+        Ok(Node::new(at, if is_or { Expr::Or(operands) } else { Expr::And(operands) }))
     }
 
     fn binary(&mut self, level: usize) -> Parsed {
@@ -135,7 +139,7 @@ impl Parser {
             self.deepen()?;
             let right = self.binary(level + 1)?;
             let function = if *operator == "in" { "@in".to_owned() } else { format!("_{operator}_") };
-            left = Node { at, expr: Expr::Call { function, is_method: false, args: vec![left, right] } };
+            left = Node::new(at, Expr::Call { function, is_method: false, args: vec![left, right] });
         }
     }
 
@@ -155,12 +159,12 @@ impl Parser {
         };
         if let Some(literal) = literal {
             self.advance();
-            return self.suffixes(Node { at, expr: Expr::Literal(literal) });
+            return self.suffixes(Node::new(at, Expr::Literal(literal)));
         }
         self.deepen()?;
         let operand = self.unary()?;
         self.depth -= 1;
-        Ok(Node { at, expr: Expr::Call { function: function.to_owned(), is_method: false, args: vec![operand] } })
+        Ok(Node::new(at, Expr::Call { function: function.to_owned(), is_method: false, args: vec![operand] }))
     }
 
     fn member(&mut self) -> Parsed {
@@ -185,18 +189,18 @@ impl Parser {
                     let args = self.arguments(")")?;
                     method(node, field, args, paren)?
                 } else {
-                    Node { at, expr: Expr::Select { operand: Box::new(node), field, is_optional } }
+                    Node::new(at, Expr::Select { operand: Box::new(node), field, is_optional })
                 };
             } else if self.take("[") {
                 self.deepen()?;
                 let is_optional = self.take("?");
                 let index = Box::new(self.expression()?);
                 self.expect("]")?;
-                node = Node { at, expr: Expr::Index { operand: Box::new(node), index, is_optional } };
+                node = Node::new(at, Expr::Index { operand: Box::new(node), index, is_optional });
             } else if matches!(self.peek(), Token::Symbol("{")) && type_name(&node).is_some() {
                 let type_ = type_name(&node).unwrap_or_default();
                 self.advance();
-                node = Node { at, expr: Expr::Object { type_, fields: self.object_fields()? } };
+                node = Node::new(at, Expr::Object { type_, fields: self.object_fields()? });
             } else {
                 self.depth = depth;
                 return Ok(node);
@@ -266,29 +270,32 @@ impl Parser {
             // A leading dot names the root container, where all names are.
             Token::Symbol(".") => {
                 self.advance();
-                return self.primary();
+                self.deepen()?;
+                let named = self.primary()?;
+                self.depth -= 1;
+                return Ok(named);
             }
             _ => return Err(self.issue(&format!("mismatched input '{}' expecting {OPERAND}", self.shown()))),
         };
         self.advance();
-        Ok(Node { at, expr: Expr::Literal(literal) })
+        Ok(Node::new(at, Expr::Literal(literal)))
     }
 
     fn name_or_call(&mut self, at: usize, name: String) -> Parsed {
         let paren = self.at();
         if !self.take("(") {
-            return Ok(Node { at, expr: Expr::Name(name) });
+            return Ok(Node::new(at, Expr::Name(name)));
         }
         let args = self.arguments(")")?;
         if name == "has" && args.len() == 1 {
             return match args.into_iter().next() {
                 Some(Node { expr: Expr::Select { operand, field, .. }, .. }) => {
-                    Ok(Node { at: paren, expr: Expr::Has { operand, field } })
+                    Ok(Node::new(paren, Expr::Has { operand, field }))
                 }
                 _ => Err(Issue::new(paren, "invalid argument to has() macro".to_owned())),
             };
         }
-        Ok(Node { at: paren, expr: Expr::Call { function: name, is_method: false, args } })
+        Ok(Node::new(paren, Expr::Call { function: name, is_method: false, args }))
     }
 
     fn list(&mut self, at: usize) -> Parsed {
@@ -301,7 +308,7 @@ impl Parser {
                 break;
             }
         }
-        Ok(Node { at, expr: Expr::List(items) })
+        Ok(Node::new(at, Expr::List(items)))
     }
 
     fn map(&mut self, at: usize) -> Parsed {
@@ -316,14 +323,14 @@ impl Parser {
                 break;
             }
         }
-        Ok(Node { at, expr: Expr::Map(entries) })
+        Ok(Node::new(at, Expr::Map(entries)))
     }
 }
 
 fn method(target: Node, function: String, mut args: Vec<Node>, at: usize) -> Parsed {
     let Some((macro_, variables)) = Macro::named(&function, args.len()) else {
         args.insert(0, target);
-        return Ok(Node { at, expr: Expr::Call { function, is_method: true, args } });
+        return Ok(Node::new(at, Expr::Call { function, is_method: true, args }));
     };
     let rest = args.split_off(variables);
     let variables = args.into_iter().map(|arg| match arg.expr {
@@ -331,7 +338,7 @@ fn method(target: Node, function: String, mut args: Vec<Node>, at: usize) -> Par
         _ => Err(Issue::new(arg.at, "argument must be a simple name".to_owned())),
     });
     let variables = variables.collect::<Result<_, _>>()?;
-    Ok(Node { at, expr: Expr::Macro { macro_, target: Box::new(target), variables, args: rest } })
+    Ok(Node::new(at, Expr::Macro { macro_, target: Box::new(target), variables, args: rest }))
 }
 
 /// `Object.spec` as the name of a type.

@@ -6,6 +6,8 @@
 pub(super) struct Node {
     pub(super) at: usize,
     pub(super) expr: Expr,
+    /// 1 for a leaf. Checking, estimating and evaluating recurse this deep.
+    pub(super) height: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -57,6 +59,11 @@ pub(super) enum Expr {
 }
 
 impl Node {
+    pub(super) fn new(at: usize, expr: Expr) -> Self {
+        let node = Self { at, expr, height: 0 };
+        Self { height: 1 + node.parts().iter().map(|part| part.height).max().unwrap_or(0), ..node }
+    }
+
     fn parts(&self) -> Vec<&Self> {
         match &self.expr {
             Expr::Literal(_) | Expr::Name(_) => vec![],

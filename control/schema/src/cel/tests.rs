@@ -68,6 +68,16 @@ fn a_deep_expression_does_not_compile() {
 }
 
 #[test]
+fn nested_chains_and_leading_dots_cannot_overflow_the_stack() {
+    let nested = |levels: usize, link: &str| "(".repeat(levels) + "1" + &(link.repeat(40) + ")").repeat(levels);
+    assert_eq!(run(&nested(6, "+1")), Ok(json!(241)));
+    for text in [nested(50, "+1"), nested(50, ".a"), nested(50, "[0]"), nested(7, ".size()"), ".".repeat(50_000) + "a"]
+    {
+        assert!(run(&text).unwrap_err().contains("recursion limit exceeded"), "{}", &text[..80]);
+    }
+}
+
+#[test]
 fn variables_without_a_type_are_read_from_json() {
     let object = json!({"spec": {"replicas": 3, "x-y": "a"}, "items": [{"n": 1}, {"n": 2}]});
     let text = "object.spec.replicas == 3 && object.spec.x__dash__y == 'a' && object.items.exists(i, i.n > 1)";
