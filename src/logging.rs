@@ -24,8 +24,10 @@ use queue::Queue;
 pub use queue::flush;
 pub use rotation::LogFile;
 
-/// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`.
-const QUIET_LIBRARIES: &str = "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn";
+/// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`. kube's client
+/// warns with the whole body of an answer that it cannot parse, which may be a list of Secrets.
+const QUIET_LIBRARIES: &str =
+    "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn,kube_client::client=error";
 
 /// Logs the last line of a process that must exit.
 macro_rules! fatal {

@@ -8,6 +8,7 @@
 pub mod apply;
 pub mod cel;
 pub mod limits;
+pub mod nesting;
 pub mod patch;
 pub mod protobuf;
 pub mod status;

@@ -14,6 +14,8 @@ pub const CEL_CALL_COST_MAX: u64 = 1_000_000;
 pub const CEL_COST_MAX: u64 = 10_000_000;
 /// Nesting depth of an expression, including chains of operators other than `&&` and `||`. Deeper ones do not compile.
 pub const CEL_DEPTH_MAX: usize = 100;
+/// Height of an expression's syntax tree, in which nested chains add up. Higher ones do not compile.
+pub const CEL_TREE_HEIGHT_MAX: usize = 250;
 /// Estimated cost of a rule for all values that it may apply to, as in Kubernetes. With more, the definition is refused.
 pub const CEL_ESTIMATED_RULE_COST_MAX: u64 = 10_000_000;
 /// The same for all rules of a schema.
@@ -39,7 +41,8 @@ pub const JSON_PATCH_COPIED_SIZE_MAX: usize = 3 << 20;
 pub const JSON_PATCH_MOVED_ITEMS_MAX: usize = 20_000_000;
 /// Operations per JSON patch. More get 413, as in Kubernetes.
 pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
-/// Nesting depth of YAML bodies (deeper ones get 400) and of patched objects (413). The JSON parser's own limit is 127.
+/// Nesting depth of YAML bodies (deeper ones get 400) and of patched and stored objects (413). The JSON parser's own
+/// limit is 127, of which a list or a Table around the object takes up to three.
 pub const OBJECT_DEPTH_MAX: usize = 120;
 /// `$setElementOrder` directives per object in a strategic merge patch. More get 400. No kind has as many lists.
 pub const PATCH_ORDERS_MAX: usize = 100;

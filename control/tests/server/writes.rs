@@ -135,3 +135,15 @@ async fn reads_wait_for_a_future_version_and_refuse_a_forgotten_one() {
     assert_eq!(get(next(&expired)).await.1["items"][0]["metadata"]["name"], "b");
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_too_deep_for_a_list_is_refused() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let fields = (0..120).fold(json!({}), |inner, _| json!({"f:a": inner}));
+    let entry = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields});
+    let (code, status) = call(admin, "POST", MAPS, json!({"metadata": {"name": "a", "managedFields": [entry]}})).await;
+    assert_eq!(code, 413, "{status}");
+    assert!(status["message"].as_str().unwrap().ends_with("nested more than 120 levels deep"), "{status}");
+    world.stop().await;
+}

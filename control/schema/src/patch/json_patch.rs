@@ -4,8 +4,8 @@ use json_patch::{Patch, PatchOperation};
 use serde_json::Value;
 
 use super::does_not_apply;
-use crate::limits;
 use crate::status::ApiError;
+use crate::{limits, nesting};
 
 pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
     let Patch(ops) =
@@ -43,11 +43,7 @@ fn check_growth(doc: &Value, op: &PatchOperation, copied_size: &mut usize) -> Re
         }
     }
     let parents = op.path().as_str().matches('/').count();
-    if parents + depth(placed) > limits::OBJECT_DEPTH_MAX {
-        let max = limits::OBJECT_DEPTH_MAX;
-        return Err(too_large(&format!("Objects may not be nested more than {max} levels deep")));
-    }
-    Ok(())
+    nesting::check(parents + nesting::depth(placed))
 }
 
 /// Limits insertions and removals near the start of long lists, each of which shifts all later items.
@@ -65,15 +61,6 @@ fn check_effort(doc: &Value, op: &PatchOperation, moved_items: &mut usize) -> Re
         return Err(too_large("The operations of a JSON patch move too many list items"));
     }
     Ok(())
-}
-
-/// Nesting depth of arrays and objects.
-fn depth(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
-        Value::Object(map) => 1 + map.values().map(depth).max().unwrap_or(0),
-        _ => 0,
-    }
 }
 
 fn too_large(message: &str) -> ApiError {
@@ -158,7 +145,7 @@ mod tests {
             }
         }
         assert_eq!(refused, Some(413));
-        assert!(depth(&doc) <= limits::OBJECT_DEPTH_MAX);
+        assert!(nesting::depth(&doc) <= limits::OBJECT_DEPTH_MAX);
         assert!(serde_json::from_str::<Value>(&doc.to_string()).is_ok());
     }
 }
