@@ -20,6 +20,8 @@ use crate::auth::authentication::user::{node_name, of_node};
 use crate::auth::authorization::node::{LEASES, first_reference};
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
+const CLAIM_STATUSES: [&str; 3] =
+    ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"];
 
 /// The plugin for writes; token requests call [`check_token`].
 #[derive(Debug)]
@@ -69,12 +71,20 @@ pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operatio
 /// Checks an update, after [`check_existing`].
 ///
 /// # Errors
-/// 403 for an agent that changes the taints or restricted labels of its node, or the labels of a pod.
+/// 403 for an agent that changes the taints, owners or restricted labels of its node, or the labels or claims of a pod.
 pub fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") if !changed_labels(old, new).is_empty() => {
             Err(forbidden(kind, old, &format!("node \"{node}\" cannot update labels through pod status")))
+        }
+        // With them, a node could read the claims of other pods.
+        ("", "pods") if CLAIM_STATUSES.iter().any(|field| old["status"][field] != new["status"][field]) => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" cannot update resource claim statuses")))
+        }
+        // The garbage collector would delete the Node, which could then register without its taints (CVE-2025-5187).
+        ("", "nodes") if items(old, "/metadata/ownerReferences") != items(new, "/metadata/ownerReferences") => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify ownerReferences")))
         }
         ("", "nodes") if items(old, "/spec/taints") != items(new, "/spec/taints") => {
             Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify taints")))
@@ -110,6 +120,10 @@ pub fn check_new(
         }
         ("", "nodes") if pod_ranges(new) != pod_ranges(&Value::Null) => {
             Err(forbidden(kind, new, &chooses_pod_range(node)))
+        }
+        // An owner would take the Node away later, with any taints that an administrator has added since.
+        ("", "nodes") if !items(new, "/metadata/ownerReferences").is_empty() => {
+            Err(forbidden(kind, new, &format!("node \"{node}\" is not allowed to set ownerReferences")))
         }
         ("", "nodes") => match forbidden_labels(&Value::Null, new) {
             Some(labels) => {

@@ -175,3 +175,17 @@ fn agents_get_only_tokens_that_their_pods_mount() {
         assert!(refusal.contains(part), "{refusal:?} for {part}");
     }
 }
+
+#[test]
+fn agents_choose_neither_the_owners_of_their_node_nor_the_claims_of_their_pods() {
+    let changed =
+        |resource, old, new: &str| why(check_change(&agent(), kind("", resource), &object(old), &object(new)));
+    let owned = "{metadata: {name: a, ownerReferences: [{apiVersion: v1, kind: Node, name: absent, uid: u}]}}";
+    assert_eq!(created("nodes", owned), "node \"a\" is not allowed to set ownerReferences");
+    assert_eq!(changed("nodes", "{metadata: {name: a}}", owned), "node \"a\" is not allowed to modify ownerReferences");
+    assert_eq!(changed("nodes", owned, owned), "fine");
+    for field in CLAIM_STATUSES {
+        let claimed = format!("{{status: {{{field}: [{{name: gpu}}]}}}}");
+        assert_eq!(changed("pods", "{status: {}}", &claimed), "node \"a\" cannot update resource claim statuses");
+    }
+}
