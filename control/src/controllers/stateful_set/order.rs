@@ -3,13 +3,15 @@
 //! With `OrderedReady`, each step waits until all pods before it are available. With `Parallel`, only the replacement
 //! of old pods is limited.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{COMPONENT, KIND, View, claims, identity};
 use crate::controllers::plan::{Action, EventRecord, OutcomeEvents, Step};
-use crate::controllers::pods;
+use crate::controllers::{limits, pods};
 use crate::informers::object::{self, Object};
 
 /// An ordinal, and its pod if there is one.
@@ -24,8 +26,7 @@ pub fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let mut numbered: Vec<(i64, &Arc<Pod>)> =
         view.pods.iter().filter_map(|pod| Some((identity::ordinal(set, pod)?, pod))).collect();
     numbered.sort_by_key(|(ordinal, _)| *ordinal);
-    let find = |ordinal| numbered.iter().find(|(number, _)| *number == ordinal).map(|(_, pod)| *pod);
-    let slots: Vec<Slot<'_>> = (start..end).map(|ordinal| (ordinal, find(ordinal))).collect();
+    let slots = slots(&numbered, start..end);
     let surplus: Vec<_> = numbered.iter().rev().filter(|(number, _)| !(start..end).contains(number)).copied().collect();
 
     let mut batches = Vec::new();
@@ -52,6 +53,15 @@ pub fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     }
     batches.extend(outdated(view, &slots, is_ordered).into_iter().flat_map(|pod| delete(view, pod)));
     batches
+}
+
+/// All wanted pods that exist, and the first missing ones. The spec may ask for billions.
+fn slots<'a>(numbered: &[(i64, &'a Arc<Pod>)], wanted: Range<i64>) -> Vec<Slot<'a>> {
+    let existing = numbered.iter().rev().filter(|(ordinal, _)| wanted.contains(ordinal));
+    let mut slots: BTreeMap<i64, _> = existing.map(|(ordinal, pod)| (*ordinal, Some(*pod))).collect();
+    let missing = Vec::from_iter(wanted.filter(|ordinal| !slots.contains_key(ordinal)).take(limits::PODS_PER_SYNC_MAX));
+    slots.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
+    slots.into_iter().collect()
 }
 
 fn is_up(view: &View<'_>, pod: &Pod) -> bool {
@@ -89,14 +99,15 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
         return Vec::new();
     }
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
-    let total = i64::try_from(slots.len()).unwrap_or(i64::MAX);
+    let total = i64::from(view.set.spec.replicas.unwrap_or(1));
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     let limit = pods::part_of(limit, total, false).max(1);
-    let partition = usize::try_from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0)).unwrap_or(0);
-    let unavailable = slots.iter().filter(|(_, pod)| !pod.is_some_and(|pod| is_up(view, pod))).count();
+    let first = identity::start(view.set) + i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
+    let up = slots.iter().filter(|(_, pod)| pod.is_some_and(|pod| is_up(view, pod))).count();
+    let unavailable = usize::try_from(total).unwrap_or(0).saturating_sub(up);
     let budget = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(unavailable);
     let old = || {
-        let pods = slots.iter().skip(partition).rev().filter_map(|(_, pod)| *pod);
+        let pods = slots.iter().rev().take_while(|(ordinal, _)| *ordinal >= first).filter_map(|(_, pod)| *pod);
         pods.filter(|pod| !pod.is_terminating() && !view.is_updated(pod))
     };
     if is_ordered {

@@ -66,6 +66,18 @@ fn an_ordered_set_waits_for_each_pod_and_a_parallel_one_does_not() {
 }
 
 #[test]
+fn a_sync_creates_a_bounded_number_of_pods_whatever_the_replicas() {
+    for (policy, expected) in [("OrderedReady", 1), ("Parallel", crate::controllers::limits::PODS_PER_SYNC_MAX)] {
+        let mut simulation = Simulation::new([set(&json!({"podManagementPolicy": policy, "replicas": 0}))]);
+        settle(&mut simulation);
+        simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": i32::MAX}}));
+        let plan = StatefulSets.reconcile(&simulation.cluster, &key(), &Attempt::default(), Timestamp::UNIX_EPOCH);
+        let creations = plan.batches.iter().flatten().filter(|step| matches!(step.action, Action::Create { .. }));
+        assert_eq!(creations.count(), expected, "{policy}");
+    }
+}
+
+#[test]
 fn a_rolling_update_replaces_the_highest_pod_first_down_to_the_partition() {
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 1}});
     let mut simulation = Simulation::new([set(&json!({"updateStrategy": strategy}))]);
