@@ -5,6 +5,7 @@
 //! nothing else may run before it.
 
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
+#![allow(unreachable_pub, reason = "a program exports nothing")]
 
 mod completion;
 mod control;

@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests do I/O")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(unreachable_pub, reason = "a program exports nothing")]
 
 mod compatibility;
 mod kubernetes;

@@ -11,24 +11,24 @@ const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// `2026-01-31T12:00:00Z`.
 #[must_use]
-pub fn now() -> String {
+pub(crate) fn now() -> String {
     kontiki_kinds::time::format(Timestamp::now())
 }
 
 /// Unix time in seconds.
 #[must_use]
-pub fn unix_s() -> u64 {
+pub(crate) fn unix_s() -> u64 {
     u64::try_from(Timestamp::now().as_second()).unwrap_or(0)
 }
 
 #[must_use]
-pub fn new_uid() -> String {
+pub(crate) fn new_uid() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
 /// The time, identity and random values that the verbs use for a request.
 #[must_use]
-pub fn context(user: &User) -> Context {
+pub(crate) fn context(user: &User) -> Context {
     let mut random = rand::rng();
     let name_suffix =
         (0..5).map(|_| char::from(SUFFIX_ALPHABET[random.random_range(0..SUFFIX_ALPHABET.len())])).collect();

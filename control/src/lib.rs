@@ -9,10 +9,10 @@
 
 pub mod apiserver;
 pub mod auth;
-pub mod clock;
+mod clock;
 pub mod controllers;
 mod http_client;
-pub mod informers;
+mod informers;
 pub mod join;
 pub mod limits;
 pub mod pki;

@@ -6,10 +6,10 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 #[derive(Debug, Default)]
-pub struct KeyedLock<K>(parking_lot::Mutex<BTreeMap<K, Weak<Mutex<()>>>>);
+pub(crate) struct KeyedLock<K>(parking_lot::Mutex<BTreeMap<K, Weak<Mutex<()>>>>);
 
 impl<K: Ord> KeyedLock<K> {
-    pub fn lock(&self, key: K) -> impl Future<Output = OwnedMutexGuard<()>> + use<K> {
+    pub(crate) fn lock(&self, key: K) -> impl Future<Output = OwnedMutexGuard<()>> + use<K> {
         let mut locks = self.0.lock();
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();

@@ -11,11 +11,11 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]
 
 pub mod agent;
-pub mod client;
+mod client;
 pub mod image;
 pub mod io;
 mod keyed_lock;
-pub mod kubelet_api;
+mod kubelet_api;
 pub mod limits;
 pub mod network;
 pub mod node;

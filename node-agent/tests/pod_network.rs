@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests set up their own environment")]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
+#![allow(unreachable_pub, reason = "a program exports nothing")]
 
 #[path = "pod_network/machine.rs"]
 mod machine;

@@ -4,6 +4,7 @@
 //! if one is wrong.
 
 #![allow(clippy::disallowed_methods, reason = "the demonstration does I/O")]
+#![allow(unreachable_pub, reason = "a program exports nothing")]
 
 mod cluster;
 mod kubectl;

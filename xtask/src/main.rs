@@ -3,6 +3,7 @@
 //! It has no dependencies, so it compiles in seconds and can report progress while everything else builds.
 
 #![allow(clippy::disallowed_methods, reason = "xtask only does I/O")]
+#![allow(unreachable_pub, reason = "a program exports nothing")]
 
 mod bench;
 mod ci;

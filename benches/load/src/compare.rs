@@ -8,7 +8,7 @@ use crate::measure::Sample;
 
 /// The comparison of two servers under one load.
 #[derive(Clone, Debug, Serialize)]
-pub struct Comparison {
+pub(crate) struct Comparison {
     pub load: String,
     /// The numerator of the ratios.
     pub first: String,
@@ -17,7 +17,7 @@ pub struct Comparison {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     pub measure: &'static str,
     pub unit: &'static str,
     /// Medians.
@@ -32,7 +32,7 @@ pub struct Row {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Better,
     Worse,
     /// The interval includes 1, or there are too few pairs.
@@ -80,7 +80,7 @@ const RESAMPLES: usize = 2000;
 
 impl Comparison {
     /// Compares the runs of one load. Each round has one run of either server.
-    pub fn of(samples: &[Sample]) -> Self {
+    pub(crate) fn of(samples: &[Sample]) -> Self {
         let first = samples[0].server.clone();
         let (mut own, mut other): (Vec<&Sample>, Vec<&Sample>) = samples.iter().partition(|run| run.server == first);
         own.sort_by_key(|run| run.round);
@@ -112,7 +112,7 @@ impl Figure {
     }
 }
 
-pub fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

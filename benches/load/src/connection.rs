@@ -27,7 +27,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// A connection that sends the user's token.
 #[derive(Clone)]
-pub enum Connection {
+pub(crate) enum Connection {
     Plain(Direct),
     /// Through tonic's channel: encryption costs more than the second write.
     Secure(access::Connection),
@@ -37,7 +37,7 @@ pub enum Connection {
 ///
 /// # Errors
 /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
-pub async fn connect(access: &Access, endpoint: &str) -> Result<Connection> {
+pub(crate) async fn connect(access: &Access, endpoint: &str) -> Result<Connection> {
     if endpoint.starts_with("https://") {
         return access.connect(endpoint).await.map(Connection::Secure);
     }
@@ -71,7 +71,7 @@ impl Service<Request<Body>> for Connection {
 
 /// An HTTP/2 connection in plaintext.
 #[derive(Clone)]
-pub struct Direct {
+pub(crate) struct Direct {
     sender: SendRequest<Bytes>,
     authority: Authority,
     token: Option<HeaderValue>,

@@ -20,18 +20,18 @@ const MKFS: &str = "mkfs.ext4";
 
 /// # Errors
 /// When the program that makes the filesystems is missing.
-pub fn ensure_possible() -> Result<()> {
+pub(crate) fn ensure_possible() -> Result<()> {
     run(Command::new(MKFS).arg("-V"))
 }
 
 /// A mounted filesystem.
-pub struct Disk {
+pub(crate) struct Disk {
     namespace: OwnedFd,
     mounted_on: PathBuf,
 }
 
 impl Disk {
-    pub fn mount(image: &Path, mounted_on: &Path) -> Result<Self> {
+    pub(crate) fn mount(image: &Path, mounted_on: &Path) -> Result<Self> {
         let made = File::create_new(image).and_then(|file| file.set_len(DISK_BYTES));
         made.with_context(|| format!("cannot create {}", image.display()))?;
         run(Command::new(MKFS).arg("-q").arg(image))?;
@@ -44,14 +44,14 @@ impl Disk {
     }
 
     /// A command that sees the mounted disk.
-    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--mount={}", namespace::path(&self.namespace))).args(["--wd=.", "--"]).arg(program);
         command
     }
 
     /// Blocks all writes to the disk for `length`.
-    pub fn stall(&self, length: Duration) -> impl Future<Output = Result<()>> + use<> {
+    pub(crate) fn stall(&self, length: Duration) -> impl Future<Output = Result<()>> + use<> {
         let mut freezer = tokio::process::Command::from(self.command("sh"));
         // In its own process group, so that Ctrl-C does not end it before the disk is thawed.
         freezer.args(["-c", FREEZE]).arg(&self.mounted_on).process_group(0);

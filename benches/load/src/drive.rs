@@ -17,7 +17,7 @@ use crate::watchers;
 
 /// Parameters of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub duration: Duration,
     pub warm_up: Duration,
     /// Operations per second of an open loop. `None` is a closed loop: each client waits for a response before its next
@@ -31,26 +31,26 @@ pub struct Plan {
 
 /// Start of a run, and the measured interval.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
+pub(crate) struct Window {
     pub begin: Instant,
     pub from: Instant,
     pub until: Instant,
 }
 
 impl Window {
-    pub fn starting_now(plan: &Plan) -> Self {
+    pub(crate) fn starting_now(plan: &Plan) -> Self {
         let begin = Instant::now();
         let from = begin + plan.warm_up;
         Self { begin, from, until: from + plan.duration }
     }
 
-    pub fn counts(&self, at: Instant) -> bool {
+    pub(crate) fn counts(&self, at: Instant) -> bool {
         at >= self.from && at < self.until
     }
 }
 
 /// Results within the window.
-pub struct Tally {
+pub(crate) struct Tally {
     pub latency: Histogram<u64>,
     pub operations: u64,
     pub errors: u64,
@@ -66,7 +66,7 @@ impl Default for Tally {
 }
 
 impl Tally {
-    pub fn note(&mut self, window: &Window, from: Instant, outcome: Result<(), Status>) {
+    pub(crate) fn note(&mut self, window: &Window, from: Instant, outcome: Result<(), Status>) {
         if !window.counts(from) {
             return;
         }
@@ -82,7 +82,7 @@ impl Tally {
         }
     }
 
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         self.latency.add(&other.latency).expect("all have the same bounds");
         self.operations += other.operations;
         self.errors += other.errors;
@@ -93,11 +93,11 @@ impl Tally {
 }
 
 /// One operation of a client.
-pub trait Operate: Send + 'static {
+pub(crate) trait Operate: Send + 'static {
     fn operate(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
-pub async fn run(load: Load, server: &Server, plan: &Plan, round: u32) -> Result<Sample> {
+pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) -> Result<Sample> {
     let load = Load { clients: plan.clients.unwrap_or(load.clients), ..load };
     let keys = Keys { value_bytes: plan.value_bytes };
     operations::prepare(load, server, keys).await.with_context(|| format!("cannot prepare {load}"))?;
@@ -125,7 +125,7 @@ pub async fn run(load: Load, server: &Server, plan: &Plan, round: u32) -> Result
 }
 
 /// Restarts a follower, and measures the time from its start to its first linearizable read.
-pub async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
+pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
     ensure!(server.members() > 1, "restart needs --start or --etcd-bin");
     let follower = (server.leader().await? + 1) % server.members();
     let load_average = measure::load_average();
@@ -225,20 +225,20 @@ async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan
 }
 
 /// Schedules the operations of one client of an open loop.
-pub struct Pace {
+pub(crate) struct Pace {
     next: Instant,
     every: Duration,
 }
 
 impl Pace {
-    pub fn of(rate: u32, clients: u32, number: u32, begin: Instant) -> Self {
+    pub(crate) fn of(rate: u32, clients: u32, number: u32, begin: Instant) -> Self {
         let every = Duration::from_secs(1) * clients / rate;
         Self { next: begin + every * number / clients, every }
     }
 
     /// Waits until the next operation is due, and returns the time from which to measure it: its due time if slow
     /// responses have delayed the client, else now, so that late timers are not charged to the server.
-    pub async fn due(&mut self) -> Instant {
+    pub(crate) async fn due(&mut self) -> Instant {
         let due = self.next;
         self.next += self.every;
         if Instant::now() > due {

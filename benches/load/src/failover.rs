@@ -29,7 +29,7 @@ use crate::{disk, netns};
 /// The fault injected at the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Fault {
+pub(crate) enum Fault {
     /// SIGKILL.
     Kill,
     /// SIGTERM.
@@ -45,7 +45,7 @@ pub enum Fault {
 impl Fault {
     /// # Errors
     /// When the fault cannot be injected on this machine, or the members were not started by this process (`owned`).
-    pub fn ensure_possible(self, owned: bool) -> Result<()> {
+    pub(crate) fn ensure_possible(self, owned: bool) -> Result<()> {
         ensure!(owned, "{self} needs --start or --etcd-bin");
         if self.needs_isolation() {
             ensure!(geteuid().is_root(), "{self} needs root for namespaces and mounts");
@@ -58,7 +58,7 @@ impl Fault {
     }
 
     /// Whether each member needs its own network or disk.
-    pub fn needs_isolation(self) -> bool {
+    pub(crate) fn needs_isolation(self) -> bool {
         match self {
             Self::Kill | Self::Term | Self::Stop => false,
             Self::Partition | Self::Disk => true,
@@ -66,7 +66,7 @@ impl Fault {
     }
 
     /// A remark on how to read the gaps.
-    pub fn note(self) -> Option<String> {
+    pub(crate) fn note(self) -> Option<String> {
         match self {
             Self::Kill | Self::Term | Self::Stop | Self::Partition => None,
             Self::Disk => Some(format!(
@@ -91,7 +91,7 @@ impl fmt::Display for Fault {
 
 /// The result of one leader failure.
 #[derive(Clone, Debug, Serialize)]
-pub struct Trial {
+pub(crate) struct Trial {
     pub fault: Fault,
     pub server: String,
     pub round: u32,
@@ -135,7 +135,7 @@ struct Observations {
 }
 
 /// Fails the leader once, then restores the cluster to full strength.
-pub async fn trial(server: &mut Server, fault: Fault, round: u32) -> Result<Trial> {
+pub(crate) async fn trial(server: &mut Server, fault: Fault, round: u32) -> Result<Trial> {
     let leader = server.leader().await?;
     let (leader_id, _) = server.own_and_leader(leader).await?;
     let survivors: Vec<usize> = (0..server.members()).filter(|member| *member != leader).collect();

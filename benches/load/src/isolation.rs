@@ -9,14 +9,14 @@ use crate::disk::Disk;
 use crate::failover::Fault;
 use crate::netns::{Link, Network};
 
-pub enum Isolation {
+pub(crate) enum Isolation {
     Shared,
     Networks(Network),
     Disks,
 }
 
 /// Addresses, directory and devices of one member.
-pub struct Site {
+pub(crate) struct Site {
     pub clients: SocketAddr,
     pub peers: SocketAddr,
     pub data_dir: PathBuf,
@@ -26,7 +26,7 @@ pub struct Site {
 
 impl Isolation {
     /// The isolation that lets this fault hit a single member.
-    pub fn for_fault(fault: Fault) -> Result<Self> {
+    pub(crate) fn for_fault(fault: Fault) -> Result<Self> {
         Ok(match fault {
             Fault::Kill | Fault::Term | Fault::Stop => Self::Shared,
             Fault::Partition => Self::Networks(Network::enter()?),
@@ -35,7 +35,7 @@ impl Isolation {
     }
 
     /// Sets up `count` members with their data below `dir`.
-    pub fn sites(&mut self, dir: &Path, count: usize) -> Result<Vec<Site>> {
+    pub(crate) fn sites(&mut self, dir: &Path, count: usize) -> Result<Vec<Site>> {
         let ports = match self {
             Self::Networks(_) => [2379, 2380].repeat(count),
             Self::Shared | Self::Disks => free_ports(2 * count).context("cannot find free ports")?,

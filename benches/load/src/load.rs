@@ -9,13 +9,13 @@ use crate::failover::Fault;
 
 /// A load and its default number of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
+pub(crate) struct Load {
     pub kind: Kind,
     pub clients: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     Put,
     /// A Kubernetes update: put if the key is unchanged, else get it.
     Txn,
@@ -129,7 +129,7 @@ const fn failover(name: &'static str, fault: Fault, about: &'static str) -> Name
 
 impl Kind {
     /// Whether it needs separate servers, whose members have their own network or disk.
-    pub fn needs_isolation(self) -> bool {
+    pub(crate) fn needs_isolation(self) -> bool {
         matches!(self, Self::Failover(fault) if fault.needs_isolation())
     }
 
@@ -148,14 +148,14 @@ impl fmt::Display for Load {
 }
 
 /// The loads of a run, in order.
-pub struct Loads(Vec<Load>);
+pub(crate) struct Loads(Vec<Load>);
 
 impl Loads {
     /// Parses names such as `put` and `put:64`. Without any, selects all loads that are `possible`.
     ///
     /// # Errors
     /// When a load is unknown.
-    pub fn select(words: &[String], possible: impl Fn(Kind) -> bool) -> Result<Self> {
+    pub(crate) fn select(words: &[String], possible: impl Fn(Kind) -> bool) -> Result<Self> {
         let every =
             |named: &'static Named| named.clients.iter().map(|clients| Load { kind: named.kind, clients: *clients });
         if words.is_empty() {
@@ -176,11 +176,11 @@ impl Loads {
         Ok(Self(loads))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Load> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Load> {
         self.0.iter()
     }
 
-    pub fn faults(&self) -> impl Iterator<Item = Fault> {
+    pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
         self.iter().filter_map(|load| match load.kind {
             Kind::Failover(fault) => Some(fault),
             _ => None,
@@ -189,7 +189,7 @@ impl Loads {
 }
 
 /// One line per load, for `--list`.
-pub fn list() -> String {
+pub(crate) fn list() -> String {
     let mut text = String::new();
     for Named { name, kind, clients, about } in ALL {
         let clients: Vec<String> = clients.iter().map(u32::to_string).collect();

@@ -12,17 +12,17 @@ use serde::Serialize;
 use tokio::task::AbortHandle;
 
 /// Latencies in microseconds, up to two minutes, with three significant digits.
-pub fn histogram() -> Histogram<u64> {
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 120_000_000, 3).expect("the bounds are in order")
 }
 
-pub fn micros(duration: Duration) -> u64 {
+pub(crate) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Latency {
+pub(crate) struct Latency {
     pub p50: u64,
     pub p90: u64,
     pub p99: u64,
@@ -31,20 +31,20 @@ pub struct Latency {
 }
 
 impl Latency {
-    pub fn of(histogram: &Histogram<u64>) -> Self {
+    pub(crate) fn of(histogram: &Histogram<u64>) -> Self {
         let at = |quantile| histogram.value_at_quantile(quantile);
         Self { p50: at(0.5), p90: at(0.9), p99: at(0.99), p999: at(0.999), max: histogram.max() }
     }
 }
 
 /// Ten steps for each halving of the distance to 100 %.
-pub fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
+pub(crate) fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
     histogram.iter_quantiles(10).map(|step| (step.percentile(), step.value_iterated_to())).collect()
 }
 
 /// One run of one load on one server.
 #[derive(Clone, Debug, Serialize)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub load: String,
     pub server: String,
     pub round: u32,
@@ -67,7 +67,7 @@ pub struct Sample {
 
 /// Cost of an operation, summed over all members of a server.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Cost {
+pub(crate) struct Cost {
     pub cpu_us_per_operation: f64,
     pub written_bytes_per_operation: f64,
     /// Memory of the largest member after the run.
@@ -75,14 +75,14 @@ pub struct Cost {
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Probe {
+pub(crate) struct Probe {
     pub p50: u64,
     pub p99: u64,
 }
 
 /// Resources that processes have used so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Usage {
+pub(crate) struct Usage {
     cpu_us: f64,
     written_bytes: u64,
     resident_bytes: u64,
@@ -90,7 +90,7 @@ pub struct Usage {
 
 impl Usage {
     /// Sums over all processes. `None` if one of them cannot be read.
-    pub fn by(pids: &[u32]) -> Option<Self> {
+    pub(crate) fn by(pids: &[u32]) -> Option<Self> {
         let mut all = Self::default();
         for pid in pids {
             let one = Self::of(*pid)?;
@@ -111,15 +111,15 @@ impl Usage {
         Some(Self { cpu_us: schedstat as f64 / 1e3, written_bytes: written, resident_bytes: resident_kib << 10 })
     }
 
-    pub fn cpu_us(self) -> f64 {
+    pub(crate) fn cpu_us(self) -> f64 {
         self.cpu_us
     }
 
-    pub fn resident_bytes(self) -> u64 {
+    pub(crate) fn resident_bytes(self) -> u64 {
         self.resident_bytes
     }
 
-    pub fn since(self, before: Self, operations: u64) -> Cost {
+    pub(crate) fn since(self, before: Self, operations: u64) -> Cost {
         let operations = operations.max(1) as f64;
         Cost {
             cpu_us_per_operation: (self.cpu_us - before.cpu_us) / operations,
@@ -130,14 +130,14 @@ impl Usage {
 }
 
 /// Samples the resource usage of processes while a load runs.
-pub struct Meter {
+pub(crate) struct Meter {
     pids: Vec<u32>,
     samples: Arc<Mutex<Vec<(Instant, Usage)>>>,
     task: AbortHandle,
 }
 
 impl Meter {
-    pub fn start(pids: Vec<u32>) -> Self {
+    pub(crate) fn start(pids: Vec<u32>) -> Self {
         let samples = Arc::new(Mutex::new(Vec::new()));
         let (sampled, watched) = (samples.clone(), pids.clone());
         let task = tokio::spawn(async move {
@@ -150,7 +150,7 @@ impl Meter {
     }
 
     /// Usage at two points in time. `None` if the processes are unknown.
-    pub fn spent(self, from: Instant, until: Instant) -> Option<(Usage, Usage)> {
+    pub(crate) fn spent(self, from: Instant, until: Instant) -> Option<(Usage, Usage)> {
         self.task.abort();
         let mut samples = self.samples.lock().clone();
         samples.push((Instant::now(), Usage::by(&self.pids)?));
@@ -188,7 +188,7 @@ fn task_nanoseconds(pid: u32) -> Option<u64> {
 }
 
 /// Times synced writes of 2,300 bytes on the disk of the servers' logs.
-pub fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
+pub(crate) fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
     const WRITES: usize = 100;
     let path = dir.join("probe");
     let mut file = File::create(&path)?;
@@ -203,7 +203,7 @@ pub fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
     Ok(Probe { p50: took.value_at_quantile(0.5), p99: took.value_at_quantile(0.99) })
 }
 
-pub fn load_average() -> f64 {
+pub(crate) fn load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|first| first.parse().ok()).unwrap_or(0.0)
 }

@@ -6,13 +6,13 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::process::{Command, Stdio};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Mount,
     Network,
 }
 
 /// Makes a namespace in which nothing runs yet.
-pub fn new(kind: Kind) -> io::Result<OwnedFd> {
+pub(crate) fn new(kind: Kind) -> io::Result<OwnedFd> {
     let (flag, file) = match kind {
         Kind::Mount => ("--mount", "mnt"),
         Kind::Network => ("--net", "net"),
@@ -30,6 +30,6 @@ pub fn new(kind: Kind) -> io::Result<OwnedFd> {
 }
 
 /// A path by which other programs can open the namespace.
-pub fn path(namespace: &OwnedFd) -> String {
+pub(crate) fn path(namespace: &OwnedFd) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }

@@ -32,7 +32,7 @@ const KEYS: u32 = 10_000;
 const TXN_OPS: u32 = 100;
 const LEASE_TTL_S: i64 = 600;
 
-pub fn key(prefix: &str, number: u32) -> Bytes {
+pub(crate) fn key(prefix: &str, number: u32) -> Bytes {
     format!("bench/{prefix}/{number:08}").into()
 }
 
@@ -45,12 +45,12 @@ fn random() -> StdRng {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Keys {
+pub(crate) struct Keys {
     pub value_bytes: usize,
 }
 
 impl Keys {
-    pub fn value(self) -> Bytes {
+    pub(crate) fn value(self) -> Bytes {
         // Random, so that compression in the store has no effect.
         let mut random = random();
         (0..self.value_bytes).map(|_| random.random::<u8>()).collect()
@@ -58,7 +58,7 @@ impl Keys {
 }
 
 /// Puts the keys that a load reads.
-pub async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<()> {
+pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<()> {
     let (prefix, count) = match load.kind {
         Kind::Get | Kind::GetSerializable | Kind::Mixed => ("spread", KEYS),
         Kind::WatchResume => return watchers::make_history(server, keys, load.clients).await,
@@ -83,22 +83,22 @@ pub async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<()> {
     all.buffered(8).try_collect::<()>().await.context("cannot put keys")
 }
 
-pub fn get(key: Bytes) -> pb::RangeRequest {
+pub(crate) fn get(key: Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key, ..Default::default() }
 }
 
-pub fn put(key: Bytes, value: &Bytes) -> pb::PutRequest {
+pub(crate) fn put(key: Bytes, value: &Bytes) -> pb::PutRequest {
     pb::PutRequest { key, value: value.clone(), ..Default::default() }
 }
 
-pub struct Put {
+pub(crate) struct Put {
     client: KvClient<Connection>,
     random: StdRng,
     value: Bytes,
 }
 
 impl Put {
-    pub fn new(to: Connection, keys: Keys) -> Self {
+    pub(crate) fn new(to: Connection, keys: Keys) -> Self {
         Self { client: KvClient::new(to), random: random(), value: keys.value() }
     }
 }
@@ -111,7 +111,7 @@ impl Operate for Put {
 
 /// The newest revision of each key that any client has seen, like the watch cache of Kubernetes' API server.
 #[derive(Clone)]
-pub struct Known(Arc<[AtomicI64]>);
+pub(crate) struct Known(Arc<[AtomicI64]>);
 
 impl Default for Known {
     fn default() -> Self {
@@ -120,7 +120,7 @@ impl Default for Known {
 }
 
 /// An optimistic update of a key. A conflict counts as an operation too.
-pub struct Update {
+pub(crate) struct Update {
     client: KvClient<Connection>,
     random: StdRng,
     value: Bytes,
@@ -128,7 +128,7 @@ pub struct Update {
 }
 
 impl Update {
-    pub fn new(to: Connection, keys: Keys, known: Known) -> Self {
+    pub(crate) fn new(to: Connection, keys: Keys, known: Known) -> Self {
         Self { client: KvClient::new(to), random: random(), value: keys.value(), known }
     }
 }
@@ -160,14 +160,14 @@ impl Operate for Update {
     }
 }
 
-pub struct Get {
+pub(crate) struct Get {
     client: KvClient<Connection>,
     random: StdRng,
     serializable: bool,
 }
 
 impl Get {
-    pub fn new(to: Connection, serializable: bool) -> Self {
+    pub(crate) fn new(to: Connection, serializable: bool) -> Self {
         Self { client: KvClient::new(to), random: random(), serializable }
     }
 }
@@ -181,13 +181,13 @@ impl Operate for Get {
 }
 
 /// The mix of requests in a Kubernetes cluster: mostly lease renewals of nodes and status changes of pods.
-pub struct Mixed {
+pub(crate) struct Mixed {
     update: Update,
     get: Get,
 }
 
 impl Mixed {
-    pub fn new(to: Connection, keys: Keys, known: Known) -> Self {
+    pub(crate) fn new(to: Connection, keys: Keys, known: Known) -> Self {
         Self { update: Update::new(to.clone(), keys, known), get: Get::new(to, false) }
     }
 
@@ -215,13 +215,13 @@ impl Operate for Mixed {
     }
 }
 
-pub struct Range {
+pub(crate) struct Range {
     client: KvClient<Connection>,
     count: u32,
 }
 
 impl Range {
-    pub fn new(to: Connection, count: u32) -> Self {
+    pub(crate) fn new(to: Connection, count: u32) -> Self {
         Self { client: KvClient::new(to).max_decoding_message_size(usize::MAX), count }
     }
 }
@@ -234,10 +234,10 @@ impl Operate for Range {
     }
 }
 
-pub struct Grant(LeaseClient<Connection>);
+pub(crate) struct Grant(LeaseClient<Connection>);
 
 impl Grant {
-    pub fn new(to: Connection) -> Self {
+    pub(crate) fn new(to: Connection) -> Self {
         Self(LeaseClient::new(to))
     }
 }
@@ -248,14 +248,14 @@ impl Operate for Grant {
     }
 }
 
-pub struct KeepAlive {
+pub(crate) struct KeepAlive {
     requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
     answers: Streaming<pb::LeaseKeepAliveResponse>,
     id: i64,
 }
 
 impl KeepAlive {
-    pub async fn open(to: Connection) -> Result<Self, Status> {
+    pub(crate) async fn open(to: Connection) -> Result<Self, Status> {
         let mut client = LeaseClient::new(to);
         let id = client.lease_grant(pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }).await?.into_inner().id;
         let (requests, waiting) = mpsc::channel(1);
@@ -267,7 +267,7 @@ impl KeepAlive {
     }
 }
 
-pub fn closed() -> Status {
+pub(crate) fn closed() -> Status {
     Status::cancelled("the stream has ended")
 }
 
@@ -280,7 +280,7 @@ impl Operate for KeepAlive {
 }
 
 /// Puts `count` keys once each, shared among all clients.
-pub async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Result<Tally> {
+pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Result<Tally> {
     let next = Arc::new(AtomicUsize::new(0));
     let begin = Instant::now();
     let writers = clients.into_iter().map(|to| {

@@ -19,7 +19,7 @@ const BOTTOM: f64 = 34.0;
 const COLOURS: [&str; 2] = ["#0b6e99", "#c2571a"];
 
 /// Writes `index.html` and `results.json`, and returns the path of the page.
-pub fn write(dir: &Path, results: &Results) -> io::Result<PathBuf> {
+pub(crate) fn write(dir: &Path, results: &Results) -> io::Result<PathBuf> {
     fs::create_dir_all(dir)?;
     fs::write(dir.join("results.json"), serde_json::to_vec_pretty(results)?)?;
     let page = dir.join("index.html");

@@ -27,21 +27,21 @@ const EVENTS: u32 = 11;
 
 /// The parts of a response that matter here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Notification<'a> {
+pub(crate) enum Notification<'a> {
     Created,
     /// An encoded [`kontiki_api::mvccpb::Event`].
     Event(&'a [u8]),
 }
 
 /// The responses of a watch stream.
-pub struct Responses {
+pub(crate) struct Responses {
     body: Body,
     messages: Messages,
 }
 
 impl Responses {
     /// Opens a stream that sends `requests`.
-    pub async fn open<R>(connection: Connection, requests: R) -> Result<Self, Status>
+    pub(crate) async fn open<R>(connection: Connection, requests: R) -> Result<Self, Status>
     where
         R: Stream<Item = pb::WatchRequest> + Send + 'static,
     {
@@ -65,7 +65,10 @@ impl Responses {
     ///
     /// # Errors
     /// When the stream ends, a watcher is cancelled, a response is invalid, or `notify` fails.
-    pub async fn read(&mut self, notify: impl FnMut(Notification<'_>) -> Result<(), Status>) -> Result<(), Status> {
+    pub(crate) async fn read(
+        &mut self,
+        notify: impl FnMut(Notification<'_>) -> Result<(), Status>,
+    ) -> Result<(), Status> {
         let frame = self.body.frame().await.ok_or_else(closed)??;
         match frame.into_data() {
             Ok(data) => self.messages.read(&data, notify),
@@ -150,7 +153,7 @@ fn scan(mut response: &[u8], mut notify: impl FnMut(Notification<'_>) -> Result<
     Ok(())
 }
 
-pub fn invalid(error: impl std::fmt::Display) -> Status {
+pub(crate) fn invalid(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("invalid response: {error}"))
 }
 

@@ -36,7 +36,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 /// A server under test, as described in the results.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Description {
+pub(crate) struct Description {
     pub name: String,
     /// As reported by the server.
     pub version: String,
@@ -49,7 +49,7 @@ pub struct Description {
     pub idle_bytes: Option<u64>,
 }
 
-pub struct Server {
+pub(crate) struct Server {
     description: Description,
     access: Access,
     /// Empty for a server that was running already.
@@ -59,7 +59,7 @@ pub struct Server {
 
 impl Server {
     /// A running server with comma-separated client URLs.
-    pub async fn at(name: &str, urls: &str, access: &Access) -> Result<Self> {
+    pub(crate) async fn at(name: &str, urls: &str, access: &Access) -> Result<Self> {
         let endpoints: Vec<String> = urls.split(',').map(str::to_owned).filter(|url| !url.is_empty()).collect();
         ensure!(!endpoints.is_empty(), "{urls:?} has no endpoint");
         let description = Description { name: name.to_owned(), endpoints, ..Description::default() };
@@ -76,31 +76,31 @@ impl Server {
         Ok(status?.into_inner().version)
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.description.name
     }
 
     /// The members' processes, if the benchmark started them.
-    pub fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| member.child.id()).collect()
     }
 
     /// A directory on the members' disk, if the benchmark started them.
-    pub fn dir(&self) -> Option<&Path> {
+    pub(crate) fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
     }
 
-    pub fn members(&self) -> usize {
+    pub(crate) fn members(&self) -> usize {
         self.members.len()
     }
 
     /// A connection to one member.
-    pub async fn connect_to(&self, member: usize) -> Result<Connection> {
+    pub(crate) async fn connect_to(&self, member: usize) -> Result<Connection> {
         connection::connect(&self.access, &self.description.endpoints[member]).await
     }
 
     /// Waits for a leader, and returns its index.
-    pub async fn leader(&self) -> Result<usize> {
+    pub(crate) async fn leader(&self) -> Result<usize> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if let Some(member) = self.find_leader().await {
@@ -122,26 +122,26 @@ impl Server {
     }
 
     /// The IDs of a member and of the leader that it knows, or 0.
-    pub async fn own_and_leader(&self, member: usize) -> Result<(u64, u64)> {
+    pub(crate) async fn own_and_leader(&self, member: usize) -> Result<(u64, u64)> {
         let mut client = MaintenanceClient::new(self.connect_to(member).await?);
         let status = client.status(pb::StatusRequest {}).await?.into_inner();
         Ok((status.header.context("the response has no header")?.member_id, status.leader))
     }
 
-    pub fn signal(&self, member: usize, signal: Signal) -> Result<()> {
+    pub(crate) fn signal(&self, member: usize, signal: Signal) -> Result<()> {
         self.members[member].signal(signal)
     }
 
-    pub fn link(&self, member: usize) -> Result<&Link> {
+    pub(crate) fn link(&self, member: usize) -> Result<&Link> {
         self.members[member].link.as_ref().context("the members share a network")
     }
 
-    pub fn disk(&self, member: usize) -> Result<&Disk> {
+    pub(crate) fn disk(&self, member: usize) -> Result<&Disk> {
         self.members[member].disk.as_ref().context("the members share a disk")
     }
 
     /// Waits until a member that was signalled has exited, restarts it, and returns how long it took to serve again.
-    pub async fn restart(&mut self, member: usize) -> Result<Duration> {
+    pub(crate) async fn restart(&mut self, member: usize) -> Result<Duration> {
         let ended = &mut self.members[member];
         if tokio::time::timeout(STOP_TIMEOUT, ended.child.wait()).await.is_err() {
             ended.child.kill().await.context("cannot stop a member")?;
@@ -152,20 +152,20 @@ impl Server {
         Ok(start.elapsed())
     }
 
-    pub async fn await_ready(&self, member: usize) -> Result<()> {
+    pub(crate) async fn await_ready(&self, member: usize) -> Result<()> {
         let ready = await_ready(&self.access, &self.description.endpoints[member]).await;
         ready.with_context(|| format!("{}:\n{}", self.name(), tail(&self.members[member].log)))
     }
 
     /// Opens `count` connections, spread over the endpoints and starting with the leader's, so that a single client
     /// reaches the leader directly on every server.
-    pub async fn connect(&self, count: u32) -> Result<Vec<Connection>> {
+    pub(crate) async fn connect(&self, count: u32) -> Result<Vec<Connection>> {
         let endpoints = self.endpoints(count).await;
         futures::future::try_join_all(endpoints.map(|endpoint| connection::connect(&self.access, endpoint))).await
     }
 
     /// Like [`Server::connect`], but spreads the connections over `threads`.
-    pub async fn connect_pinned(&self, threads: &Threads, count: u32) -> Result<Vec<PinnedConnection>> {
+    pub(crate) async fn connect_pinned(&self, threads: &Threads, count: u32) -> Result<Vec<PinnedConnection>> {
         let connections = self.endpoints(count).await.enumerate().map(|(turn, endpoint)| async move {
             let (access, endpoint, thread) = (self.access.clone(), endpoint.clone(), threads.thread(turn));
             let connected = thread.spawn(async move { connection::connect(&access, &endpoint).await });
@@ -233,7 +233,7 @@ impl Member {
     }
 }
 
-pub struct Servers {
+pub(crate) struct Servers {
     servers: Vec<Server>,
     isolation: Isolation,
     /// Removed on drop.
@@ -241,12 +241,12 @@ pub struct Servers {
 }
 
 impl Servers {
-    pub fn running(servers: Vec<Server>) -> Self {
+    pub(crate) fn running(servers: Vec<Server>) -> Self {
         Self { servers, isolation: Isolation::Shared, dir: None }
     }
 
     /// Starts three members of Kontiki, and three of the program `etcd` if given, with their default settings.
-    pub async fn start(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
+    pub(crate) async fn start(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("kontiki-bench-");
         let dir = match dir {
@@ -302,25 +302,25 @@ impl Servers {
         Ok(())
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.servers.len()
     }
 
-    pub fn get(&self, which: usize) -> &Server {
+    pub(crate) fn get(&self, which: usize) -> &Server {
         &self.servers[which]
     }
 
-    pub fn get_mut(&mut self, which: usize) -> &mut Server {
+    pub(crate) fn get_mut(&mut self, which: usize) -> &mut Server {
         &mut self.servers[which]
     }
 
-    pub fn describe(&self) -> Vec<Description> {
+    pub(crate) fn describe(&self) -> Vec<Description> {
         self.servers.iter().map(|server| server.description.clone()).collect()
     }
 
     /// Kills all members. Their data is no longer needed, and members of etcd that shut down together wait for each
     /// other.
-    pub async fn stop(mut self) -> Result<()> {
+    pub(crate) async fn stop(mut self) -> Result<()> {
         let members = self.servers.iter_mut().flat_map(|server| &mut server.members);
         let ended = members.map(|member| member.child.kill());
         futures::future::try_join_all(ended).await.context("cannot stop a member")?;

@@ -7,7 +7,7 @@ use crate::failover::Trial;
 use crate::measure::{Sample, histogram};
 use crate::servers::Description;
 
-pub fn print_servers(servers: &[Description]) {
+pub(crate) fn print_servers(servers: &[Description]) {
     for server in servers {
         println!("{:<8} version {} at {}", server.name, server.version, server.endpoints.join(","));
         if let Some(command) = &server.command {
@@ -20,7 +20,7 @@ pub fn print_servers(servers: &[Description]) {
 }
 
 /// Prints the runs of one load.
-pub fn print(samples: &[Sample], comparison: Option<&Comparison>) {
+pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
     println!("\n{}", samples[0].load);
     match comparison {
         Some(comparison) => print_comparison(comparison),
@@ -72,7 +72,7 @@ fn print_comparison(comparison: &Comparison) {
 }
 
 /// Prints the trials of one fault.
-pub fn print_failovers(trials: &[Trial]) {
+pub(crate) fn print_failovers(trials: &[Trial]) {
     println!("\n{}", trials[0].fault);
     if let Some(note) = trials[0].fault.note() {
         println!("  {note}");

@@ -9,20 +9,20 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::connection::Connection;
 
-pub struct Threads {
+pub(crate) struct Threads {
     own: Handle,
     others: Vec<Runtime>,
 }
 
 /// A connection, and the thread that polls it.
 #[derive(Clone)]
-pub struct PinnedConnection {
+pub(crate) struct PinnedConnection {
     pub connection: Connection,
     pub thread: Handle,
 }
 
 impl Threads {
-    pub fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let others = available_parallelism().map_or(1, usize::from) - 1;
         let start = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let others = std::iter::repeat_with(start).take(others).collect::<Result<_, _>>();
@@ -30,7 +30,7 @@ impl Threads {
     }
 
     /// Assigns threads round-robin.
-    pub fn thread(&self, turn: usize) -> Handle {
+    pub(crate) fn thread(&self, turn: usize) -> Handle {
         match turn % (1 + self.others.len()) {
             0 => self.own.clone(),
             other => self.others[other - 1].handle().clone(),

@@ -33,7 +33,7 @@ const WATCHERS_PER_STREAM: u32 = 100;
 /// match.
 const HISTORY_PER_WATCHER: u32 = 100;
 
-pub async fn make_history(server: &Server, keys: Keys, watchers: u32) -> Result<()> {
+pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> Result<()> {
     let connections = server.connect(16).await?;
     let value = keys.value();
     let writers = connections.into_iter().zip(0..).map(|(to, writer): (Connection, u32)| {
@@ -91,7 +91,7 @@ fn stamped(window: &Window, value: &[u8]) -> Option<Instant> {
 
 /// Measures the time from a put to its event at every watcher. One client writes, in an open loop, or else when all
 /// watchers have received the previous put.
-pub async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Connection, plan: &Plan) -> Result<Tally> {
+pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Connection, plan: &Plan) -> Result<Tally> {
     let watched = key("watched", 0);
     let streams =
         futures::future::try_join_all(watchers.into_iter().map(|pinned| watch(pinned, watched.clone(), 1))).await?;
@@ -163,7 +163,7 @@ async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<O
 }
 
 /// Measures how long watchers need to catch up with the history of [`make_history`], all at once.
-pub async fn resume(watchers: Vec<PinnedConnection>) -> Result<Tally> {
+pub(crate) async fn resume(watchers: Vec<PinnedConnection>) -> Result<Tally> {
     let newest = KvClient::new(watchers[0].connection.clone()).range(get(key("resumed", 0))).await?.into_inner();
     let newest = newest.header.context("an answer without a header")?.revision;
     let from = newest - watchers.len() as i64 * i64::from(HISTORY_PER_WATCHER) + 1;
@@ -201,7 +201,7 @@ async fn catch_up(to: Connection, watched: Bytes, from: i64) -> Result<Duration,
 }
 
 /// Opens watchers of one key. The first `slow` never read from their streams.
-pub async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize) -> Result<Stalled, Status> {
+pub(crate) async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize) -> Result<Stalled, Status> {
     let watched = key("watched", 1);
     let mut streams =
         futures::future::try_join_all(watchers.into_iter().map(|pinned| watch(pinned, watched.clone(), 1))).await?;
@@ -215,19 +215,19 @@ pub async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize) -> Re
 }
 
 /// Keeps the watchers open.
-pub struct Stalled {
+pub(crate) struct Stalled {
     _slow: Vec<WatchStream>,
     _readers: JoinSet<()>,
 }
 
 /// Puts the key that [`watch_and_stall`] watches.
-pub struct PutWatched {
+pub(crate) struct PutWatched {
     client: KvClient<Connection>,
     value: Bytes,
 }
 
 impl PutWatched {
-    pub fn new(to: Connection, keys: Keys) -> Self {
+    pub(crate) fn new(to: Connection, keys: Keys) -> Self {
         Self { client: KvClient::new(to), value: keys.value() }
     }
 }
@@ -239,7 +239,7 @@ impl Operate for PutWatched {
 }
 
 /// Measures the time from a put to its event at the last watcher, one put at a time.
-pub async fn fan_out(
+pub(crate) async fn fan_out(
     watchers: u32,
     connections: &[PinnedConnection],
     writer: Connection,

@@ -7,6 +7,6 @@
 
 pub mod admission;
 pub mod catalog;
-pub mod limits;
+mod limits;
 pub mod time;
 pub mod verbs;

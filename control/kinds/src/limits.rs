@@ -1,12 +1,12 @@
 //! Limits on objects, each with the effect of reaching it.
 
 /// Total size of an object's annotations.
-pub const ANNOTATIONS_SIZE_MAX: usize = 256 << 10;
+pub(crate) const ANNOTATIONS_SIZE_MAX: usize = 256 << 10;
 /// Lifetime of Events. No other kind expires.
-pub const EVENT_TTL_S: i64 = 3600;
+pub(crate) const EVENT_TTL_S: i64 = 3600;
 /// Terms per selector. More get 400.
-pub const SELECTOR_TERMS_MAX: usize = 1000;
+pub(crate) const SELECTOR_TERMS_MAX: usize = 1000;
 /// Warnings in one response. Clients reject large headers, so further ones are dropped.
-pub const WARNINGS_MAX: usize = 100;
+pub(crate) const WARNINGS_MAX: usize = 100;
 /// Restart rules of a container, as in Kubernetes. With more, the pod is invalid.
-pub const RESTART_RULES_MAX: usize = 20;
+pub(crate) const RESTART_RULES_MAX: usize = 20;

@@ -7,7 +7,7 @@
 
 pub mod apply;
 pub mod cel;
-pub mod limits;
+mod limits;
 pub mod nesting;
 pub mod patch;
 pub mod protobuf;

@@ -19,9 +19,9 @@ use crate::auth::authorization::chain::{self, Authorizer, Webhook};
 use crate::auth::authorization::{Attributes, Decision};
 use crate::limits;
 
-pub type Chain = Vec<Authorizer<WebhookClient>>;
+pub(crate) type Chain = Vec<Authorizer<WebhookClient>>;
 
-pub struct WebhookClient {
+pub(crate) struct WebhookClient {
     settings: Webhook,
     client: kube::Client,
     path: PathAndQuery,
@@ -38,7 +38,7 @@ struct Cached {
 ///
 /// # Errors
 /// Which file is unusable, and why.
-pub async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String> {
+pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String> {
     let mut chain = Vec::new();
     for authorizer in authorizers {
         chain.push(match authorizer {
@@ -66,7 +66,7 @@ impl WebhookClient {
     }
 
     /// `None` if the webhook has no opinion.
-    pub async fn ask(&self, user: &User, request: &Attributes<'_>) -> Option<Decision> {
+    pub(crate) async fn ask(&self, user: &User, request: &Attributes<'_>) -> Option<Decision> {
         self.verdict(&chain::review(user, request)).await.unwrap_or_else(|error| {
             tracing::warn!(webhook = self.settings.name, %error, "an authorization webhook failed");
             self.settings.on_failure()

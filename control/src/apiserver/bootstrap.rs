@@ -29,7 +29,7 @@ use crate::auth::authorization::defaults;
 use crate::controllers::volumes::LOCAL_PROVISIONER;
 use crate::limits;
 use crate::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
-pub use addresses::SERVERS;
+pub(crate) use addresses::SERVERS;
 
 /// Present once the default StorageClass has been created, so that it does not come back if somebody deletes it.
 const HAS_STORAGE_CLASS: &str = "/kontiki/has-default-storageclass";
@@ -45,7 +45,7 @@ const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-no
 ///
 /// # Errors
 /// For failures other than the store's.
-pub async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> Result<ClusterPki, PkiError> {
+pub(crate) async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> Result<ClusterPki, PkiError> {
     loop {
         match ClusterPki::open(storage.kv(), folder, lifetime).await {
             Err(PkiError::Store(status)) => {
@@ -60,7 +60,7 @@ pub async fn open_pki(storage: &Storage, folder: &Path, lifetime: Duration) -> R
 
 /// Cluster IP of `default/kubernetes`, the first in the range.
 #[must_use]
-pub fn kubernetes_service_ip(ranges: &Ranges) -> IpAddr {
+pub(crate) fn kubernetes_service_ip(ranges: &Ranges) -> IpAddr {
     ranges.services.ipv4.nth(1)
 }
 
@@ -70,7 +70,12 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 }
 
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
-pub async fn maintain_cluster_objects(api: Api, address: SocketAddr, authority: String, shutdown: CancellationToken) {
+pub(crate) async fn maintain_cluster_objects(
+    api: Api,
+    address: SocketAddr,
+    authority: String,
+    shutdown: CancellationToken,
+) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
         while let Err(error) = create_objects(&api, address.port(), &authority).await {
@@ -93,7 +98,7 @@ pub async fn maintain_cluster_objects(api: Api, address: SocketAddr, authority: 
 }
 
 /// Compacts history older than the interval, while this server leads.
-pub async fn compact_history(storage: &Storage, term: &CancellationToken) {
+pub(crate) async fn compact_history(storage: &Storage, term: &CancellationToken) {
     let mut before = None;
     loop {
         if let Ok(revision) = storage.revision().await
@@ -146,7 +151,7 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
 }
 
 /// Creates the default StorageClass and IngressClass in a new cluster.
-pub async fn create_classes(api: Api, shutdown: CancellationToken) {
+pub(crate) async fn create_classes(api: Api, shutdown: CancellationToken) {
     let create = async || {
         create_storage_class(&api).await?;
         create_ingress_class(&api).await
@@ -221,7 +226,7 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
 }
 
 /// Creates missing default roles and bindings.
-pub async fn create_roles(api: Api, shutdown: CancellationToken) {
+pub(crate) async fn create_roles(api: Api, shutdown: CancellationToken) {
     let work = async {
         while let Err(error) = create_missing_roles(&api).await {
             tracing::debug!(%error, "cannot create the default roles yet, retrying");
@@ -257,7 +262,7 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
 }
 
 /// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does not wait.
-pub async fn create_api_services(api: Api, shutdown: CancellationToken) {
+pub(crate) async fn create_api_services(api: Api, shutdown: CancellationToken) {
     let kind = kind("apiregistration.k8s.io", "apiservices");
     let create = |service| create_if_absent(&api, kind, None, service);
     let work = async {

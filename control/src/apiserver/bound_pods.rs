@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::watch_cache::{Entry, WatchCache, WatchEvent, Watcher};
 use crate::auth::authorization::node::BoundPods;
 
-pub struct BoundPodsView {
+pub(crate) struct BoundPodsView {
     cache: Arc<WatchCache>,
     state: Mutex<Option<State>>,
 }
@@ -22,12 +22,12 @@ struct State {
 impl BoundPodsView {
     /// `cache` is the watch cache of pods.
     #[must_use]
-    pub fn new(cache: Arc<WatchCache>) -> Self {
+    pub(crate) fn new(cache: Arc<WatchCache>) -> Self {
         Self { cache, state: Mutex::new(None) }
     }
 
     /// Catches up with the cache, then calls `read`.
-    pub fn read<T>(&self, read: impl FnOnce(&BoundPods) -> T) -> T {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&BoundPods) -> T) -> T {
         let mut state = self.state.lock();
         let current = match state.take() {
             Some(state) => state.catch_up().unwrap_or_else(|| State::start(&self.cache)),

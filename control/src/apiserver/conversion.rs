@@ -18,20 +18,20 @@ use crate::limits;
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Converter {
+pub(crate) struct Converter {
     /// Set once there is a server, whose connections they use.
     webhooks: Arc<OnceLock<Arc<dyn Webhooks>>>,
 }
 
 impl Converter {
     /// Sets what calls webhooks. Later calls have no effect.
-    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+    pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         // A second server over the same API calls the same webhooks.
         let _ = self.webhooks.set(webhooks);
     }
 
     #[must_use]
-    pub fn webhooks(&self) -> Option<&Arc<dyn Webhooks>> {
+    pub(crate) fn webhooks(&self) -> Option<&Arc<dyn Webhooks>> {
         self.webhooks.get()
     }
 
@@ -39,7 +39,7 @@ impl Converter {
     ///
     /// # Errors
     /// If its webhook fails.
-    pub async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
+    pub(crate) async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
         let Some(mut object) = parse(&stored.value) else { return Ok(None) };
         if let Some(webhook) = webhook(kind) {
             self.convert(kind, webhook, &kind.api_version(), std::slice::from_mut(&mut object)).await?;
@@ -51,7 +51,7 @@ impl Converter {
     ///
     /// # Errors
     /// If their webhook fails.
-    pub async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
+    pub(crate) async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
         let Some(webhook) = webhook(kind) else {
             return Ok(stored.iter().map(|stored| Entry::from_stored(kind, stored)).collect());
         };
@@ -68,7 +68,7 @@ impl Converter {
     ///
     /// # Errors
     /// If its webhook fails.
-    pub async fn encode(&self, kind: &Kind, object: &Value) -> Result<Bytes, StoreFailure> {
+    pub(crate) async fn encode(&self, kind: &Kind, object: &Value) -> Result<Bytes, StoreFailure> {
         let Some((custom, webhook)) = kind.strategy.custom().and_then(|custom| Some((custom, custom.webhook()?)))
         else {
             return Ok(encode(kind, object));
@@ -83,7 +83,7 @@ impl Converter {
     ///
     /// # Errors
     /// If its webhook fails.
-    pub async fn between(&self, from: &Kind, to: &Kind, object: &Value) -> Result<Value, StoreFailure> {
+    pub(crate) async fn between(&self, from: &Kind, to: &Kind, object: &Value) -> Result<Value, StoreFailure> {
         let new = match webhook(to) {
             Some(webhook) => {
                 let mut object = object.clone();
@@ -141,7 +141,7 @@ fn webhook(kind: &Kind) -> Option<&ConversionWebhook> {
 
 /// Whether an object is stored in an API version in which its kind is no longer stored.
 #[must_use]
-pub fn is_outdated(kind: &Kind, stored: &Stored) -> bool {
+pub(crate) fn is_outdated(kind: &Kind, stored: &Stored) -> bool {
     let current = kind.strategy.custom().map(CustomResource::stored_api_version);
     current.is_some_and(|current| parse(&stored.value).is_some_and(|object| object["apiVersion"] != current))
 }

@@ -22,7 +22,7 @@ use super::watch_cache::Watcher;
 use crate::auth::authentication::user::APISERVER;
 
 /// Runs until `shutdown`.
-pub async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+pub(crate) async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = run(api, leadership) => {}

@@ -12,12 +12,12 @@ mod seats;
 #[cfg(test)]
 mod tests;
 
-pub use classify::classify;
-pub use seats::{Outcome, Seats, Ticket};
+pub(crate) use classify::classify;
+pub(crate) use seats::{Outcome, Seats, Ticket};
 
 /// A priority level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub(crate) enum Level {
     /// Leader election leases of controllers and schedulers.
     LeaderElection,
     /// A node's own object and lease. If they are late, its pods are evicted.
@@ -35,7 +35,7 @@ pub enum Level {
 }
 
 impl Level {
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::LeaderElection,
         Self::NodeHigh,
         Self::System,
@@ -47,7 +47,7 @@ impl Level {
 
     /// Concurrent requests. Upstream's nominal shares.
     #[must_use]
-    pub const fn seats(self) -> usize {
+    pub(crate) const fn seats(self) -> usize {
         match self {
             Self::LeaderElection => 10,
             Self::NodeHigh | Self::WorkloadHigh => 40,
@@ -61,14 +61,14 @@ impl Level {
     /// Concurrent requests per user. A quarter of the seats stays free for others, even if one user's requests never
     /// end.
     #[must_use]
-    pub const fn seats_per_user(self) -> usize {
+    pub(crate) const fn seats_per_user(self) -> usize {
         self.seats() - self.seats().div_ceil(4)
     }
 }
 
 /// The requests that are queued together: one user's in one level.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flow {
+pub(crate) struct Flow {
     pub level: Level,
     pub user: String,
 }

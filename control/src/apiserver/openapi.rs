@@ -30,7 +30,7 @@ const REVISION: u32 = 1;
 
 /// The documents of a set of kinds, built on first use and kept compressed.
 #[derive(Debug)]
-pub struct OpenApi {
+pub(crate) struct OpenApi {
     /// By the path of their document.
     groups: BTreeMap<String, GroupVersion>,
     built: Mutex<HashMap<DocumentId, Document>>,
@@ -45,7 +45,7 @@ struct GroupVersion {
 
 /// Identifies a document.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum DocumentId {
+pub(crate) enum DocumentId {
     /// A group-version: `api/v1` or `apis/batch/v1`.
     V3(String),
     V2(Encoding),
@@ -53,7 +53,7 @@ pub enum DocumentId {
 
 /// Encodings of the v2 document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Json,
     /// gnostic's `openapi.v2.Document`.
     Protobuf,
@@ -61,7 +61,7 @@ pub enum Encoding {
 
 /// A compressed document.
 #[derive(Clone, Debug)]
-pub struct Document {
+pub(crate) struct Document {
     /// Can be sent unchanged to clients that accept gzip. Others need [`Document::plain`].
     pub gzip: Bytes,
     /// Including quotes.
@@ -83,7 +83,7 @@ impl Document {
 
     /// The uncompressed document.
     #[must_use]
-    pub fn plain(&self) -> Bytes {
+    pub(crate) fn plain(&self) -> Bytes {
         let mut text = Vec::new();
         GzDecoder::new(self.gzip.as_ref()).read_to_end(&mut text).expect("compressed by this server");
         text.into()
@@ -92,7 +92,7 @@ impl Document {
 
 impl OpenApi {
     #[must_use]
-    pub fn new(kinds: &[Arc<Kind>]) -> Self {
+    pub(crate) fn new(kinds: &[Arc<Kind>]) -> Self {
         let mut by_path: BTreeMap<String, Vec<Arc<Kind>>> = BTreeMap::new();
         for kind in kinds {
             by_path.entry(root(kind)).or_default().push(kind.clone());
@@ -111,7 +111,7 @@ impl OpenApi {
 
     /// The documents of other kinds, with those of unchanged group-versions taken over.
     #[must_use]
-    pub fn update(&self, kinds: &[Arc<Kind>]) -> Self {
+    pub(crate) fn update(&self, kinds: &[Arc<Kind>]) -> Self {
         let new = Self::new(kinds);
         let is_same = |id: &DocumentId| match id {
             DocumentId::V3(path) => {
@@ -132,7 +132,7 @@ impl OpenApi {
 
     /// Body of `/openapi/v3`.
     #[must_use]
-    pub fn index(&self) -> Value {
+    pub(crate) fn index(&self) -> Value {
         let entry = |(path, group): (&String, &GroupVersion)| {
             let url = format!("/openapi/v3/{path}?hash={}", group.hash);
             (path.clone(), json!({"serverRelativeURL": url}))
@@ -143,7 +143,7 @@ impl OpenApi {
     /// The document at `/openapi/v3/<path>` or `/openapi/v2`; `None` for an unknown group-version. The first call takes
     /// tens of milliseconds, so call it where blocking is allowed.
     #[must_use]
-    pub fn document(&self, id: &DocumentId) -> Option<Document> {
+    pub(crate) fn document(&self, id: &DocumentId) -> Option<Document> {
         let mut built = self.built.lock();
         if let Some(document) = built.get(id) {
             return Some(document.clone());

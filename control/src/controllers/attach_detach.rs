@@ -24,7 +24,7 @@ const NAME: &str = "attachdetach-controller";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 #[derive(Debug)]
-pub struct AttachDetach;
+pub(crate) struct AttachDetach;
 
 impl Controller for AttachDetach {
     fn name(&self) -> &'static str {
@@ -85,7 +85,7 @@ impl Controller for AttachDetach {
 }
 
 /// Indexes attachments by their volume and node.
-pub fn index(attachment: &VolumeAttachment) -> Vec<Index> {
+pub(crate) fn index(attachment: &VolumeAttachment) -> Vec<Index> {
     volume_of(attachment)
         .map(Index::Volume)
         .into_iter()

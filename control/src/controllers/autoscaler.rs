@@ -26,7 +26,7 @@ use crate::informers::resource::{Key, Resource, Target};
 const KIND: Resource = Resource::HORIZONTAL_POD_AUTOSCALER;
 
 #[derive(Debug, Default)]
-pub struct Autoscalers {
+pub(crate) struct Autoscalers {
     /// Earlier decisions, on which the speed of scaling depends. A new leader starts without them.
     histories: Mutex<BTreeMap<Key, History>>,
 }

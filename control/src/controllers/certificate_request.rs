@@ -27,7 +27,7 @@ const PENDING_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 const LIFETIME_MIN: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug)]
-pub struct CertificateRequests;
+pub(crate) struct CertificateRequests;
 
 impl Controller for CertificateRequests {
     fn name(&self) -> &'static str {

@@ -94,7 +94,7 @@ macro_rules! define_messages {
     ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
         /// A watch event of any kind.
         #[derive(Clone, Debug)]
-        pub enum Watched {
+        pub(crate) enum Watched {
             $($variant(WatchEvent<$type>),)*
             Custom(Resource, WatchEvent<Custom>),
             /// Kinds that are only in the ownership graph.
@@ -107,7 +107,7 @@ macro_rules! define_messages {
 
         /// A change caused by a watch event or a write.
         #[derive(Clone, Debug)]
-        pub enum Changed {
+        pub(crate) enum Changed {
             $($variant(Change<$type>),)*
             Custom(Change<Custom>),
             /// An object of any kind, as the ownership graph has it.
@@ -120,7 +120,7 @@ with_caches!(define_messages);
 impl Changed {
     /// The namespace, if an object is new or gone in one.
     #[must_use]
-    pub fn created_or_deleted_in(&self) -> Option<&str> {
+    pub(crate) fn created_or_deleted_in(&self) -> Option<&str> {
         let Self::Vertex(Change { old, new }) = self else { return None };
         Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str()).filter(|namespace| !namespace.is_empty())
     }
@@ -128,7 +128,7 @@ impl Changed {
 
 /// What a pod used recently.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PodUsage {
+pub(crate) struct PodUsage {
     pub at: Timestamp,
     /// Length of the measurement.
     pub window: Duration,
@@ -139,7 +139,7 @@ pub struct PodUsage {
 impl PodUsage {
     /// Usage of one container, or of all.
     #[must_use]
-    pub fn of(&self, resource: &str, container: Option<&str>) -> Option<i64> {
+    pub(crate) fn of(&self, resource: &str, container: Option<&str>) -> Option<i64> {
         let counted = self.containers.iter().filter(|(name, _)| container.is_none_or(|only| only == name.as_str()));
         counted.map(|(_, usage)| usage.get(resource).copied()).sum()
     }
@@ -147,7 +147,7 @@ impl PodUsage {
 
 /// The last sign of life of a node.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Heartbeat {
+pub(crate) struct Heartbeat {
     /// Timestamps by the agent's clock, which may be wrong: they are only compared with each other.
     lease: Option<Timestamp>,
     status: Option<Timestamp>,
@@ -157,7 +157,7 @@ pub struct Heartbeat {
 
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub pods: ObjectCache<Pod>,
     pub nodes: ObjectCache<Node>,
     pub leases: ObjectCache<Lease>,
@@ -289,13 +289,13 @@ impl Cluster {
 
     /// Whether all kinds have been listed.
     #[must_use]
-    pub fn is_listed(&self) -> bool {
+    pub(crate) fn is_listed(&self) -> bool {
         self.is_ready() && self.others.values().all(|is_listed| *is_listed)
     }
 
     /// Whether all kinds that are cached in full have been listed, which suffices for most controllers.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let mut listed = self.namespaced_kinds.is_some();
         macro_rules! all_listed {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(listed &= self.$field.is_listed();)* };
@@ -305,7 +305,7 @@ impl Cluster {
     }
 
     /// Applies a watch event.
-    pub fn feed(&mut self, watched: Watched, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn feed(&mut self, watched: Watched, now: Timestamp) -> Vec<Changed> {
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match watched {
@@ -333,7 +333,7 @@ impl Cluster {
     }
 
     /// Applies the response to our own write. Responses of another kind are ignored.
-    pub fn record_write(&mut self, resource: &Resource, object: Value, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn record_write(&mut self, resource: &Resource, object: Value, now: Timestamp) -> Vec<Changed> {
         fn read<K: serde::de::DeserializeOwned>(object: Value) -> Option<Arc<K>> {
             serde_json::from_value(object).ok().map(Arc::new)
         }
@@ -360,7 +360,7 @@ impl Cluster {
     }
 
     /// Applies a deletion of ours that removed the object.
-    pub fn record_removal(&mut self, resource: &Resource, key: &Key, uid: &str, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn record_removal(&mut self, resource: &Resource, key: &Key, uid: &str, now: Timestamp) -> Vec<Changed> {
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource { self.$field.record_removal(key, uid).map(Changed::$variant) } else)* {
@@ -373,7 +373,7 @@ impl Cluster {
     }
 
     /// Drops objects of our own writes that no watch event has confirmed in time.
-    pub fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Changed> {
+    pub(crate) fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Changed> {
         let mut changed = Vec::new();
         macro_rules! expire {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -386,7 +386,7 @@ impl Cluster {
 
     /// When to call [`Self::expire_unconfirmed`].
     #[must_use]
-    pub fn next_expiry(&self) -> Option<Timestamp> {
+    pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
         macro_rules! earliest {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 [$(self.$field.next_expiry(),)*].into_iter().flatten().min()
@@ -397,7 +397,7 @@ impl Cluster {
 
     /// All objects as unchanged, for a resync.
     #[must_use]
-    pub fn all_objects(&self) -> Vec<Changed> {
+    pub(crate) fn all_objects(&self) -> Vec<Changed> {
         let mut all = Vec::new();
         macro_rules! collect {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -413,7 +413,7 @@ impl Cluster {
     }
 
     #[must_use]
-    pub fn heartbeat(&self, node: &str) -> Option<&Heartbeat> {
+    pub(crate) fn heartbeat(&self, node: &str) -> Option<&Heartbeat> {
         self.heartbeats.get(node)
     }
 
@@ -463,8 +463,8 @@ impl Cluster {
 }
 
 /// Name of the ConfigMap with the cluster's CA certificate.
-pub const ROOT_CA: &str = "kube-root-ca.crt";
+pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 /// Type of Secrets with the token of a ServiceAccount.
-pub const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
+pub(crate) const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 /// Namespace of the leases that serve as heartbeats.
-pub const NODE_LEASES: &str = "kube-node-lease";
+pub(crate) const NODE_LEASES: &str = "kube-node-lease";

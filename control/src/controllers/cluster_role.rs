@@ -12,7 +12,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct AggregatedRoles;
+pub(crate) struct AggregatedRoles;
 
 impl Controller for AggregatedRoles {
     fn name(&self) -> &'static str {

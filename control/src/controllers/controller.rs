@@ -7,7 +7,7 @@ use super::plan::{Attempt, Plan};
 use crate::informers::resource::Key;
 
 /// A controller maps changes to keys, and a key to a plan. Both functions are pure.
-pub trait Controller: Send + Sync {
+pub(crate) trait Controller: Send + Sync {
     /// Name of the controller in logs, and of its service account in `kube-system`.
     fn name(&self) -> &'static str;
 

@@ -22,7 +22,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct CronJobs;
+pub(crate) struct CronJobs;
 
 const COMPONENT: &str = "cronjob-controller";
 const KIND: Resource = Resource::CRON_JOB;

@@ -27,7 +27,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct DaemonSets;
+pub(crate) struct DaemonSets;
 
 const COMPONENT: &str = "daemonset-controller";
 const KIND: Resource = Resource::DAEMON_SET;

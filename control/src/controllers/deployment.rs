@@ -23,7 +23,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Deployments;
+pub(crate) struct Deployments;
 
 const COMPONENT: &str = "deployment-controller";
 const KIND: Resource = Resource::DEPLOYMENT;

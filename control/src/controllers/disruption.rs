@@ -23,7 +23,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Budgets;
+pub(crate) struct Budgets;
 
 const COMPONENT: &str = "controllermanager";
 const KIND: Resource = Resource::POD_DISRUPTION_BUDGET;

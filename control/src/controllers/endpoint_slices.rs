@@ -26,7 +26,7 @@ use crate::informers::resource::{Key, Resource};
 mod mirror;
 
 #[derive(Debug)]
-pub struct Slices;
+pub(crate) struct Slices;
 
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";

@@ -19,7 +19,7 @@ use crate::informers::object::{self, Object, selects};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug, Default)]
-pub struct ServiceEndpoints;
+pub(crate) struct ServiceEndpoints;
 
 impl Controller for ServiceEndpoints {
     fn name(&self) -> &'static str {

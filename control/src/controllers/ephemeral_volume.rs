@@ -15,7 +15,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct EphemeralVolumes;
+pub(crate) struct EphemeralVolumes;
 
 const COMPONENT: &str = "ephemeral_volume";
 

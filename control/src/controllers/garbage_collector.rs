@@ -18,7 +18,7 @@ use crate::informers::resource::{Key, Target};
 
 /// Keys are uids.
 #[derive(Debug, Default)]
-pub struct GarbageCollector;
+pub(crate) struct GarbageCollector;
 
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";

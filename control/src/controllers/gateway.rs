@@ -30,12 +30,12 @@ const GRPC_ROUTE: &str = "GRPCRoute";
 const ROUTES: [&str; 2] = ["HTTPRoute", GRPC_ROUTE];
 
 /// Whether this controller needs the objects of a kind.
-pub fn reads(resource: &Resource) -> bool {
+pub(crate) fn reads(resource: &Resource) -> bool {
     resource.group == GROUP && [CLASS, GATEWAY, GRANT].iter().chain(&ROUTES).any(|kind| resource.kind == *kind)
 }
 
 #[derive(Debug)]
-pub struct Gateways;
+pub(crate) struct Gateways;
 
 impl Controller for Gateways {
     fn name(&self) -> &'static str {

@@ -17,15 +17,15 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::Resource;
 
 /// The label of pods with the name or hash of their revision.
-pub const HASH_LABEL: &str = "controller-revision-hash";
+pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
 const NAME_LENGTH_MAX: usize = 253;
 
 /// Revisions of one owner, oldest first.
 #[derive(Debug)]
-pub struct History(pub Vec<Arc<ControllerRevision>>);
+pub(crate) struct History(pub Vec<Arc<ControllerRevision>>);
 
 impl History {
-    pub fn of(cluster: &Cluster, owner: &impl Object) -> Self {
+    pub(crate) fn of(cluster: &Cluster, owner: &impl Object) -> Self {
         let is_ours = |revision: &&Arc<ControllerRevision>| {
             revision.controller().is_some_and(|controller| controller.uid == owner.uid())
         };
@@ -39,7 +39,7 @@ impl History {
     ///
     /// # Errors
     /// The write; the caller continues when the cache shows its result.
-    pub fn latest<O: Object>(
+    pub(crate) fn latest<O: Object>(
         &self,
         (kind, owner): (&Resource, &O),
         template: &PodTemplateSpec,
@@ -88,7 +88,7 @@ impl History {
 
     /// Deletes the oldest revisions beyond the limit. Those in use do not count.
     #[must_use]
-    pub fn truncate(&self, limit: Option<i32>, is_used: impl Fn(&ControllerRevision) -> bool) -> Vec<Step> {
+    pub(crate) fn truncate(&self, limit: Option<i32>, is_used: impl Fn(&ControllerRevision) -> bool) -> Vec<Step> {
         let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
         let unused: Vec<_> = self.0.iter().filter(|revision| !is_used(revision)).collect();
         let surplus = unused.len().saturating_sub(limit);
@@ -111,7 +111,7 @@ fn restoring(template: &PodTemplateSpec) -> Value {
 
 /// The template that a revision restores.
 #[must_use]
-pub fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0["spec"]["template"].clone();
     template.as_object_mut()?.remove("$patch");
     serde_json::from_value(template).ok()
@@ -119,6 +119,6 @@ pub fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
 
 /// Values of [`HASH_LABEL`] among the pods.
 #[must_use]
-pub fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
+pub(crate) fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
     pods.iter().filter_map(|pod| pod.label(HASH_LABEL)).collect()
 }

@@ -18,7 +18,7 @@ use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Ingresses;
+pub(crate) struct Ingresses;
 
 impl Controller for Ingresses {
     fn name(&self) -> &'static str {

@@ -2,10 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "I/O edge of the controllers")]
 
-pub mod clock;
+pub(crate) mod clock;
 mod discovery;
-pub mod events;
-pub mod execute;
-pub mod kinds;
-pub mod usage;
-pub mod watch;
+pub(crate) mod events;
+pub(crate) mod execute;
+pub(crate) mod kinds;
+pub(crate) mod usage;
+pub(crate) mod watch;

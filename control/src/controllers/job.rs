@@ -33,7 +33,7 @@ mod ttl;
 mod verdict;
 mod workers;
 
-pub use ttl::FinishedJobs;
+pub(crate) use ttl::FinishedJobs;
 
 /// Prevents the removal of a pod before it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -43,13 +43,13 @@ const NO_JOB: &str = "";
 const KIND: Resource = Resource::JOB;
 
 #[derive(Debug)]
-pub struct Jobs {
+pub(crate) struct Jobs {
     backoff: Backoff,
 }
 
 impl Jobs {
     #[must_use]
-    pub fn new(config: &ControllersConfig) -> Self {
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self { backoff: Backoff::new(config.job_backoff, config.job_backoff_max) }
     }
 }

@@ -10,7 +10,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct TokenCleaner;
+pub(crate) struct TokenCleaner;
 
 impl Controller for TokenCleaner {
     fn name(&self) -> &'static str {

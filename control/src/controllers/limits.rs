@@ -3,59 +3,59 @@
 use std::time::Duration;
 
 /// Initial retry delays of a key by type of failure, doubled with each consecutive failure up to `RETRY_MAX`.
-pub const RETRY_STALE_FIRST: Duration = Duration::from_millis(10);
-pub const RETRY_REJECTED_FIRST: Duration = Duration::from_millis(200);
-pub const RETRY_NO_RESPONSE_FIRST: Duration = Duration::from_millis(100);
-pub const RETRY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_STALE_FIRST: Duration = Duration::from_millis(10);
+pub(crate) const RETRY_REJECTED_FIRST: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_NO_RESPONSE_FIRST: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Plans executed concurrently; further keys remain queued.
-pub const PLANS_AT_ONCE_MAX: usize = 64;
+pub(crate) const PLANS_AT_ONCE_MAX: usize = 64;
 /// Concurrent requests of one batch.
-pub const REQUESTS_AT_ONCE_MAX: usize = 32;
+pub(crate) const REQUESTS_AT_ONCE_MAX: usize = 32;
 /// Watch events buffered for each subscriber; a full buffer slows down the watch.
-pub const WATCHED_QUEUE_MAX: usize = 1024;
+pub(crate) const WATCHED_QUEUE_MAX: usize = 1024;
 /// Kubernetes events waiting to be written; further ones are dropped rather than delay the controllers.
-pub const EVENT_QUEUE_MAX: usize = 1024;
+pub(crate) const EVENT_QUEUE_MAX: usize = 1024;
 /// Distinct events remembered to count repetitions; the oldest is forgotten.
-pub const EVENT_SERIES_MAX: usize = 4096;
+pub(crate) const EVENT_SERIES_MAX: usize = 4096;
 /// After this time, a repetition creates a new event.
-pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
+pub(crate) const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 /// Initial and maximum delay before a failed watch is restarted.
-pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(50);
-pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
+pub(crate) const WATCH_RETRY_FIRST: Duration = Duration::from_millis(50);
+pub(crate) const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
 /// The server's kinds are listed this often, and this long after a change of definitions.
-pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-pub const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+pub(crate) const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
 /// Usage of pods is read, and workloads are scaled, this often.
-pub const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
+pub(crate) const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
 /// Shortest interval between measurements of a quota's use.
-pub const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// All objects are reconciled this often, in case a change was missed.
-pub const RESYNC_PERIOD: Duration = Duration::from_secs(600);
+pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(600);
 
 /// Pods created or deleted for one owner in one reconcile; the next one continues.
-pub const PODS_PER_SYNC_MAX: usize = 500;
+pub(crate) const PODS_PER_SYNC_MAX: usize = 500;
 /// Terminated pods to keep; the oldest are deleted first.
-pub const TERMINATED_PODS_MAX: usize = 12_500;
+pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
-pub const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
+pub(crate) const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
 /// Time that a node needs to end its exclusive pods after its lease has expired.
-pub const POD_END_TIME: Duration = Duration::from_millis(500);
+pub(crate) const POD_END_TIME: Duration = Duration::from_millis(500);
 /// Addresses in one Endpoints object; the rest is left out and an annotation set.
-pub const ENDPOINTS_MAX: usize = 1000;
+pub(crate) const ENDPOINTS_MAX: usize = 1000;
 /// Endpoints in one EndpointSlice; further ones go into another one.
-pub const ENDPOINTS_PER_SLICE_MAX: usize = 100;
+pub(crate) const ENDPOINTS_PER_SLICE_MAX: usize = 100;
 /// Age at which a failed daemon pod is replaced, so that a pod that fails at once does not keep the cluster busy.
-pub const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
+pub(crate) const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 /// Objects listed and deleted at a time when a namespace is emptied.
-pub const LIST_PAGE: u32 = 500;
+pub(crate) const LIST_PAGE: u32 = 500;
 /// Retry interval of the garbage collector until all kinds are listed.
-pub const UNLISTED_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const UNLISTED_RETRY: Duration = Duration::from_secs(1);
 /// Time until an expired join token is deleted. Meanwhile, its users learn why it is refused.
-pub const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
+pub(crate) const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
 
 /// After a node has been unready for this long, volumes that no pod needs there are detached although they may be mounted.
-pub const FORCED_DETACH_S: i64 = 360;
+pub(crate) const FORCED_DETACH_S: i64 = 360;
 
 /// Events are written after this, so that they do not compete with the start of the pod that they are about.
-pub const EVENT_DELAY: Duration = Duration::from_millis(30);
+pub(crate) const EVENT_DELAY: Duration = Duration::from_millis(30);

@@ -25,7 +25,7 @@ use crate::informers::resource::{Key, Resource};
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 #[derive(Debug, Default)]
-pub struct LoadBalancers {
+pub(crate) struct LoadBalancers {
     pub pool: Vec<Network>,
 }
 

@@ -33,19 +33,19 @@ use crate::scheduler;
 mod controller;
 mod driver;
 pub(crate) mod io;
-pub mod limits;
-pub mod plan;
+mod limits;
+pub(crate) mod plan;
 pub(crate) mod pods;
-pub mod queue;
+mod queue;
 #[cfg(test)]
 mod simulation;
-pub mod volumes;
+pub(crate) mod volumes;
 
 // The controllers.
 mod attach_detach;
 mod autoscaler;
 mod certificate_request;
-pub mod cluster;
+pub(crate) mod cluster;
 mod cluster_role;
 mod cron_job;
 mod daemon_set;

@@ -18,7 +18,7 @@ use crate::informers::ownership::Vertex;
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Namespaces;
+pub(crate) struct Namespaces;
 
 impl Controller for Namespaces {
     fn name(&self) -> &'static str {

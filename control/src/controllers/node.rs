@@ -5,9 +5,9 @@
 //! expires, and finally removed without confirmation by the agent ([`eviction`]). Workload controllers replace a pod as
 //! soon as it is marked for deletion.
 
-pub use eviction::Evictions;
+pub(crate) use eviction::Evictions;
 pub(crate) use eviction::tolerates;
-pub use health::NodeHealth;
+pub(crate) use health::NodeHealth;
 
 mod eviction;
 mod health;

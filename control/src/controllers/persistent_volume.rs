@@ -22,7 +22,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct PersistentVolumes;
+pub(crate) struct PersistentVolumes;
 
 const COMPONENT: &str = "persistentvolume-controller";
 const CLAIM: Resource = Resource::PERSISTENT_VOLUME_CLAIM;

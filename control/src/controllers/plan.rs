@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
-pub use kontiki_rules::events::EventRecord;
+pub(crate) use kontiki_rules::events::EventRecord;
 use serde_json::Value;
 
 use crate::informers::resource::{Key, Resource, Target};
@@ -91,7 +91,7 @@ pub enum Action {
 
 /// Kubernetes events that report the outcome of an action.
 #[derive(Clone, Debug, PartialEq)]
-pub struct OutcomeEvents {
+pub(crate) struct OutcomeEvents {
     pub about: ObjectReference,
     pub component: &'static str,
     /// Reason, and the message up to the name of the written object.
@@ -102,7 +102,7 @@ pub struct OutcomeEvents {
 
 /// An action, and the events that report its outcome.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Step {
+pub(crate) struct Step {
     pub action: Action,
     pub outcome_events: Option<OutcomeEvents>,
 }
@@ -120,7 +120,7 @@ impl From<EventRecord> for Step {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub batches: Vec<Vec<Step>>,
     /// When to reconcile again, even without a change.
     pub wake_at: Option<Timestamp>,
@@ -128,18 +128,18 @@ pub struct Plan {
 
 impl Plan {
     #[must_use]
-    pub fn nothing() -> Self {
+    pub(crate) fn nothing() -> Self {
         Self::default()
     }
 
-    pub fn one(step: impl Into<Step>) -> Self {
+    pub(crate) fn one(step: impl Into<Step>) -> Self {
         let mut plan = Self::default();
         plan.then([step.into()]);
         plan
     }
 
     /// Appends a batch, unless it is empty.
-    pub fn then(&mut self, steps: impl IntoIterator<Item = Step>) {
+    pub(crate) fn then(&mut self, steps: impl IntoIterator<Item = Step>) {
         let batch: Vec<Step> = steps.into_iter().collect();
         if !batch.is_empty() {
             self.batches.push(batch);
@@ -147,19 +147,19 @@ impl Plan {
     }
 
     /// Schedules another reconcile, unless an earlier one is scheduled.
-    pub fn wake(&mut self, at: Timestamp) {
+    pub(crate) fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |old| old.min(at)));
     }
 
     /// All actions in order.
-    pub fn actions(&self) -> impl Iterator<Item = &Action> {
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
         self.batches.iter().flatten().map(|step| &step.action)
     }
 }
 
 /// Why a step failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The resourceVersion or uid did not match, because the cache was stale.
     #[error("conflict: {0}")]
     Conflict(String),
@@ -184,7 +184,7 @@ pub enum Failure {
 impl Failure {
     /// Whether a stale cache caused the failure. It is then retried quickly, and not reported as an error.
     #[must_use]
-    pub fn is_stale_cache(&self) -> bool {
+    pub(crate) fn is_stale_cache(&self) -> bool {
         match self {
             Self::Conflict(_) | Self::NotFound(_) | Self::AlreadyExists(_) | Self::StillExists(_) => true,
             Self::NotAllowed(_) | Self::Rejected { .. } | Self::NoResponse(_) => false,
@@ -194,7 +194,7 @@ impl Failure {
 
 /// Previous attempts of the same key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// Consecutive failures.
     pub failures: u32,
     pub last: Option<Failure>,

@@ -17,7 +17,7 @@ use crate::informers::object::Object;
 use crate::informers::resource::{Key, Resource, Target};
 
 #[derive(Debug)]
-pub struct PodGarbageCollector {
+pub(crate) struct PodGarbageCollector {
     terminated_max: usize,
 }
 

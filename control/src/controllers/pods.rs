@@ -17,13 +17,13 @@ use super::plan::{Action, OutcomeEvents, Step};
 use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
-pub mod claims;
-pub mod names;
+pub(crate) mod claims;
+pub(crate) mod names;
 
 /// Whether two pod templates differ at most in empty values, such as `readOnly: false`. Any write omits those, but stored
 /// objects may still have them.
 #[must_use]
-pub fn is_same_template(a: &Value, b: &Value) -> bool {
+pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
     let type_ = catalog::kind("", "podtemplates").type_ref().field("template").expect("a PodTemplate has a template");
     let [a, b] = [a, b].map(|template| {
         let mut template = template.clone();
@@ -35,52 +35,52 @@ pub fn is_same_template(a: &Value, b: &Value) -> bool {
 
 /// `status.phase`, `Pending` by default.
 #[must_use]
-pub fn phase(pod: &Pod) -> &str {
+pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
 }
 
 #[must_use]
-pub fn is_finished(pod: &Pod) -> bool {
+pub(crate) fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Neither finished nor terminating.
 #[must_use]
-pub fn is_active(pod: &Pod) -> bool {
+pub(crate) fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !pod.is_terminating()
 }
 
 #[must_use]
-pub fn node_name(pod: &Pod) -> Option<&str> {
+pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty())
 }
 
 #[must_use]
-pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
+pub(crate) fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
 }
 
 #[must_use]
-pub fn is_ready(pod: &Pod) -> bool {
+pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
 /// When the pod became ready.
 #[must_use]
-pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
+pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let condition = condition(pod, "Ready").filter(|c| c.status == "True")?;
     condition.last_transition_time.as_ref().map(|t| t.0)
 }
 
 /// Whether the pod has been ready for this long.
 #[must_use]
-pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
+pub(crate) fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
     is_ready(pod) && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
 }
 
 /// The pod's conditions, with this one added or updated. The transition time only changes with the status.
 #[must_use]
-pub fn with_condition(pod: &Pod, mut condition: PodCondition, now: Timestamp) -> Vec<PodCondition> {
+pub(crate) fn with_condition(pod: &Pod, mut condition: PodCondition, now: Timestamp) -> Vec<PodCondition> {
     let mut conditions = pod.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     condition.last_transition_time = Some(object::time(now));
     match conditions.iter_mut().find(|c| c.type_ == condition.type_) {
@@ -97,7 +97,7 @@ pub fn with_condition(pod: &Pod, mut condition: PodCondition, now: Timestamp) ->
 
 /// Upstream's order for scaling down: pods that are unassigned, not running, not ready, cheap to delete, on a crowded
 /// node, recently ready, often restarted or new are deleted first.
-pub fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<String, usize>) {
+pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<String, usize>) {
     pods.sort_by_cached_key(|pod| {
         let phase = match phase(pod) {
             "Pending" => 0,
@@ -127,7 +127,7 @@ pub fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<String,
 
 /// Number of pods on each node.
 #[must_use]
-pub fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
+pub(crate) fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for node in pods.iter().filter_map(|p| node_name(p)) {
         *counts.entry(node.to_owned()).or_insert(0) += 1;
@@ -137,7 +137,7 @@ pub fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
 
 /// A number, or a percentage of `total`.
 #[must_use]
-pub fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 {
+pub(crate) fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 {
     match value {
         None => 0,
         Some(IntOrString::Int(number)) => i64::from(*number),
@@ -149,7 +149,7 @@ pub fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 
 }
 
 /// Splits steps into batches of 1, 2, 4, …, so that a persistent error causes few requests.
-pub fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
+pub(crate) fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
     let mut batches = Vec::new();
     let mut rest = steps.into_iter();
     let mut size = 1;
@@ -164,7 +164,7 @@ pub fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
 }
 
 #[must_use]
-pub fn from_template(template: &PodTemplateSpec, namespace: &str, name: &str, owner: OwnerReference) -> Pod {
+pub(crate) fn from_template(template: &PodTemplateSpec, namespace: &str, name: &str, owner: OwnerReference) -> Pod {
     let mut metadata = template.metadata.clone().unwrap_or_default();
     // Templates only define labels, annotations and finalizers.
     metadata.name = Some(name.to_owned());
@@ -180,7 +180,7 @@ pub fn from_template(template: &PodTemplateSpec, namespace: &str, name: &str, ow
 
 /// Creates the pod, and records `SuccessfulCreate` or `FailedCreate`.
 #[must_use]
-pub fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
+pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
     let mut object = serde_json::to_value(pod).expect("a pod can be written as JSON");
     if let Some(map) = object.as_object_mut() {
         map.insert("apiVersion".into(), "v1".into());
@@ -197,7 +197,7 @@ pub fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
 
 /// Deletes the pod, and records `SuccessfulDelete` or `FailedDelete`.
 #[must_use]
-pub fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
+pub(crate) fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
     let events = OutcomeEvents {
         success: Some(("SuccessfulDelete", "Deleted pod: ")),
         failure: Some(("FailedDelete", "Error deleting: ".into())),
@@ -208,7 +208,7 @@ pub fn delete(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
 
 /// Deletes the pod if it still has the same uid.
 #[must_use]
-pub fn delete_action(pod: &Pod, grace_period_s: Option<u32>) -> Action {
+pub(crate) fn delete_action(pod: &Pod, grace_period_s: Option<u32>) -> Action {
     Action::Delete {
         target: object::target(&Resource::POD, pod),
         uid: pod.uid().to_owned(),
@@ -220,19 +220,26 @@ pub fn delete_action(pod: &Pod, grace_period_s: Option<u32>) -> Action {
 
 /// Removes the pod immediately, for agents that cannot confirm its end.
 #[must_use]
-pub fn force_delete(pod: &Pod) -> Action {
+pub(crate) fn force_delete(pod: &Pod) -> Action {
     delete_action(pod, Some(0))
 }
 
 /// Patches the pod, unless it has changed.
 #[must_use]
-pub fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) -> Action {
+pub(crate) fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) -> Action {
     Action::Patch { target: object::target(&Resource::POD, pod), subresource, patch: object::guarded(pod, patch) }
 }
 
 /// Sets a condition, unless the pod has changed.
 #[must_use]
-pub fn set_condition(pod: &Pod, kind: &str, status: &str, reason: &str, message: &str, now: Timestamp) -> Action {
+pub(crate) fn set_condition(
+    pod: &Pod,
+    kind: &str,
+    status: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> Action {
     let condition = PodCondition {
         type_: kind.into(),
         status: status.into(),
@@ -244,39 +251,39 @@ pub fn set_condition(pod: &Pod, kind: &str, status: &str, reason: &str, message:
 }
 
 #[must_use]
-pub fn remove_finalizer(pod: &Pod, finalizer: &str) -> Action {
+pub(crate) fn remove_finalizer(pod: &Pod, finalizer: &str) -> Action {
     let remaining: Vec<&String> = pod.metadata.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
     patch(pod, None, json!({"metadata": {"finalizers": remaining}}))
 }
 
 /// Removes the owner reference to this uid.
 #[must_use]
-pub fn release(pod: &Pod, owner_uid: &str) -> Action {
+pub(crate) fn release(pod: &Pod, owner_uid: &str) -> Action {
     let remaining: Vec<&OwnerReference> = pod.owners().iter().filter(|o| o.uid != owner_uid).collect();
     patch(pod, None, json!({"metadata": {"ownerReferences": remaining}}))
 }
 
 /// Makes the owner the controller of the pod.
 #[must_use]
-pub fn adopt(pod: &Pod, owner: &OwnerReference) -> Action {
+pub(crate) fn adopt(pod: &Pod, owner: &OwnerReference) -> Action {
     let mut owners: Vec<OwnerReference> = pod.owners().iter().filter(|o| o.uid != owner.uid).cloned().collect();
     owners.push(owner.clone());
     patch(pod, None, json!({"metadata": {"ownerReferences": owners}}))
 }
 
 #[must_use]
-pub fn is_taken(cluster: &Cluster, namespace: &str, name: &str) -> bool {
+pub(crate) fn is_taken(cluster: &Cluster, namespace: &str, name: &str) -> bool {
     cluster.pods.get(&Key::new(namespace, name)).is_some()
 }
 
 /// Nothing can be created in a terminating namespace.
 #[must_use]
-pub fn can_create(cluster: &Cluster, namespace: &str) -> bool {
+pub(crate) fn can_create(cluster: &Cluster, namespace: &str) -> bool {
     cluster.namespaces.get(&Key::cluster(namespace)).is_none_or(|n| !n.is_terminating())
 }
 
 /// Limits the number of pods created or deleted in one reconcile.
 #[must_use]
-pub fn per_sync(wanted: i64) -> usize {
+pub(crate) fn per_sync(wanted: i64) -> usize {
     usize::try_from(wanted).unwrap_or(0).min(limits::PODS_PER_SYNC_MAX)
 }

@@ -25,7 +25,7 @@ struct Entry {
 }
 
 #[derive(Debug)]
-pub struct WorkQueue<K> {
+pub(crate) struct WorkQueue<K> {
     ready: VecDeque<K>,
     entries: HashMap<K, Entry>,
     timers: BTreeSet<(Timestamp, K)>,
@@ -39,7 +39,7 @@ impl<K: Clone + Eq + Hash + Ord> Default for WorkQueue<K> {
 
 impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     /// Queues a key.
-    pub fn add(&mut self, key: K) {
+    pub(crate) fn add(&mut self, key: K) {
         let entry = self.entries.entry(key.clone()).or_default();
         if entry.running {
             entry.dirty = true;
@@ -50,7 +50,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     }
 
     /// Schedules a key, unless it is scheduled earlier.
-    pub fn add_at(&mut self, key: K, at: Timestamp) {
+    pub(crate) fn add_at(&mut self, key: K, at: Timestamp) {
         let entry = self.entries.entry(key.clone()).or_default();
         match entry.timer {
             Some(old) if old <= at => return,
@@ -64,7 +64,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     }
 
     /// The next key and its previous attempts. The caller must call [`Self::done`] afterwards.
-    pub fn pop(&mut self, now: Timestamp) -> Option<(K, Attempt)> {
+    pub(crate) fn pop(&mut self, now: Timestamp) -> Option<(K, Attempt)> {
         while let Some((at, key)) = self.timers.first().cloned() {
             if at > now {
                 break;
@@ -81,7 +81,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     }
 
     /// Marks a key as processed, and schedules a retry after a failure.
-    pub fn done(&mut self, key: K, failure: Option<Failure>, now: Timestamp) {
+    pub(crate) fn done(&mut self, key: K, failure: Option<Failure>, now: Timestamp) {
         let Some(entry) = self.entries.get_mut(&key) else { return };
         entry.running = false;
         let dirty = std::mem::take(&mut entry.dirty);
@@ -105,7 +105,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
 
     /// When the next scheduled key is due.
     #[must_use]
-    pub fn next_timer(&self) -> Option<Timestamp> {
+    pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         self.timers.first().map(|(at, _)| *at)
     }
 }

@@ -22,11 +22,11 @@ use super::pods::names::Suffixes;
 use crate::informers::object::{self, Object, selects};
 use crate::informers::resource::Key;
 
-pub use owner::Owner;
+pub(crate) use owner::Owner;
 
 /// The controller of one of the kinds.
 #[derive(Debug)]
-pub struct Replication<K>(PhantomData<fn() -> K>);
+pub(crate) struct Replication<K>(PhantomData<fn() -> K>);
 
 impl<K> Default for Replication<K> {
     fn default() -> Self {

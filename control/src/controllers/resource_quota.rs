@@ -18,7 +18,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug, Default)]
-pub struct Quotas {
+pub(crate) struct Quotas {
     /// When each quota was last measured, for which all pods of its namespace are read.
     measured: Mutex<HashMap<Key, Timestamp>>,
 }

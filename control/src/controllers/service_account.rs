@@ -12,7 +12,7 @@ use crate::informers::resource::{Key, Resource};
 
 /// Creates the ServiceAccount `default`.
 #[derive(Debug)]
-pub struct ServiceAccounts;
+pub(crate) struct ServiceAccounts;
 
 impl Controller for ServiceAccounts {
     fn name(&self) -> &'static str {
@@ -42,13 +42,13 @@ impl Controller for ServiceAccounts {
 
 /// Publishes the CA certificate in `kube-root-ca.crt`.
 #[derive(Debug)]
-pub struct RootCa {
+pub(crate) struct RootCa {
     pem: String,
 }
 
 impl RootCa {
     #[must_use]
-    pub fn new(config: &ControllersConfig) -> Self {
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self { pem: config.root_ca_pem.clone() }
     }
 }

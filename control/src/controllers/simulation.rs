@@ -16,7 +16,7 @@ use crate::informers::resource::{Key, Resource, Target};
 
 /// A cluster whose pods behave as told.
 #[derive(Clone)]
-pub struct Simulation {
+pub(crate) struct Simulation {
     pub cluster: Cluster,
     /// Sets the status of a new pod.
     pub start: fn(&mut Value),
@@ -34,24 +34,24 @@ enum Fault {
 }
 
 /// Starts the pod at once.
-pub fn ready(pod: &mut Value) {
+pub(crate) fn ready(pod: &mut Value) {
     let condition = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"});
     pod["status"] = json!({"phase": "Running", "podIP": "10.0.0.1", "conditions": [condition]});
 }
 
 impl Simulation {
-    pub fn new(objects: impl IntoIterator<Item = Value>) -> Self {
+    pub(crate) fn new(objects: impl IntoIterator<Item = Value>) -> Self {
         Self { cluster: Cluster::default().with(objects), start: ready, now: now(), version: 10 }
     }
 
     /// Changes a stored object.
-    pub fn edit(&mut self, resource: &Resource, key: &Key, patch: &Value) {
+    pub(crate) fn edit(&mut self, resource: &Resource, key: &Key, patch: &Value) {
         let mut object = self.get(resource, key).expect("the object exists");
         json_patch::merge(&mut object, patch);
         self.put(resource, object);
     }
 
-    pub fn get(&self, resource: &Resource, key: &Key) -> Option<Value> {
+    pub(crate) fn get(&self, resource: &Resource, key: &Key) -> Option<Value> {
         macro_rules! find {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource { self.cluster.$field.get(key).map(|o| json!(o.as_ref())) } else)* {
@@ -71,7 +71,7 @@ impl Simulation {
     }
 
     /// One line for each write, except for those of the status. Deleted pods vanish at once.
-    pub fn settle(&mut self, controller: &dyn Controller, key: &Key) -> Vec<String> {
+    pub(crate) fn settle(&mut self, controller: &dyn Controller, key: &Key) -> Vec<String> {
         let start = self.clone();
         let lines = self.run(controller, key, Fault::None);
         for fault in [Fault::Crash, Fault::StaleLeader] {
@@ -140,7 +140,7 @@ impl Simulation {
         panic!("does not settle: {lines:#?}");
     }
 
-    pub fn apply(&mut self, action: &Action) -> Option<String> {
+    pub(crate) fn apply(&mut self, action: &Action) -> Option<String> {
         match action {
             Action::Create { resource, object, .. } => {
                 let mut object = object.clone();

@@ -24,7 +24,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct StatefulSets;
+pub(crate) struct StatefulSets;
 
 const COMPONENT: &str = "statefulset-controller";
 const KIND: Resource = Resource::STATEFUL_SET;

@@ -17,7 +17,7 @@ use crate::informers::resource::{Key, Resource};
 
 /// Protects one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protection {
+pub(crate) enum Protection {
     /// Of claims, which pods use.
     Claims,
     /// Of volumes, which claims are bound to.

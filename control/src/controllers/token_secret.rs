@@ -18,13 +18,13 @@ const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 #[derive(Debug)]
-pub struct TokenSecrets {
+pub(crate) struct TokenSecrets {
     root_ca: ByteString,
 }
 
 impl TokenSecrets {
     #[must_use]
-    pub fn new(config: &ControllersConfig) -> Self {
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self { root_ca: ByteString(config.root_ca_pem.clone().into_bytes()) }
     }
 }

@@ -11,7 +11,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_kinds::verbs::selector::LabelSelector;
 use kontiki_rules::affinity;
-pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
+pub(crate) use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
@@ -22,20 +22,20 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 /// Present on a claim once it is bound, also in `spec`.
-pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// Present on claims and volumes that a controller has bound, not a user.
-pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+pub(crate) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The node that the scheduler has selected for a volume.
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The provisioner of a volume.
-pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The predecessor of `spec.storageClassName`.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// A provisioner that makes no volumes: they are created by hand.
-pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+pub(crate) const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The built-in provisioner, which makes directories on nodes.
-pub const LOCAL_PROVISIONER: &str = "kontiki/local-path";
+pub(crate) const LOCAL_PROVISIONER: &str = "kontiki/local-path";
 
 /// The name of the claim that backs a volume of the pod.
 fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
@@ -47,14 +47,14 @@ fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// The pod's volumes that are backed by claims, with the claims' keys.
-pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&Volume, Key)> {
+pub(crate) fn claims_of(pod: &Pod) -> impl Iterator<Item = (&Volume, Key)> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| Some((volume, Key::new(pod.namespace(), claim_name(pod, volume)?))))
 }
 
 /// Why the claim does not back this volume of the pod: that of an ephemeral volume must belong to the pod.
 #[must_use]
-pub fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) -> Option<String> {
+pub(crate) fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) -> Option<String> {
     let is_owned = claim.controller().is_some_and(|owner| owner.uid == pod.uid());
     let (claim, pod) = (claim.key(), pod.key());
     (volume.ephemeral.is_some() && !is_owned)
@@ -63,7 +63,7 @@ pub fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) 
 
 /// Whether the pod is on a node and uses the claim.
 #[must_use]
-pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+pub(crate) fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     // The agent has removed the pod, or somebody else has by force. The claim must not wait for the pod's finalizers.
     let is_over = pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0);
     let uses = |(volume, key): (&Volume, Key)| {
@@ -74,51 +74,51 @@ pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 
 /// The claim that the volume is reserved for or bound to.
 #[must_use]
-pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
+pub(crate) fn claimant(volume: &PersistentVolume) -> Option<Key> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
     Some(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default()))
 }
 
 /// Indexes volumes by their claim.
 #[must_use]
-pub fn index(volume: &PersistentVolume) -> Vec<Index> {
+pub(crate) fn index(volume: &PersistentVolume) -> Vec<Index> {
     claimant(volume).map(Index::Claim).into_iter().collect()
 }
 
 /// Whether the volume is reserved for or bound to this claim, and not to a predecessor of the same name.
 #[must_use]
-pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub(crate) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
     claimant(volume) == Some(claim.key()) && (uid.is_empty() || uid == claim.uid())
 }
 
 /// `spec.volumeName`.
 #[must_use]
-pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }
 
 /// Whether pods can use the claim.
 #[must_use]
-pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+pub(crate) fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && claim.annotation(BIND_COMPLETED).is_some()
 }
 
 /// The class that the claim asks for; `None` if it does not say. An empty class means volumes without one.
 #[must_use]
-pub fn wanted_class(claim: &PersistentVolumeClaim) -> Option<&str> {
+pub(crate) fn wanted_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.annotation(CLASS).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
 #[must_use]
-pub fn class_name(volume: &PersistentVolume) -> &str {
+pub(crate) fn class_name(volume: &PersistentVolume) -> &str {
     let class = volume.annotation(CLASS).or_else(|| volume.spec.as_ref()?.storage_class_name.as_deref());
     class.unwrap_or_default()
 }
 
 /// The claim's class, if it exists.
 #[must_use]
-pub fn class_of<'a>(
+pub(crate) fn class_of<'a>(
     claim: &PersistentVolumeClaim,
     classes: &'a ObjectCache<StorageClass>,
 ) -> Option<&'a Arc<StorageClass>> {
@@ -127,13 +127,13 @@ pub fn class_of<'a>(
 
 /// Whether claims of the class are bound once a pod needs them.
 #[must_use]
-pub fn waits_for_consumer(class: &StorageClass) -> bool {
+pub(crate) fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
 /// Why the built-in provisioner can never make a volume for the claim.
 #[must_use]
-pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
+pub(crate) fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let is_shared = |mode: &String| mode != "ReadWriteOnce" && mode != "ReadWriteOncePod";
     let obstacles = [
@@ -153,7 +153,7 @@ pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
 
 /// The class for claims that name none: of several, the newest.
 #[must_use]
-pub fn default_class(classes: &ObjectCache<StorageClass>) -> Option<&Arc<StorageClass>> {
+pub(crate) fn default_class(classes: &ObjectCache<StorageClass>) -> Option<&Arc<StorageClass>> {
     let annotations =
         ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
     let is_default = |class: &&Arc<StorageClass>| annotations.iter().any(|name| class.annotation(name) == Some("true"));
@@ -167,27 +167,27 @@ fn size(quantities: Option<&BTreeMap<String, Quantity>>) -> i64 {
 }
 
 #[must_use]
-pub fn capacity(volume: &PersistentVolume) -> i64 {
+pub(crate) fn capacity(volume: &PersistentVolume) -> i64 {
     size(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
 #[must_use]
-pub fn requested_size(claim: &PersistentVolumeClaim) -> i64 {
+pub(crate) fn requested_size(claim: &PersistentVolumeClaim) -> i64 {
     size(claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()))
 }
 
 #[must_use]
-pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
+pub(crate) fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
     claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
 }
 
 #[must_use]
-pub fn is_block(volume_mode: Option<&str>) -> bool {
+pub(crate) fn is_block(volume_mode: Option<&str>) -> bool {
     volume_mode == Some("Block")
 }
 
 #[must_use]
-pub fn has_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub(crate) fn has_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let wanted = claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
     is_block(volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref())) == is_block(wanted)
 }
@@ -205,7 +205,7 @@ fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> b
 
 /// Why a volume cannot be bound to a claim that names it.
 #[must_use]
-pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+pub(crate) fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let why = if volume.is_terminating() {
         return Some(format!("the volume is marked for deletion {:?}", volume.name()));
     } else if capacity(volume) < requested_size(claim) {
@@ -226,14 +226,14 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 
 /// Whether pods on the node can use the volume.
 #[must_use]
-pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
+pub(crate) fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     affinity.is_none_or(|required| affinity::satisfies(required, node))
 }
 
 /// The volume that is reserved for the claim.
 #[must_use]
-pub fn reserved<'a>(
+pub(crate) fn reserved<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
 ) -> Option<&'a Arc<PersistentVolume>> {
@@ -250,7 +250,7 @@ pub fn reserved<'a>(
 
 /// The best of the available volumes for the claim: the smallest of those with the fewest access modes.
 #[must_use]
-pub fn best_match<'a>(
+pub(crate) fn best_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
 ) -> Option<&'a Arc<PersistentVolume>> {
@@ -275,7 +275,7 @@ pub fn best_match<'a>(
 
 /// Reserves the volume for the claim; `None` if it already is.
 #[must_use]
-pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Action> {
+pub(crate) fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Action> {
     let uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
     if is_for(volume, claim) && uid == Some(claim.uid()) {
         return None;
@@ -290,6 +290,6 @@ pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opti
 
 /// `spec.claimRef` of a volume for this claim.
 #[must_use]
-pub fn claim_reference(claim: &PersistentVolumeClaim) -> Value {
+pub(crate) fn claim_reference(claim: &PersistentVolumeClaim) -> Value {
     json!(object::reference(&Resource::PERSISTENT_VOLUME_CLAIM, claim))
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 /// Deleted uids that each cache remembers to ignore late responses; the oldest is forgotten.
-pub const REMEMBERED_DELETIONS_MAX: usize = 1024;
+pub(crate) const REMEMBERED_DELETIONS_MAX: usize = 1024;
 /// Time for the watch to confirm an object that we wrote; then it is dropped from the cache.
-pub const UNCONFIRMED_WRITE_KEPT: Duration = Duration::from_secs(30);
+pub(crate) const UNCONFIRMED_WRITE_KEPT: Duration = Duration::from_secs(30);
 /// Deleted owners that the ownership graph remembers; the API is queried about older ones.
-pub const REMEMBERED_OWNERS_MAX: usize = 4096;
+pub(crate) const REMEMBERED_OWNERS_MAX: usize = 4096;

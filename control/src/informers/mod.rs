@@ -2,9 +2,9 @@
 //!
 //! They are pure: a driver feeds them watch events.
 
-pub mod cache;
-pub mod limits;
-pub mod object;
-pub mod ownership;
-pub mod resource;
+pub(crate) mod cache;
+mod limits;
+pub(crate) mod object;
+pub(crate) mod ownership;
+pub(crate) mod resource;
 pub(crate) mod untyped;

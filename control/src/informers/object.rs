@@ -89,7 +89,7 @@ pub trait Object {
 
 /// An object of a custom resource.
 #[derive(Clone, Debug)]
-pub struct Custom {
+pub(crate) struct Custom {
     pub metadata: ObjectMeta,
     pub spec: Value,
     pub status: Value,
@@ -142,7 +142,7 @@ objects!(
 
 /// The reference by which events refer to an object.
 #[must_use]
-pub fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
+pub(crate) fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
     ObjectReference {
         api_version: Some(resource.api_version()),
         kind: Some(resource.kind.to_string()),
@@ -155,13 +155,13 @@ pub fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
 }
 
 #[must_use]
-pub fn target(resource: &Resource, object: &impl Object) -> Target {
+pub(crate) fn target(resource: &Resource, object: &impl Object) -> Target {
     Target { resource: resource.clone(), key: object.key() }
 }
 
 /// The owner reference for objects controlled by `owner`.
 #[must_use]
-pub fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerReference {
+pub(crate) fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerReference {
     OwnerReference {
         api_version: resource.api_version(),
         kind: resource.kind.to_string(),
@@ -174,7 +174,7 @@ pub fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerRe
 
 /// Makes a merge patch conditional on the object's uid and resourceVersion.
 #[must_use]
-pub fn guarded(object: &impl Object, mut patch: Value) -> Value {
+pub(crate) fn guarded(object: &impl Object, mut patch: Value) -> Value {
     let map = patch.as_object_mut().expect("a merge patch is an object");
     let metadata = map.entry("metadata").or_insert_with(|| json!({}));
     metadata["resourceVersion"] = object.resource_version().into();
@@ -197,7 +197,7 @@ const ALWAYS_PRESENT: [&str; 9] = [
 
 /// The merge patch from the stored status to the wanted one; `None` if they are equal. Zeros and empty lists are absent.
 #[must_use]
-pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
+pub(crate) fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
     let is_absent = |value: &Value| match value {
         Value::Null => true,
         Value::Number(number) => number.as_i64() == Some(0),
@@ -219,7 +219,7 @@ pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
 
 /// The merge patch that turns `old` into `new`.
 #[must_use]
-pub fn merge_patch(old: &Value, new: Value) -> Value {
+pub(crate) fn merge_patch(old: &Value, new: Value) -> Value {
     let (Value::Object(old), Value::Object(new)) = (old, &new) else { return new };
     let removed = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name.clone(), Value::Null));
     let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
@@ -232,23 +232,23 @@ pub fn merge_patch(old: &Value, new: Value) -> Value {
 
 /// Whether the labels match the selector. An empty selector matches nothing.
 #[must_use]
-pub fn selects(selector: &BTreeMap<String, String>, labels: Option<&BTreeMap<String, String>>) -> bool {
+pub(crate) fn selects(selector: &BTreeMap<String, String>, labels: Option<&BTreeMap<String, String>>) -> bool {
     !selector.is_empty() && selector.iter().all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
 #[must_use]
-pub fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
+pub(crate) fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
     node.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == kind)
 }
 
 /// Truncates to seconds, the precision of API timestamps.
 #[must_use]
-pub fn time(at: Timestamp) -> Time {
+pub(crate) fn time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).expect("truncation keeps a timestamp in range"))
 }
 
 /// Adds seconds from a field of an object. Negative ones count as 0, and the result saturates.
 #[must_use]
-pub fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
+pub(crate) fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
     start.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX)
 }

@@ -14,7 +14,7 @@ use super::resource::{Key, Resource, Target};
 
 /// There is one for every object of the cluster, so it is compact.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Vertex {
+pub(crate) struct Vertex {
     pub resource: Arc<Resource>,
     pub key: Key,
     pub uid: Arc<str>,
@@ -26,7 +26,7 @@ pub struct Vertex {
 
 impl Vertex {
     #[must_use]
-    pub fn of(resource: Arc<Resource>, meta: &ObjectMeta) -> Self {
+    pub(crate) fn of(resource: Arc<Resource>, meta: &ObjectMeta) -> Self {
         Self {
             resource,
             key: Key::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default()),
@@ -39,18 +39,18 @@ impl Vertex {
     }
 
     #[must_use]
-    pub fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         Target { resource: Resource::clone(&self.resource), key: self.key.clone() }
     }
 
     #[must_use]
-    pub fn has_finalizer(&self, finalizer: &str) -> bool {
+    pub(crate) fn has_finalizer(&self, finalizer: &str) -> bool {
         self.finalizers.iter().any(|f| f == finalizer)
     }
 
     /// Whether the object is in foreground deletion.
     #[must_use]
-    pub fn waits_for_dependents(&self) -> bool {
+    pub(crate) fn waits_for_dependents(&self) -> bool {
         self.terminating && self.has_finalizer("foregroundDeletion")
     }
 }
@@ -59,7 +59,7 @@ type Uids = BTreeSet<Arc<str>>;
 
 #[derive(Debug, Default)]
 #[cfg_attr(test, derive(Clone))]
-pub struct OwnerGraph {
+pub(crate) struct OwnerGraph {
     vertices: HashMap<Arc<str>, Arc<Vertex>>,
     dependents: HashMap<String, Uids>,
     namespaces: HashMap<String, Uids>,
@@ -78,54 +78,54 @@ struct Kind {
 
 impl OwnerGraph {
     /// Registers a kind with a watch. Returns whether it is new.
-    pub fn add_kind(&mut self, resource: &Resource) -> bool {
+    pub(crate) fn add_kind(&mut self, resource: &Resource) -> bool {
         !self.kinds.contains_key(resource) && self.kinds.insert(Arc::new(resource.clone()), Kind::default()).is_none()
     }
 
     /// Forgets the objects of a kind. They do not count as deleted: the kind may only have a new version, or its API
     /// server may be down.
-    pub fn remove_kind(&mut self, resource: &Resource) -> Vec<Change<Vertex>> {
+    pub(crate) fn remove_kind(&mut self, resource: &Resource) -> Vec<Change<Vertex>> {
         let objects = self.kinds.remove(resource).unwrap_or_default().objects;
         objects.iter().filter_map(|uid| self.remove(uid)).map(|old| Change { old: Some(old), new: None }).collect()
     }
 
     /// The resource of an owner, if there is a watch for any version of its kind.
     #[must_use]
-    pub fn resource_of(&self, owner: &OwnerReference) -> Option<&Resource> {
+    pub(crate) fn resource_of(&self, owner: &OwnerReference) -> Option<&Resource> {
         let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
         self.kinds().find(|resource| resource.kind == owner.kind && resource.group == group)
     }
 
-    pub fn kinds(&self) -> impl Iterator<Item = &Resource> {
+    pub(crate) fn kinds(&self) -> impl Iterator<Item = &Resource> {
         self.kinds.keys().map(Arc::as_ref)
     }
 
     #[must_use]
-    pub fn get(&self, uid: &str) -> Option<&Vertex> {
+    pub(crate) fn get(&self, uid: &str) -> Option<&Vertex> {
         self.vertices.get(uid).map(Arc::as_ref)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Vertex>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Vertex>> {
         self.kinds.values().flat_map(|kind| &kind.objects).filter_map(|uid| self.vertices.get(uid))
     }
 
     /// Objects with an owner reference to this uid.
-    pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Vertex> {
+    pub(crate) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Vertex> {
         self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.get(d))
     }
 
-    pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Vertex> {
+    pub(crate) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Vertex> {
         self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.get(uid))
     }
 
     /// Whether a deletion of this uid was observed recently.
     #[must_use]
-    pub fn was_deleted(&self, uid: &str) -> bool {
+    pub(crate) fn was_deleted(&self, uid: &str) -> bool {
         self.deleted.contains(uid)
     }
 
     /// Applies a watch event of a kind that has no cache of its own.
-    pub fn feed(&mut self, resource: &Resource, event: WatchEvent<ObjectMeta>) -> Vec<Change<Vertex>> {
+    pub(crate) fn feed(&mut self, resource: &Resource, event: WatchEvent<ObjectMeta>) -> Vec<Change<Vertex>> {
         let Some(kind) = self.kinds.get_mut(resource) else { return Vec::new() };
         match event {
             WatchEvent::Init => {
@@ -146,7 +146,7 @@ impl OwnerGraph {
     }
 
     /// Adds or replaces an object of a registered kind.
-    pub fn put(&mut self, resource: &Resource, meta: &ObjectMeta) -> Option<Change<Vertex>> {
+    pub(crate) fn put(&mut self, resource: &Resource, meta: &ObjectMeta) -> Option<Change<Vertex>> {
         let vertex = Arc::new(Vertex::of(Arc::clone(self.kinds.get_key_value(resource)?.0), meta));
         let old = self.remove(&vertex.uid);
         let uid = || Arc::clone(&vertex.uid);
@@ -159,7 +159,7 @@ impl OwnerGraph {
         Some(Change { old, new: Some(vertex) })
     }
 
-    pub fn delete(&mut self, uid: &str) -> Option<Change<Vertex>> {
+    pub(crate) fn delete(&mut self, uid: &str) -> Option<Change<Vertex>> {
         let old = self.remove(uid)?;
         if self.deleted.insert(Arc::clone(&old.uid)) {
             self.deleted_order.push_back(Arc::clone(&old.uid));

@@ -100,7 +100,7 @@ impl Resource {
 
 /// A kind that the server offers.
 #[derive(Clone, Debug)]
-pub struct Served {
+pub(crate) struct Served {
     pub resource: Resource,
     /// Supports `list` and `watch`.
     pub watchable: bool,

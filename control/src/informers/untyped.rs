@@ -13,18 +13,18 @@ use super::resource::Resource;
 
 /// An object of any kind, without `managedFields`.
 #[derive(Clone, Debug)]
-pub struct Untyped {
+pub(crate) struct Untyped {
     metadata: ObjectMeta,
     /// Everything but the metadata.
     fields: Value,
 }
 
 impl Untyped {
-    pub fn into_custom(mut self) -> Custom {
+    pub(crate) fn into_custom(mut self) -> Custom {
         Custom { metadata: self.metadata, spec: self.fields["spec"].take(), status: self.fields["status"].take() }
     }
 
-    pub fn read<K>(self) -> serde_json::Result<K>
+    pub(crate) fn read<K>(self) -> serde_json::Result<K>
     where
         K: kube::Resource + DeserializeOwned,
     {

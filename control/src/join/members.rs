@@ -4,7 +4,7 @@ use crate::limits::MEMBERS_MAX;
 
 /// A member in the store's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     pub id: u64,
     /// Empty until the member has started for the first time.
     pub name: String,
@@ -12,14 +12,14 @@ pub struct Member {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     Add,
     /// Added by an earlier attempt, but never started.
     AlreadyAdded,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     #[error("the name {name} is taken by the member at {urls}: choose another with --name")]
     Name { name: String, urls: String },
     #[error(
@@ -35,7 +35,7 @@ pub enum Refusal {
 ///
 /// # Errors
 /// When the member cannot join.
-pub fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Result<Step, Refusal> {
+pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Result<Step, Refusal> {
     let has_same_url = |member: &&Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
     if let Some(member) = members.iter().find(has_same_url) {
         return match member.name.is_empty() {
@@ -51,7 +51,7 @@ pub fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Result<Step
 
 /// Value of `--initial-cluster` for the member with these URLs. Members that have no name yet appear by id.
 #[must_use]
-pub fn initial_cluster(members: &[Member], name: &str, peer_urls: &[String]) -> String {
+pub(crate) fn initial_cluster(members: &[Member], name: &str, peer_urls: &[String]) -> String {
     let entries = members.iter().flat_map(|member| {
         let name = match member.name.as_str() {
             _ if member.peer_urls.iter().any(|url| peer_urls.contains(url)) => name.to_owned(),

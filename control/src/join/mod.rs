@@ -3,7 +3,7 @@
 //! [`token`] and [`members`] are pure. [`client`] talks to the server in `apiserver::http::join`.
 
 pub mod client;
-pub mod members;
+pub(crate) mod members;
 pub mod token;
 
 pub use token::{JoinToken, Role};

@@ -246,6 +246,6 @@ fn as_agent<T>(node_name: &str, sign: impl FnOnce(&Subject<'_>) -> Result<T, Pki
     sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses: &[], usages })
 }
 
-pub mod signer;
+pub(crate) mod signer;
 #[cfg(test)]
 mod tests;

@@ -13,7 +13,7 @@ use crate::informers::object::Object;
 
 /// A pod with precomputed input of the filters and scores.
 #[derive(Debug)]
-pub struct PodInfo<'a> {
+pub(crate) struct PodInfo<'a> {
     pub pod: &'a Pod,
     pub request: Request,
     pub selection: Selection<'a>,
@@ -22,7 +22,7 @@ pub struct PodInfo<'a> {
 
 impl<'a> PodInfo<'a> {
     #[must_use]
-    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+    pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
         Self { pod, request: Request::of(pod), selection: Selection::of(pod, view), ports: host_ports(pod) }
     }
 }
@@ -50,7 +50,7 @@ impl Refusal {
 
 /// Why the pod cannot run on the node, apart from its volumes and other pods.
 #[must_use]
-pub fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
+pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
     let (Candidate { node, view, .. }, spec) = (found, info.pod.spec.as_ref()?);
     if view.is_restricted {
         if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
@@ -83,7 +83,7 @@ fn tolerates_unschedulable(info: &PodInfo<'_>) -> bool {
 }
 
 /// Taints with these effects that the pod does not tolerate.
-pub fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
+pub(crate) fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
     let taints = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
     taints
         .iter()

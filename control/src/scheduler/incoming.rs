@@ -13,7 +13,7 @@ use super::volumes::PodVolumes;
 use crate::informers::object::Object;
 
 #[derive(Debug)]
-pub struct Incoming<'a> {
+pub(crate) struct Incoming<'a> {
     pub view: &'a ClusterView,
     pub info: PodInfo<'a>,
     volumes: PodVolumes<'a>,
@@ -23,14 +23,14 @@ pub struct Incoming<'a> {
 
 /// `spec.priority`, which admission sets.
 #[must_use]
-pub fn priority(pod: &Pod) -> i32 {
+pub(crate) fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 impl<'a> Incoming<'a> {
     /// # Errors
     /// Why the pod cannot run anywhere yet.
-    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Result<Self, String> {
+    pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Result<Self, String> {
         let volumes = view.storage.of_pod(pod, |claim| view.is_claim_in_use(claim))?;
         let info = PodInfo::of(pod, view);
         let (spread, surroundings) = (Spread::of(&info, view), Surroundings::of(pod, view));
@@ -42,13 +42,13 @@ impl<'a> Incoming<'a> {
     /// Pods of the same or a higher priority that are nominated for the node count as if they were there. But they may not
     /// come, so the pod must not depend on them either.
     #[must_use]
-    pub fn refusal(&mut self, found: Candidate<'a>) -> Option<Refusal> {
+    pub(crate) fn refusal(&mut self, found: Candidate<'a>) -> Option<Refusal> {
         self.refusal_with(found, found.view)
     }
 
     /// Like [`Self::refusal`], if the node had the pods of `changed` only. They must have been [moved](Self::shift) before.
     #[must_use]
-    pub fn refusal_with(&mut self, found: Candidate<'a>, changed: &NodeView) -> Option<Refusal> {
+    pub(crate) fn refusal_with(&mut self, found: Candidate<'a>, changed: &NodeView) -> Option<Refusal> {
         let pod = self.info.pod;
         let is_counted = |placed: &&PlacedPod| priority(&placed.pod) >= priority(pod) && placed.pod.uid() != pod.uid();
         let nominated: Vec<&'a PlacedPod> = self.view.nominated_for(&changed.name).filter(is_counted).collect();
@@ -74,7 +74,7 @@ impl<'a> Incoming<'a> {
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
-    pub fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
+    pub(crate) fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
         self.spread.shift(placed, node, by);
         self.surroundings.shift(placed, node, by);
     }

@@ -15,19 +15,19 @@ use crate::controllers::io::events::EventRecorder;
 pub mod decide;
 mod driver;
 pub mod explain;
-pub mod filter;
-pub mod incoming;
+pub(crate) mod filter;
+mod incoming;
 pub mod io;
-pub mod limits;
-pub mod neighbours;
-pub mod preempt;
+mod limits;
+mod neighbours;
+mod preempt;
 pub mod profile;
-pub mod queue;
-pub mod resources;
-pub mod score;
+mod queue;
+mod resources;
+mod score;
 mod selection;
 pub mod view;
-pub mod volumes;
+mod volumes;
 
 /// `spec.schedulerName` of the default profile.
 pub const NAME: &str = "default-scheduler";

@@ -10,9 +10,9 @@ use crate::informers::cache::ObjectCache;
 use crate::informers::object::Object;
 use crate::informers::resource::Key;
 
-pub mod spread;
-pub mod surroundings;
-pub mod tally;
+pub(crate) mod spread;
+pub(crate) mod surroundings;
+pub(crate) mod tally;
 
 /// What others see of a pod. Pods of one controller usually look alike.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,13 +123,13 @@ fn handles(namespaces: &BTreeSet<Option<&str>>, selector: &LabelSelector) -> Vec
 
 /// Whether a pod on a node may help the waiting one, because it wants to be near such pods or spread evenly with them.
 #[must_use]
-pub fn waits_for(waiting: &Pod, look: &Look, namespaces: &ObjectCache<Namespace>) -> bool {
+pub(crate) fn waits_for(waiting: &Pod, look: &Look, namespaces: &ObjectCache<Namespace>) -> bool {
     let near = Terms::of(waiting).near.into_iter().chain(spread::required_terms(waiting));
     near.into_iter().any(|term| term.selects(look, namespaces))
 }
 
 /// The labels whose values form the topologies that the pod refers to.
-pub fn topology_keys(pod: &Pod) -> impl Iterator<Item = &str> {
+pub(crate) fn topology_keys(pod: &Pod) -> impl Iterator<Item = &str> {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
     let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
@@ -172,7 +172,7 @@ impl Registered for Rule {
 
 /// The terms of a pod's affinity and anti-affinity.
 #[derive(Clone, Debug, Default)]
-pub struct Terms {
+pub(crate) struct Terms {
     pub near: Vec<Term>,
     pub apart: Vec<Term>,
     /// With weights, which are negative for anti-affinity.
@@ -184,7 +184,7 @@ const REQUIRED_WEIGHT: i64 = 1;
 
 impl Terms {
     #[must_use]
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let Some(affinity) = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()) else { return Self::default() };
         let (near, apart) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
         let required = |terms: Option<&Vec<PodAffinityTerm>>| {
@@ -211,7 +211,7 @@ impl Terms {
 
     /// What the terms mean for later pods, once the pod has a node.
     #[must_use]
-    pub fn rules(self) -> Vec<Rule> {
+    pub(crate) fn rules(self) -> Vec<Rule> {
         let refuses = self.apart.into_iter().map(|term| (term, Effect::Refuses));
         let near = self.near.into_iter().map(|term| (term, Effect::Attracts(REQUIRED_WEIGHT)));
         let preferred = self.preferred.into_iter().map(|(term, weight)| (term, Effect::Attracts(weight)));

@@ -23,12 +23,12 @@ use crate::informers::object::Object;
 mod budgets;
 
 /// The reason of the condition `DisruptionTarget` of victims.
-pub const REASON: &str = "PreemptionByScheduler";
+pub(crate) const REASON: &str = "PreemptionByScheduler";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
 #[derive(Clone, Debug)]
-pub enum Preemption {
+pub(crate) enum Preemption {
     /// The pod can have the node once the victims are gone.
     Victims {
         node: String,
@@ -46,7 +46,7 @@ pub enum Preemption {
 impl Preemption {
     /// For events and conditions.
     #[must_use]
-    pub fn message(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         match self {
             Self::Victims { node, victims } => {
                 let count = victims.len();
@@ -59,7 +59,7 @@ impl Preemption {
 
 /// Finds victims for a pod that no node can run. `tie` is as in [`super::decide::schedule`].
 #[must_use]
-pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Preemption {
+pub(crate) fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Preemption {
     let nodes = view.node_count();
     if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
         return Preemption::Ineligible { message: "not eligible due to preemptionPolicy=Never.".into() };

@@ -43,7 +43,7 @@ struct Entry {
 }
 
 #[derive(Debug, Default)]
-pub struct PendingQueue {
+pub(crate) struct PendingQueue {
     entries: BTreeMap<Key, Entry>,
     ready: BTreeSet<((i64, u64), Key)>,
     timers: BTreeSet<(Timestamp, Key)>,
@@ -55,7 +55,7 @@ pub struct PendingQueue {
 
 impl PendingQueue {
     /// Adds or updates a pod. `is_changed` means that a different spec may make it schedulable.
-    pub fn add(&mut self, key: &Key, uid: &str, priority: i32, is_changed: bool, now: Timestamp) {
+    pub(crate) fn add(&mut self, key: &Key, uid: &str, priority: i32, is_changed: bool, now: Timestamp) {
         if let Some(entry) = self.entries.get_mut(key)
             && entry.uid == uid
         {
@@ -83,11 +83,11 @@ impl PendingQueue {
     }
 
     #[must_use]
-    pub fn added_at(&self, key: &Key) -> Option<Timestamp> {
+    pub(crate) fn added_at(&self, key: &Key) -> Option<Timestamp> {
         self.entries.get(key).map(|entry| entry.added_at)
     }
 
-    pub fn remove(&mut self, key: &Key) {
+    pub(crate) fn remove(&mut self, key: &Key) {
         if let Some(entry) = self.entries.remove(key) {
             self.unlink(key, &entry.state);
         }
@@ -95,7 +95,7 @@ impl PendingQueue {
 
     /// The next pod to schedule. The caller must report the outcome with [`Self::failed`], [`Self::unschedulable`] or
     /// [`Self::remove`].
-    pub fn pop(&mut self, now: Timestamp) -> Option<Key> {
+    pub(crate) fn pop(&mut self, now: Timestamp) -> Option<Key> {
         while let Some((at, key)) = self.timers.first().cloned() {
             if at > now {
                 break;
@@ -109,7 +109,7 @@ impl PendingQueue {
 
     /// Marks a pod as unschedulable. `cycle` is the value of [`Self::cycle`] before the decision: if the cluster has
     /// changed since, the pod is only in backoff.
-    pub fn unschedulable(&mut self, key: &Key, cycle: u64, now: Timestamp) {
+    pub(crate) fn unschedulable(&mut self, key: &Key, cycle: u64, now: Timestamp) {
         self.back_off(key, now);
         if cycle == self.cycle {
             self.transition(key, |_| State::Unschedulable { until: now + limits::UNSCHEDULABLE_RETRY });
@@ -120,35 +120,35 @@ impl PendingQueue {
 
     /// Marks a pod whose claims are missing or not bound yet. It continues without a backoff once [`Self::claims_changed`]
     /// accepts it, because nothing else can help.
-    pub fn incomplete(&mut self, key: &Key, now: Timestamp) {
+    pub(crate) fn incomplete(&mut self, key: &Key, now: Timestamp) {
         self.transition(key, |_| State::Incomplete { until: now + limits::UNSCHEDULABLE_RETRY });
     }
 
     /// Retries the pods that wait for claims, if `is_affected`.
-    pub fn claims_changed(&mut self, is_affected: impl Fn(&Key) -> bool) {
+    pub(crate) fn claims_changed(&mut self, is_affected: impl Fn(&Key) -> bool) {
         let waiting = self.entries.iter().filter(|(_, entry)| matches!(entry.state, State::Incomplete { .. }));
         let keys: Vec<Key> = waiting.map(|(key, _)| key.clone()).filter(|key| is_affected(key)).collect();
         keys.iter().for_each(|key| self.again(key));
     }
 
     /// The attempt was based on an outdated view, so the pod is next.
-    pub fn again(&mut self, key: &Key) {
+    pub(crate) fn again(&mut self, key: &Key) {
         self.transition(key, |entry| State::Ready { order: (-i64::from(entry.priority), entry.arrival) });
     }
 
     /// The attempt failed for other reasons than a lack of nodes.
-    pub fn failed(&mut self, key: &Key, now: Timestamp) {
+    pub(crate) fn failed(&mut self, key: &Key, now: Timestamp) {
         self.back_off(key, now);
         self.transition(key, |entry| State::BackingOff { until: entry.backoff_until });
     }
 
     /// Retries unschedulable pods, because a change may help them.
-    pub fn cluster_changed(&mut self, now: Timestamp) {
+    pub(crate) fn cluster_changed(&mut self, now: Timestamp) {
         self.changed_for(now, |_| true);
     }
 
     /// Retries the unschedulable pods that a change `may_help`.
-    pub fn changed_for(&mut self, now: Timestamp, may_help: impl Fn(&Key) -> bool) {
+    pub(crate) fn changed_for(&mut self, now: Timestamp, may_help: impl Fn(&Key) -> bool) {
         self.cycle += 1;
         let keys: Vec<Key> = self.unschedulable.iter().filter(|key| may_help(key)).cloned().collect();
         for key in keys {
@@ -157,13 +157,13 @@ impl PendingQueue {
     }
 
     #[must_use]
-    pub fn cycle(&self) -> u64 {
+    pub(crate) fn cycle(&self) -> u64 {
         self.cycle
     }
 
     /// When the next pod becomes ready without a change.
     #[must_use]
-    pub fn next_timer(&self) -> Option<Timestamp> {
+    pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         self.timers.first().map(|(at, _)| *at)
     }
 

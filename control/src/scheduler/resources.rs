@@ -158,7 +158,7 @@ fn scored(mut request: Quantities) -> Quantities {
 
 /// The node's allocatable resources.
 #[must_use]
-pub fn allocatable(node: &Node) -> Resources {
+pub(crate) fn allocatable(node: &Node) -> Resources {
     let status = node.status.as_ref();
     Quantities::parse(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()))).into()
 }

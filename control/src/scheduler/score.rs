@@ -18,7 +18,7 @@ const IMAGE_SIZE_MAX: i64 = 1000 << 20;
 
 /// The total score of each candidate, compared with the others.
 #[must_use]
-pub fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
+pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
     let (info, profile) = (&incoming.info, incoming.view.profiles.of(incoming.info.pod));
     let each = |score: &dyn Fn(&Candidate<'_>) -> i64| candidates.iter().map(score).collect::<Vec<_>>();
     let mut totals = vec![0; candidates.len()];

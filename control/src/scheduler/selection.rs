@@ -8,7 +8,7 @@ use super::view::{Candidate, ClusterView, NodeId};
 
 /// [`accepts`] for many nodes. It looks labels up in topologies, because reading a node costs several cache misses.
 #[derive(Debug)]
-pub struct Selection<'a> {
+pub(crate) struct Selection<'a> {
     domains: Vec<(&'a Topology, Option<usize>)>,
     /// The pod, if the domains do not cover all that it requires.
     unindexed: Option<&'a Pod>,
@@ -16,7 +16,7 @@ pub struct Selection<'a> {
 
 impl<'a> Selection<'a> {
     #[must_use]
-    pub fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+    pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
         let domain = |(key, value): (&String, &String)| {
             view.cached_topology(key).map(|topology| (topology, topology.domain_of_value(value)))
         };
@@ -27,12 +27,12 @@ impl<'a> Selection<'a> {
 
     /// Whether the topologies alone rule the node out.
     #[must_use]
-    pub fn excludes(&self, node: NodeId) -> bool {
+    pub(crate) fn excludes(&self, node: NodeId) -> bool {
         self.domains.iter().any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
     }
 
     #[must_use]
-    pub fn accepts(&self, found: Candidate<'_>) -> bool {
+    pub(crate) fn accepts(&self, found: Candidate<'_>) -> bool {
         !self.excludes(found.id) && self.unindexed.is_none_or(|pod| accepts(pod, found.node))
     }
 }

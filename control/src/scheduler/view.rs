@@ -26,11 +26,11 @@ use crate::informers::cache::ObjectCache;
 use crate::informers::object::Object;
 use crate::informers::resource::Key;
 
-pub mod images;
-pub mod node;
-pub mod owners;
-pub mod register;
-pub mod topology;
+mod images;
+pub(crate) mod node;
+mod owners;
+pub(crate) mod register;
+pub(crate) mod topology;
 
 /// The number of a node within one view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -243,7 +243,7 @@ impl Storage {
 
 /// Whether the change may make a pod schedulable.
 #[must_use]
-pub fn may_help(change: &Change<PersistentVolumeClaim>) -> bool {
+pub(crate) fn may_help(change: &Change<PersistentVolumeClaim>) -> bool {
     let state = |claim: &Arc<PersistentVolumeClaim>| {
         (volumes::is_bound(claim), claim.annotation(volumes::SELECTED_NODE).map(str::to_owned))
     };

@@ -10,7 +10,7 @@ use crate::limits::{API_RETRY_FIRST, API_RETRY_MAX};
 /// An endless sequence of delays that double up to a limit. Starts short, because another API server may take over at
 /// once.
 #[derive(Debug, Clone)]
-pub struct ApiBackoff(Backoff);
+pub(crate) struct ApiBackoff(Backoff);
 
 impl Default for ApiBackoff {
     fn default() -> Self {
@@ -33,7 +33,7 @@ impl kube::runtime::utils::Backoff for ApiBackoff {
 }
 
 /// Repeats `attempt` until it succeeds. `what` completes the log line "cannot …, retrying".
-pub async fn retry<F, T, E>(what: &str, mut attempt: impl FnMut() -> F) -> T
+pub(crate) async fn retry<F, T, E>(what: &str, mut attempt: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, E>>,
     E: Display,

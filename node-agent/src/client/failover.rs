@@ -28,7 +28,7 @@ use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
 
 /// A request extension that shortens the timeout, provided that there is another server to try.
 #[derive(Clone, Copy, Debug)]
-pub struct FailOverAfter(pub Duration);
+pub(crate) struct FailOverAfter(pub Duration);
 
 type ResponseBody = UnsyncBoxBody<Bytes, kube::Error>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -50,7 +50,7 @@ struct State {
 ///
 /// # Panics
 /// If there are none.
-pub fn client(mut access: watch::Receiver<ClusterAccess>) -> Result<kube::Client, kube::Error> {
+pub(crate) fn client(mut access: watch::Receiver<ClusterAccess>) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
     let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches: CancellationToken::new() }));
     Ok(kube::Client::new(Failover { state }, "default"))

@@ -1,5 +1,5 @@
 //! The agent's Kubernetes client: failover between API servers, retries and Event objects.
 
 pub(crate) mod api_backoff;
-pub mod failover;
-pub mod recorder;
+pub(crate) mod failover;
+pub(crate) mod recorder;

@@ -19,7 +19,7 @@ use crate::pod::machine::Note;
 const COMPONENT: &str = "kubelet";
 
 #[derive(Debug, Clone)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     queue: mpsc::Sender<Entry>,
 }
 
@@ -31,7 +31,7 @@ struct Entry {
 }
 
 /// Creates a recorder and the task that writes Events. The task ends when the last clone of the recorder is dropped.
-pub fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Output = ()>) {
+pub(crate) fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Output = ()>) {
     let (queue, mut notes) = mpsc::channel::<Entry>(EVENT_QUEUE_LEN);
     let task = async move {
         let mut series = Series::new(Some(node_name), EVENT_SERIES_MAX, None);
@@ -46,7 +46,7 @@ pub fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Out
 }
 
 impl Recorder {
-    pub fn record(&self, pod: &Pod, note: Note) {
+    pub(crate) fn record(&self, pod: &Pod, note: Note) {
         let meta = &pod.metadata;
         self.enqueue(
             ObjectReference {
@@ -63,7 +63,7 @@ impl Recorder {
     }
 
     /// Records an Event about the Node, in the namespace `default`.
-    pub fn record_node(&self, node_name: &str, note: Note) {
+    pub(crate) fn record_node(&self, node_name: &str, note: Note) {
         let (name, uid) = (Some(node_name.to_owned()), Some(node_name.to_owned()));
         self.enqueue(ObjectReference { kind: Some("Node".to_owned()), name, uid, ..ObjectReference::default() }, note);
     }

@@ -14,7 +14,7 @@ use super::limits::{
 
 /// Limits for one archive.
 #[derive(Debug, Clone, Copy)]
-pub struct Budget {
+pub(crate) struct Budget {
     /// Decompressed bytes allowed regardless of the archive's size.
     pub free_bytes: u64,
     /// Further decompressed bytes allowed per compressed byte.
@@ -31,14 +31,14 @@ impl Default for Budget {
 
 /// The decompressed size allowed so far, which grows as the compressed archive is read.
 #[derive(Debug, Clone)]
-pub struct Allowance {
+pub(crate) struct Allowance {
     budget: Budget,
     read: Rc<Cell<u64>>,
 }
 
 impl Allowance {
     /// Fails if `expanded` bytes exceed the allowance.
-    pub fn check(&self, expanded: u64) -> io::Result<()> {
+    pub(crate) fn check(&self, expanded: u64) -> io::Result<()> {
         let Budget { free_bytes, ratio, .. } = self.budget;
         if expanded <= self.read.get().saturating_mul(ratio).saturating_add(free_bytes) {
             return Ok(());
@@ -48,14 +48,14 @@ impl Allowance {
 }
 
 /// A decompressed archive.
-pub struct Plain<'a> {
+pub(crate) struct Plain<'a> {
     inner: Box<dyn Read + 'a>,
     bytes: u64,
     allowance: Allowance,
 }
 
 impl Plain<'_> {
-    pub fn allowance(&self) -> Allowance {
+    pub(crate) fn allowance(&self) -> Allowance {
         self.allowance.clone()
     }
 }
@@ -70,7 +70,7 @@ impl Read for Plain<'_> {
 }
 
 /// Decompresses gzip and zstd, detected by magic number. Other data passes through.
-pub fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Result<Plain<'a>> {
+pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Result<Plain<'a>> {
     const GZIP: &[u8] = &[0x1f, 0x8b];
     const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
     const XZ: &[u8] = b"\xfd7zXZ";
@@ -113,17 +113,17 @@ impl<R: Read> Read for Counted<R> {
 
 /// Limits the header data before each file (long names, extended attributes), which the `tar` crate buffers in memory.
 #[derive(Debug, Clone, Default)]
-pub struct HeaderLimit {
+pub(crate) struct HeaderLimit {
     left: Rc<Cell<u64>>,
 }
 
 impl HeaderLimit {
-    pub fn reader<R: Read>(&self, inner: R) -> HeaderLimited<R> {
+    pub(crate) fn reader<R: Read>(&self, inner: R) -> HeaderLimited<R> {
         HeaderLimited { inner, left: self.left.clone() }
     }
 
     /// The next file. The previous one must have been read to its end.
-    pub fn next<'a, R: Read>(&self, entries: &mut Entries<'a, R>) -> io::Result<Option<Entry<'a, R>>> {
+    pub(crate) fn next<'a, R: Read>(&self, entries: &mut Entries<'a, R>) -> io::Result<Option<Entry<'a, R>>> {
         self.left.set(LAYER_HEADER_BYTES_MAX);
         let entry = entries.next().transpose()?;
         self.left.set(u64::MAX);
@@ -132,7 +132,7 @@ impl HeaderLimit {
 }
 
 /// Fails once a header exceeds its limit.
-pub struct HeaderLimited<R> {
+pub(crate) struct HeaderLimited<R> {
     inner: R,
     left: Rc<Cell<u64>>,
 }
@@ -147,7 +147,7 @@ impl<R: Read> Read for HeaderLimited<R> {
 }
 
 /// Fails if `bytes` more would use up the reserve of the disk that holds `on`, since a full disk stops the whole node.
-pub fn check_room(on: impl AsFd, bytes: u64) -> io::Result<()> {
+pub(crate) fn check_room(on: impl AsFd, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(on)?;
     let total = disk.f_blocks.saturating_mul(disk.f_frsize);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);

@@ -30,7 +30,7 @@ impl fmt::Debug for Credential {
 }
 
 /// The credentials that apply to an image, most specific first.
-pub fn matching<'a>(reference: &Reference, credentials: &'a [Credential]) -> Vec<&'a Credential> {
+pub(crate) fn matching<'a>(reference: &Reference, credentials: &'a [Credential]) -> Vec<&'a Credential> {
     let name = reference.name();
     let covers = |credential: &&Credential| {
         let registry = credential.registry.trim_start_matches("https://").trim_start_matches("http://");

@@ -47,12 +47,12 @@ impl TryFrom<String> for Digest {
 }
 
 /// The digest of `bytes`.
-pub fn of(bytes: &[u8]) -> String {
+pub(crate) fn of(bytes: &[u8]) -> String {
     format!("sha256:{:x}", Sha256::digest(bytes))
 }
 
 /// Hashes and counts the bytes that pass through it.
-pub struct HashingReader<R> {
+pub(crate) struct HashingReader<R> {
     inner: R,
     hash: Sha256,
     bytes: u64,
@@ -61,12 +61,12 @@ pub struct HashingReader<R> {
 
 impl<R: Read> HashingReader<R> {
     /// Reading more than `limit` bytes fails.
-    pub fn new(inner: R, limit: u64) -> Self {
+    pub(crate) fn new(inner: R, limit: u64) -> Self {
         Self { inner, hash: Sha256::new(), bytes: 0, limit }
     }
 
     /// Reads to the end and returns the digest and the number of bytes.
-    pub fn finish(mut self) -> io::Result<(String, u64)> {
+    pub(crate) fn finish(mut self) -> io::Result<(String, u64)> {
         io::copy(&mut self, &mut io::sink())?;
         Ok((format!("sha256:{:x}", self.hash.finalize()), self.bytes))
     }

@@ -22,7 +22,7 @@ struct Download {
 }
 
 /// The bytes of a blob, which the caller verifies.
-pub async fn download(
+pub(crate) async fn download(
     session: Arc<Session>,
     digest: String,
 ) -> Result<impl Stream<Item = io::Result<Bytes>>, PullError> {

@@ -9,7 +9,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
-pub mod metadata;
+pub(crate) mod metadata;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -48,7 +48,7 @@ pub struct Unpacked {
 }
 
 /// Unpacks an archive (plain, gzip or zstd) into `target`, an empty directory.
-pub fn unpack(source: impl Read, target: &Path) -> io::Result<Unpacked> {
+pub(crate) fn unpack(source: impl Read, target: &Path) -> io::Result<Unpacked> {
     unpack_within(source, target, Budget::default())
 }
 

@@ -3,38 +3,38 @@
 use std::time::Duration;
 
 /// Size of an unpacked layer.
-pub const LAYER_BYTES_MAX: u64 = 64 << 30;
+pub(crate) const LAYER_BYTES_MAX: u64 = 64 << 30;
 /// Decompressed bytes allowed before [`EXPANSION_RATIO_MAX`] applies.
-pub const EXPANSION_BYTES_FREE: u64 = 8 << 30;
+pub(crate) const EXPANSION_BYTES_FREE: u64 = 8 << 30;
 /// Compression ratio, against decompression bombs. Deflate reaches 1000 on zeros; programs and data stay below 20.
-pub const EXPANSION_RATIO_MAX: u64 = 100;
+pub(crate) const EXPANSION_RATIO_MAX: u64 = 100;
 /// Total length of a layer's directory paths, held in memory until the layer is complete.
-pub const LAYER_PATH_BYTES_MAX: usize = 256 << 20;
+pub(crate) const LAYER_PATH_BYTES_MAX: usize = 256 << 20;
 /// Space and inodes that images leave free on the disk, or a twentieth of it if that is less.
-pub const DISK_BYTES_RESERVE: u64 = 1 << 30;
-pub const DISK_FILES_RESERVE: u64 = 10_000;
+pub(crate) const DISK_BYTES_RESERVE: u64 = 1 << 30;
+pub(crate) const DISK_FILES_RESERVE: u64 = 10_000;
 /// Header data of one file in an archive: long names and extended attributes, held in memory.
-pub const LAYER_HEADER_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const LAYER_HEADER_BYTES_MAX: u64 = 4 << 20;
 /// Dangling symbolic links followed while creating the parent directories of one file.
-pub const PARENT_LINKS_MAX: usize = 8;
+pub(crate) const PARENT_LINKS_MAX: usize = 8;
 /// Size of a manifest, index or image configuration.
-pub const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+pub(crate) const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 /// Total size of the strings in an image configuration. The kernel accepts less than 2 MB of arguments and environment.
-pub const CONFIG_TEXT_BYTES_MAX: usize = 1 << 20;
+pub(crate) const CONFIG_TEXT_BYTES_MAX: usize = 1 << 20;
 /// Layers of an image. Overlayfs stacks at most 500.
-pub const LAYERS_MAX: usize = 500;
+pub(crate) const LAYERS_MAX: usize = 500;
 /// Layers that one pull downloads in parallel.
-pub const PARALLEL_LAYERS: usize = 3;
+pub(crate) const PARALLEL_LAYERS: usize = 3;
 /// Redirects followed per request.
-pub const REDIRECTS_MAX: usize = 5;
+pub(crate) const REDIRECTS_MAX: usize = 5;
 /// For connecting, for a response's head, and for the whole body of a document.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails a layer download that makes no progress.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often one layer download resumes after a broken connection.
-pub const RESUMES_MAX: usize = 10;
+pub(crate) const RESUMES_MAX: usize = 10;
 
 /// Signatures of an image that are checked. Further ones are ignored.
-pub const SIGNATURES_MAX: usize = 100;
+pub(crate) const SIGNATURES_MAX: usize = 100;
 /// Larger attachments of an image are taken for something else, such as a bill of materials.
-pub const SIGNATURE_BYTES_MAX: u64 = 256 << 10;
+pub(crate) const SIGNATURE_BYTES_MAX: u64 = 256 << 10;

@@ -25,18 +25,18 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, applicati
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
 
 /// A manifest or index, not yet parsed.
-pub struct ManifestBytes {
+pub(crate) struct ManifestBytes {
     pub digest: String,
     pub bytes: Bytes,
 }
 
 #[derive(Clone, Debug)]
-pub struct Registry {
+pub(crate) struct Registry {
     client: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
 }
 
 /// Requests for one image, with the authorization that the registry granted.
-pub struct Session {
+pub(crate) struct Session {
     registry: Registry,
     reference: Reference,
     credential: Option<Credential>,
@@ -46,7 +46,7 @@ pub struct Session {
 impl Registry {
     /// # Errors
     /// If TLS cannot be set up.
-    pub fn new() -> std::io::Result<Self> {
+    pub(crate) fn new() -> std::io::Result<Self> {
         let mut http = HttpConnector::new();
         http.enforce_http(false);
         http.set_nodelay(true);
@@ -59,7 +59,7 @@ impl Registry {
         Ok(Self { client: Client::builder(TokioExecutor::new()).build(https) })
     }
 
-    pub fn session(&self, reference: &Reference, credential: Option<&Credential>) -> Session {
+    pub(crate) fn session(&self, reference: &Reference, credential: Option<&Credential>) -> Session {
         Session {
             registry: self.clone(),
             reference: reference.clone(),
@@ -87,12 +87,12 @@ fn tls() -> std::io::Result<rustls::ClientConfig> {
 }
 
 impl Session {
-    pub fn credential(&self) -> Option<&Credential> {
+    pub(crate) fn credential(&self) -> Option<&Credential> {
         self.credential.as_ref()
     }
 
     /// Fetches the manifest or index of a tag or digest, and verifies a digest.
-    pub async fn manifest(&self, version: &str) -> Result<ManifestBytes, PullError> {
+    pub(crate) async fn manifest(&self, version: &str) -> Result<ManifestBytes, PullError> {
         let response = self.get(&format!("manifests/{version}"), MANIFEST_TYPES, 0).await?;
         let bytes = document(response).await?;
         let got = digest::of(&bytes);
@@ -103,12 +103,12 @@ impl Session {
     }
 
     /// The index of the manifests whose subject is `digest`.
-    pub async fn referrers(&self, digest: &str) -> Result<Bytes, PullError> {
+    pub(crate) async fn referrers(&self, digest: &str) -> Result<Bytes, PullError> {
         document(self.get(&format!("referrers/{digest}"), MANIFEST_TYPES, 0).await?).await
     }
 
     /// Fetches and verifies a small blob.
-    pub async fn document(&self, blob_digest: &str) -> Result<Bytes, PullError> {
+    pub(crate) async fn document(&self, blob_digest: &str) -> Result<Bytes, PullError> {
         let bytes = document(self.blob(blob_digest, 0).await?).await?;
         let got = digest::of(&bytes);
         if got == blob_digest {
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// Streams a blob, which the caller verifies. The registry may ignore `offset`.
-    pub async fn blob(&self, blob_digest: &str, offset: u64) -> Result<Response<Incoming>, PullError> {
+    pub(crate) async fn blob(&self, blob_digest: &str, offset: u64) -> Result<Response<Incoming>, PullError> {
         self.get(&format!("blobs/{blob_digest}"), "*/*", offset).await
     }
 

@@ -9,7 +9,12 @@ use rustix::path::Arg;
 use crate::limits::OPEN_ATTEMPTS_MAX;
 
 /// Retries `EAGAIN`, with which `..` fails if anything on the machine is renamed at that moment.
-pub fn open_confined(root: impl AsFd, path: impl Arg + Copy, flags: OFlags, how: ResolveFlags) -> Result<OwnedFd> {
+pub(crate) fn open_confined(
+    root: impl AsFd,
+    path: impl Arg + Copy,
+    flags: OFlags,
+    how: ResolveFlags,
+) -> Result<OwnedFd> {
     retry(|| openat2(root.as_fd(), path, flags | OFlags::CLOEXEC, Mode::empty(), how))
 }
 

@@ -12,22 +12,22 @@ use super::directory::Directory;
 const STEM_LEN_MAX: usize = 251;
 
 #[derive(Debug, Clone)]
-pub struct LogLinks {
+pub(crate) struct LogLinks {
     parent: PathBuf,
 }
 
 impl LogLinks {
-    pub fn new(parent: &Path) -> Self {
+    pub(crate) fn new(parent: &Path) -> Self {
         Self { parent: parent.to_owned() }
     }
 
-    pub fn add(&self, pod: &Pod, container: &str, container_id: &str, log: &Path) -> io::Result<()> {
+    pub(crate) fn add(&self, pod: &Pod, container: &str, container_id: &str, log: &Path) -> io::Result<()> {
         let stem = format!("{}_{}_{container}-{container_id}", pod.name_any(), pod.namespace().unwrap_or_default());
         self.open()?.make_link(log, format!("{stem:.STEM_LEN_MAX$}.log").as_ref())
     }
 
     /// Removes the links to those logs of a pod that no longer exist.
-    pub fn remove_dangling(&self, pod_uid: &str) -> io::Result<()> {
+    pub(crate) fn remove_dangling(&self, pod_uid: &str) -> io::Result<()> {
         let (links, of_pod) = (self.open()?, format!("_{pod_uid}/"));
         for name in links.names()? {
             if links

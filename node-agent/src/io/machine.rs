@@ -8,30 +8,30 @@ use k8s_openapi::api::core::v1::NodeSystemInfo;
 
 use crate::pod::name_resolution::is_only_local;
 
-pub const RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// Lists the servers behind the stub of systemd-resolved.
 const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The detected capacity, which settings can override.
 #[derive(Debug, Clone, Copy)]
-pub struct Resources {
+pub(crate) struct Resources {
     pub cpu_milli: u64,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
 }
 
-pub fn resources(data_dir: &Path) -> Resources {
+pub(crate) fn resources(data_dir: &Path) -> Resources {
     let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let disk_bytes = rustix::fs::statvfs(data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
     Resources { cpu_milli: cpus * 1000, memory_bytes: memory_bytes(&read("/proc/meminfo")), disk_bytes }
 }
 
-pub fn memory_bytes(meminfo: &str) -> u64 {
+pub(crate) fn memory_bytes(meminfo: &str) -> u64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
-pub fn system_info() -> NodeSystemInfo {
+pub(crate) fn system_info() -> NodeSystemInfo {
     let uname = rustix::system::uname();
     let version = format!("v{}-kontiki", env!("CARGO_PKG_VERSION"));
     NodeSystemInfo {
@@ -51,7 +51,7 @@ pub fn system_info() -> NodeSystemInfo {
 }
 
 /// Whether pods can have `hostUsers: false`. They need ID-mapped mounts of a tmpfs, which came with Linux 6.3.
-pub fn has_user_namespaces() -> bool {
+pub(crate) fn has_user_namespaces() -> bool {
     let is_allowed = read("/proc/sys/user/max_user_namespaces").trim().parse::<u64>().is_ok_and(|count| count > 0);
     is_allowed && kernel_version(&rustix::system::uname().release().to_string_lossy()) >= Some((6, 3))
 }
@@ -62,7 +62,7 @@ fn kernel_version(release: &str) -> Option<(u32, u32)> {
 }
 
 /// The architecture by Go's name, as used in labels and image indexes.
-pub fn architecture() -> &'static str {
+pub(crate) fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -76,18 +76,18 @@ fn os_image(os_release: &str) -> String {
 }
 
 /// Reads a small system file. Empty on failure, because none of them is essential.
-pub fn read(path: impl AsRef<Path>) -> String {
+pub(crate) fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
 /// The machine's resolver configuration, with servers that pods can reach if there are any.
-pub fn resolv_conf_for_pods() -> String {
+pub(crate) fn resolv_conf_for_pods() -> String {
     let own = read(RESOLV_CONF);
     if is_only_local(&own) { std::fs::read_to_string(RESOLVED_UPSTREAM).unwrap_or(own) } else { own }
 }
 
 /// Whether systemd is shutting the machine down, as opposed to stopping only this service.
-pub async fn is_shutting_down() -> bool {
+pub(crate) async fn is_shutting_down() -> bool {
     let state = tokio::process::Command::new("systemctl").arg("is-system-running").output().await;
     state.is_ok_and(|state| state.stdout == b"stopping\n")
 }

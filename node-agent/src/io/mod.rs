@@ -1,10 +1,10 @@
 //! Thin edges that several features share: directories, files and facts about the machine.
 
-pub mod confined;
+pub(crate) mod confined;
 pub mod directory;
 pub mod files;
 mod log_links;
-pub mod machine;
+pub(crate) mod machine;
 pub mod removal;
 
 /// Runs blocking disk I/O on its own thread.

@@ -27,7 +27,7 @@ const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-ap
 
 type Refusal = (StatusCode, String);
 
-pub struct Reviewer {
+pub(crate) struct Reviewer {
     client: kube::Client,
     node_name: String,
     turns: Semaphore,
@@ -72,7 +72,7 @@ pub(super) async fn check(State(guest): State<Arc<Guest>>, request: Request, nex
 }
 
 impl Reviewer {
-    pub fn new(client: kube::Client, node_name: &str) -> Self {
+    pub(crate) fn new(client: kube::Client, node_name: &str) -> Self {
         Self { client, node_name: node_name.to_owned(), turns: Semaphore::new(REVIEWS_AT_ONCE) }
     }
 

@@ -50,7 +50,7 @@ async fn run(
 }
 
 /// Serves a client that speaks WebSocket.
-pub async fn over_websocket(
+pub(crate) async fn over_websocket(
     socket: WebSocket,
     protocol: SocketProtocol,
     options: StreamOptions,
@@ -178,7 +178,7 @@ impl Streams {
 }
 
 /// Serves a client that speaks SPDY.
-pub async fn over_spdy(
+pub(crate) async fn over_spdy(
     io: impl AsyncRead + AsyncWrite,
     protocol: SpdyProtocol,
     options: StreamOptions,

@@ -8,15 +8,15 @@ use tokio::sync::Notify;
 use crate::limits::STREAM_IDLE_TIMEOUT;
 
 #[derive(Clone, Debug, Default)]
-pub struct Activity(Arc<Notify>);
+pub(crate) struct Activity(Arc<Notify>);
 
 impl Activity {
-    pub fn seen(&self) {
+    pub(crate) fn seen(&self) {
         self.0.notify_one();
     }
 
     /// Completes once nothing has been seen for the idle timeout.
-    pub async fn ceased(&self) {
+    pub(crate) async fn ceased(&self) {
         self.ceased_for(STREAM_IDLE_TIMEOUT).await;
     }
 

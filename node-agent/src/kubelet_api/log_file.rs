@@ -22,7 +22,7 @@ use crate::pod::status::all_containers;
 
 /// The supported options of `kubectl logs`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LogOptions {
+pub(crate) struct LogOptions {
     pub follow: bool,
     pub tail_lines: Option<u64>,
     pub since: Option<Timestamp>,
@@ -32,7 +32,7 @@ pub struct LogOptions {
 
 /// Converts CRI lines to text according to the options, except `tail_lines`: see [`start_of_tail`].
 #[derive(Debug)]
-pub struct Filter {
+pub(crate) struct Filter {
     options: LogOptions,
     /// An incomplete line of the file.
     carry: Vec<u8>,
@@ -42,17 +42,17 @@ pub struct Filter {
 }
 
 impl Filter {
-    pub fn new(options: LogOptions) -> Self {
+    pub(crate) fn new(options: LogOptions) -> Self {
         let bytes_left = options.limit_bytes.unwrap_or(u64::MAX);
         Self { options, carry: Vec::new(), is_line_start: true, bytes_left }
     }
 
     /// Whether `limit_bytes` is reached.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.bytes_left == 0
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes.len());
         self.carry.extend_from_slice(bytes);
         let buffer = std::mem::take(&mut self.carry);
@@ -112,7 +112,7 @@ impl<'a> Line<'a> {
 }
 
 /// The offset of the last `lines` lines of a file.
-pub fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
+pub(crate) fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
     let size = file.metadata()?.len();
     if lines == 0 {
         return Ok(size);
@@ -146,7 +146,7 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Reads about the last `bytes_max` bytes of a log's text. Empty if there is no log.
-pub fn tail_text(path: &Path, bytes_max: usize) -> String {
+pub(crate) fn tail_text(path: &Path, bytes_max: usize) -> String {
     let read = || -> io::Result<String> {
         let mut file = open(path)?;
         // The file is larger than its text by about 45 bytes per line, at worst with lines of one character.
@@ -164,7 +164,7 @@ pub fn tail_text(path: &Path, bytes_max: usize) -> String {
 
 /// The container instance that writes a log.
 #[derive(Debug, Clone)]
-pub struct Instance {
+pub(crate) struct Instance {
     pub container: String,
     pub attempt: i32,
 }
@@ -179,7 +179,7 @@ impl Instance {
 }
 
 /// Sends a log to `sink` up to its end or, when following, until the container has exited. Stops if `sink` is closed.
-pub async fn read(
+pub(crate) async fn read(
     path: PathBuf,
     options: LogOptions,
     instance: Instance,

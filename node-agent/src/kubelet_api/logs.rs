@@ -21,7 +21,7 @@ use crate::pod::status::all_containers;
 
 type LogPath = (String, String, String);
 
-pub async fn read(
+pub(crate) async fn read(
     State(served): State<Served>,
     Path((namespace, name, container)): Path<LogPath>,
     Query(query): Query<HashMap<String, String>>,

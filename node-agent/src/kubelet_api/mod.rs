@@ -3,16 +3,16 @@
 //! All paths, even `/healthz`, require [`access`]. Responses match the kubelet's, including the errors in plain text,
 //! which the API server returns to the user.
 
-pub mod access;
+pub(crate) mod access;
 mod containers;
 mod exec;
 mod idle;
-pub mod log_file;
+pub(crate) mod log_file;
 mod logs;
 mod port_forward;
-pub mod session;
+mod session;
 mod spdy;
-pub mod streaming;
+mod streaming;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -49,7 +49,7 @@ use crate::pod::driver::pod_table::PodTable;
 use access::{Guest, Reviewer};
 use session::Sessions;
 
-pub struct KubeletApi {
+pub(crate) struct KubeletApi {
     listener: TcpListener,
     access: watch::Receiver<ClusterAccess>,
     acceptor: TlsAcceptor,
@@ -66,7 +66,7 @@ struct Served {
 }
 
 impl KubeletApi {
-    pub async fn bind(
+    pub(crate) async fn bind(
         listen: SocketAddr,
         mut access: watch::Receiver<ClusterAccess>,
         pod_table: Arc<PodTable>,
@@ -97,12 +97,12 @@ impl KubeletApi {
         Ok(Self { listener, access, acceptor: TlsAcceptor::from(Arc::new(tls)), router, address })
     }
 
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.address.port()
     }
 
     /// Serves until dropped, with one task per connection.
-    pub async fn serve(mut self, reviewer: Reviewer) {
+    pub(crate) async fn serve(mut self, reviewer: Reviewer) {
         let (reviewer, handshakes, guests) = (Arc::new(reviewer), Gate::new(HANDSHAKES), Gate::new(GUEST_CONNECTIONS));
         let mut connections = tokio::task::JoinSet::new();
         loop {

@@ -66,7 +66,7 @@ async fn forward(pod: &Pod, port: u16, mut data: mpsc::Receiver<Bytes>, client: 
 }
 
 /// Serves a client that speaks SPDY. Each connection is a pair of streams with the same `requestid`.
-pub async fn over_spdy(io: impl AsyncRead + AsyncWrite, pod: Pod) {
+pub(crate) async fn over_spdy(io: impl AsyncRead + AsyncWrite, pod: Pod) {
     spdy::serve(io, async move |mut opened| {
         let mut waiting: HashMap<String, Stream> = HashMap::new();
         let mut connections = FuturesUnordered::new();
@@ -114,7 +114,7 @@ fn failure(port: u16, pod: &Pod, why: &str) -> String {
 }
 
 /// Serves a client that speaks SPDY in WebSocket messages.
-pub async fn over_tunnel(socket: WebSocket, pod: Pod) {
+pub(crate) async fn over_tunnel(socket: WebSocket, pod: Pod) {
     let (sink, messages) = socket.split();
     let bytes = messages.filter_map(async |message| match message {
         Ok(Message::Binary(data)) => Some(Ok(data)),
@@ -128,7 +128,7 @@ pub async fn over_tunnel(socket: WebSocket, pod: Pod) {
 
 /// Serves a client that has two channels for each port: one for data, one for an error. Each starts with the port's
 /// number.
-pub async fn over_channels(socket: WebSocket, encoding: Encoding, ports: Vec<u16>, pod: Pod) {
+pub(crate) async fn over_channels(socket: WebSocket, encoding: Encoding, ports: Vec<u16>, pod: Pod) {
     let (mut sink, messages) = socket.split();
     let (output, mut queue) = mpsc::channel::<(usize, Bytes)>(STREAM_CHUNKS_IN_FLIGHT);
     let activity = Activity::default();

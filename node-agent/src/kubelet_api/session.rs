@@ -17,7 +17,7 @@ use crate::limits::{OUTPUT_LINGER, STREAM_CHUNK_BYTES};
 
 /// What clients can reach in running pods.
 #[async_trait]
-pub trait Sessions: Send + Sync {
+pub(crate) trait Sessions: Send + Sync {
     /// Starts a process in a container.
     async fn exec(
         &self,
@@ -36,17 +36,17 @@ pub trait Sessions: Send + Sync {
 
 /// A pod of this node.
 #[derive(Clone)]
-pub struct Pod {
+pub(crate) struct Pod {
     pub uid: String,
     pub name: String,
     pub sessions: Arc<dyn Sessions>,
 }
 
-pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
-pub type Output = Pin<Box<dyn AsyncRead + Send>>;
+pub(crate) type Input = Pin<Box<dyn AsyncWrite + Send>>;
+pub(crate) type Output = Pin<Box<dyn AsyncRead + Send>>;
 
 /// A process in a container, with the streams that the client asked for.
-pub struct Process {
+pub(crate) struct Process {
     /// Dropping it ends the process's stdin.
     pub stdin: Option<Input>,
     pub stdout: Option<Output>,
@@ -58,14 +58,14 @@ pub struct Process {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FromClient {
+pub(crate) enum FromClient {
     Stdin(Bytes),
     StdinEnded,
     Resized { columns: u16, rows: u16 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ToClient {
+pub(crate) enum ToClient {
     Stdout(Bytes),
     Stderr(Bytes),
     Ended(Outcome),
@@ -73,7 +73,7 @@ pub enum ToClient {
 
 /// Runs until the process has ended, or until the client is gone, which closes `input`. The process's streams are
 /// closed then, as by a closed terminal window; whether it ends is its own decision.
-pub async fn run(process: Process, input: mpsc::Receiver<FromClient>, output: mpsc::Sender<ToClient>) {
+pub(crate) async fn run(process: Process, input: mpsc::Receiver<FromClient>, output: mpsc::Sender<ToClient>) {
     let Process { stdin, stdout, stderr, resize, exit } = process;
     let has_ended = CancellationToken::new();
     let ended = async {

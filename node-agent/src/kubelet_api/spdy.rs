@@ -16,7 +16,7 @@ use crate::limits::{CLOSE_LINGER, SPDY_STREAMS_MAX, STREAM_CHUNK_BYTES, STREAM_C
 
 /// A stream that the client has opened.
 #[derive(Debug)]
-pub struct Stream {
+pub(crate) struct Stream {
     pub headers: Headers,
     /// Closed when the client ends or resets the stream, or is gone.
     pub data: mpsc::Receiver<Bytes>,
@@ -26,14 +26,14 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn header(&self, name: &str) -> &str {
+    pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
     }
 }
 
 /// Sends data to the client.
 #[derive(Clone, Debug)]
-pub struct StreamOutput {
+pub(crate) struct StreamOutput {
     stream: u32,
     frames: mpsc::Sender<Sent>,
     /// Tells the connection that the stream is still in use.
@@ -42,18 +42,18 @@ pub struct StreamOutput {
 
 impl StreamOutput {
     /// Waits while the client is slow. `false`: the client is gone.
-    pub async fn send(&self, data: Bytes) -> bool {
+    pub(crate) async fn send(&self, data: Bytes) -> bool {
         self.frames.send(Sent::Data { stream: self.stream, data, ends: false }).await.is_ok()
     }
 
-    pub async fn finish(&self) {
+    pub(crate) async fn finish(&self) {
         let _ = self.frames.send(Sent::Data { stream: self.stream, data: Bytes::new(), ends: true }).await;
     }
 }
 
 /// Serves the connection until `handle` has finished and everything is sent. `handle` gets the streams in the order in
 /// which they are opened, and should finish soon after there are no more.
-pub async fn serve<F: Future<Output = ()>>(
+pub(crate) async fn serve<F: Future<Output = ()>>(
     io: impl AsyncRead + AsyncWrite,
     handle: impl FnOnce(mpsc::Receiver<Stream>) -> F,
 ) {

@@ -21,7 +21,7 @@ use crate::pod::status::all_containers;
 type Parameters = Query<Vec<(String, String)>>;
 type Refused = (StatusCode, String);
 
-pub async fn exec(
+pub(crate) async fn exec(
     State(served): State<Served>,
     Path((namespace, name, container)): Path<(String, String, String)>,
     Query(query): Parameters,
@@ -37,7 +37,7 @@ pub async fn exec(
     session(request, options, start).await
 }
 
-pub async fn attach(
+pub(crate) async fn attach(
     State(served): State<Served>,
     Path((namespace, name, container)): Path<(String, String, String)>,
     Query(query): Parameters,
@@ -76,7 +76,7 @@ async fn session(
     }
 }
 
-pub async fn port_forward(
+pub(crate) async fn port_forward(
     State(served): State<Served>,
     Path((namespace, name)): Path<(String, String)>,
     Query(query): Parameters,
@@ -106,7 +106,7 @@ pub async fn port_forward(
 }
 
 /// Connects an API server to a port of a pod. Not a path of the kubelet: it expects API servers to reach pods directly.
-pub async fn connect(
+pub(crate) async fn connect(
     State(served): State<Served>,
     Path((namespace, name, port)): Path<(String, String, u16)>,
     request: Request,

@@ -3,8 +3,8 @@
 //! In each folder, `driver` follows the API, `kernel` writes rules and routes, `server` owns sockets, and the other
 //! modules decide. The runtime attaches each sandbox to the node's bridge, and has the netlink clients.
 
-pub mod dns;
-pub mod ingress;
+pub(crate) mod dns;
+pub(crate) mod ingress;
 pub mod pod_rules;
 pub mod policies;
 pub mod routes;

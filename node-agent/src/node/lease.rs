@@ -24,7 +24,7 @@ use crate::runtime::{Runtime, lease};
 
 const NAMESPACE: &str = "kube-node-lease";
 
-pub struct NodeLease {
+pub(crate) struct NodeLease {
     leases: Api<Lease>,
     node: Node,
     runtime: Runtime,
@@ -34,7 +34,7 @@ pub struct NodeLease {
 
 impl NodeLease {
     /// Renews the lease for the first time. Without it, no exclusive pod can start.
-    pub async fn acquire(client: Client, node: Node, runtime: Runtime, config: &AgentConfig) -> Self {
+    pub(crate) async fn acquire(client: Client, node: Node, runtime: Runtime, config: &AgentConfig) -> Self {
         let lease = Self {
             leases: Api::namespaced(client, NAMESPACE),
             node,
@@ -47,7 +47,7 @@ impl NodeLease {
     }
 
     /// Renews the lease periodically. Never returns.
-    pub async fn keep(&self) {
+    pub(crate) async fn keep(&self) {
         let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
         loop {
             tokio::time::sleep(wait).await;

@@ -44,7 +44,7 @@ use crate::pod::machine::Note;
 use crate::pod::resources::Allocatable;
 
 /// What pods can request without causing evictions.
-pub fn allocatable(config: &AgentConfig) -> Allocatable {
+pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
     let (all, thresholds) = (capacity(config), &config.eviction_hard);
     let left = |resource: &str, usable: i64| {
         let reserved = config.reserved.iter().filter(|reserved| reserved.resource == resource);
@@ -62,7 +62,7 @@ pub fn allocatable(config: &AgentConfig) -> Allocatable {
 }
 
 /// The process ids that all pods may have together, if any are reserved.
-pub fn pids_of_pods(config: &AgentConfig) -> Option<u64> {
+pub(crate) fn pids_of_pods(config: &AgentConfig) -> Option<u64> {
     let reserved = config.reserved.iter().filter(|reserved| reserved.resource == "pid");
     let reserved = reserved.map(|reserved| reserved.amount.unsigned_abs()).reduce(u64::saturating_add)?;
     Some(availability::process_ids()?.capacity.saturating_sub(reserved))
@@ -80,7 +80,7 @@ fn capacity(config: &AgentConfig) -> Allocatable {
     }
 }
 
-pub struct NodeReporter {
+pub(crate) struct NodeReporter {
     client: Client,
     config: Arc<AgentConfig>,
     images: Arc<dyn Images>,
@@ -96,7 +96,7 @@ pub struct NodeReporter {
 }
 
 impl NodeReporter {
-    pub fn new(
+    pub(crate) fn new(
         client: Client,
         config: Arc<AgentConfig>,
         images: Arc<dyn Images>,
@@ -121,24 +121,24 @@ impl NodeReporter {
     }
 
     /// Reason and message, if the node's settings or shortages rule out a new pod.
-    pub fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
+    pub(crate) fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
         let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
         forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
     }
 
     /// Whether the pod selects the Node as it was last seen.
-    pub fn is_selected_by(&self, pod: &Pod) -> bool {
+    pub(crate) fn is_selected_by(&self, pod: &Pod) -> bool {
         other_node(pod, &self.seen.lock()).is_none()
     }
 
     /// The current Node, if the API responds in time.
-    pub async fn read(self: Arc<Self>) -> Option<Node> {
+    pub(crate) async fn read(self: Arc<Self>) -> Option<Node> {
         let nodes = Api::<Node>::all(self.client.clone());
         tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
-    pub async fn register(&self) -> Node {
+    pub(crate) async fn register(&self) -> Node {
         retry("register the node", || self.try_register()).await
     }
 
@@ -178,7 +178,7 @@ impl NodeReporter {
     }
 
     /// Reports the Node as not ready from now on, so that it gets no more pods.
-    pub async fn report_shutdown(&self) {
+    pub(crate) async fn report_shutdown(&self) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
         if !matches!(
             tokio::time::timeout(SHUTDOWN_REPORT_TIME, self.report(&Api::all(self.client.clone()))).await,
@@ -200,7 +200,7 @@ impl NodeReporter {
 
     /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
     /// cluster took it for dead. Never returns.
-    pub async fn keep_reporting(&self) {
+    pub(crate) async fn keep_reporting(&self) {
         let mut network = self.network.clone();
         let mut pressures = self.pressures.clone();
         let nodes = Api::<Node>::all(self.client.clone());

@@ -2,8 +2,8 @@
 //!
 //! The kernel counts CPU time, so current usage is the difference between two samples. [`crate::node::usage::driver`] takes them.
 
-pub mod driver;
-pub mod metrics;
+pub(crate) mod driver;
+pub(crate) mod metrics;
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::runtime::Usage;
 
 /// The usage of a node and its pods at one moment.
 #[derive(Debug, Clone)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub at: Timestamp,
     pub node: Usage,
     pub pods: Vec<PodAccount>,
 }
 
 #[derive(Debug, Clone)]
-pub struct PodAccount {
+pub(crate) struct PodAccount {
     pub namespace: String,
     /// Includes what no container uses, such as memory volumes.
     pub total: Account,
@@ -31,7 +31,7 @@ pub struct PodAccount {
 
 /// The usage of a pod or a container.
 #[derive(Debug, Clone)]
-pub struct Account {
+pub(crate) struct Account {
     pub name: String,
     /// A pod's uid, or a container's ID.
     pub id: String,
@@ -43,7 +43,7 @@ pub struct Account {
 
 /// Two samples to compare.
 #[derive(Debug)]
-pub struct Report {
+pub(crate) struct Report {
     pub node_name: String,
     /// `None` until the agent has taken its first sample.
     pub base: Option<Arc<Sample>>,
@@ -51,7 +51,7 @@ pub struct Report {
 }
 
 /// The sample to compare the current one with: the newest that is old enough, otherwise the oldest.
-pub fn base(samples: &[Arc<Sample>], now: Timestamp) -> Option<Arc<Sample>> {
+pub(crate) fn base(samples: &[Arc<Sample>], now: Timestamp) -> Option<Arc<Sample>> {
     let is_old_enough = |sample: &&Arc<Sample>| now.duration_since(sample.at).unsigned_abs() >= USAGE_WINDOW_MIN;
     samples.iter().rev().find(is_old_enough).or(samples.first()).cloned()
 }
@@ -67,7 +67,7 @@ impl Report {
     /// `/stats/summary`, with the fields that are known.
     ///
     /// `window` is an addition: the time over which `usageNanoCores` is the average. API servers publish it.
-    pub fn summary(&self) -> Value {
+    pub(crate) fn summary(&self) -> Value {
         let earlier = self.base.as_ref().map(|base| Earlier { at: base.at, cpu_ns: base.node.cpu_ns });
         let mut node = self.stats(&self.current.node, earlier);
         node["nodeName"] = self.node_name.as_str().into();

@@ -16,14 +16,14 @@ use super::restart::ContainerKind;
 
 /// Resources requested by one or more pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
+pub(crate) struct Usage {
     pub cpu_milli: i64,
     pub memory_bytes: i64,
     pub pods: i64,
 }
 
 impl Usage {
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let amounts = pod.spec.as_ref().map_or_else(Amounts::default, pod_amounts);
         let signed = |value: Option<u64>| i64::try_from(value.unwrap_or(0)).unwrap_or(i64::MAX);
         Self {
@@ -33,7 +33,7 @@ impl Usage {
         }
     }
 
-    pub fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
             memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
@@ -44,7 +44,7 @@ impl Usage {
 
 /// What the node has granted to a pod.
 #[derive(Debug, Clone, Default)]
-pub struct Grant {
+pub(crate) struct Grant {
     pub usage: Usage,
     pub allocation: Allocation,
     /// The pod and the reason, while its resize waits for room.
@@ -54,7 +54,7 @@ pub struct Grant {
 impl Grant {
     /// Grants what the pod asks for, if there is room beside what other pods have `used`. Returns the pod with what it has
     /// been granted.
-    pub fn update(&mut self, pod: Arc<Pod>, used: Usage, node: &Allocatable) -> Arc<Pod> {
+    pub(crate) fn update(&mut self, pod: Arc<Pod>, used: Usage, node: &Allocatable) -> Arc<Pod> {
         let wanted = Allocation::of(&pod);
         let shortage = if wanted == self.allocation { None } else { shortage(Usage::of(&pod), used, node) };
         self.deferred = shortage.map(|(_, why)| (pod.clone(), why));
@@ -68,20 +68,20 @@ impl Grant {
 }
 
 /// Reason and message for a pod that is for another operating system.
-pub fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
+pub(crate) fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
     let os = &pod.spec.as_ref()?.os.as_ref()?.name;
     let message = "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS";
     (os != "linux").then(|| ("PodOSNotSupported", message.to_owned()))
 }
 
 /// Reason and message for a pod that does not select this node.
-pub fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String)> {
+pub(crate) fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String)> {
     let message = "Pod was rejected: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
     (!affinity::accepts(pod, node)).then(|| ("NodeAffinity", message.to_owned()))
 }
 
 /// Reason and message for a pod with a sysctl that is neither safe nor `allowed`. Patterns may end in `*`.
-pub fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
+pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
     let is_allowed = |name: &str| {
         let name = name.replace('/', ".");
         let patterns = SAFE_SYSCTLS.iter().map(|(safe, _)| *safe).chain(allowed.iter().map(String::as_str));
@@ -95,7 +95,7 @@ pub fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, 
 }
 
 /// Reason and message for a pod that wants a `hostPort` of one of the `others`.
-pub fn port_conflict(pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
+pub(crate) fn port_conflict(pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
     // Indexed, because a pod can list tens of thousands.
     let mut wanted: HashMap<_, HashSet<_>> = HashMap::new();
     for port in host_ports(pod) {
@@ -127,7 +127,7 @@ fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
 }
 
 /// Reason and message of the rejection; `None` if the pod fits.
-pub fn rejection(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
+pub(crate) fn rejection(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
     shortage(pod, used, node).map(|(reason, why)| (reason, format!("Pod was rejected: {why}")))
 }
 

@@ -8,18 +8,18 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 
 /// By name of the container.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Allocation(BTreeMap<String, ResourceRequirements>);
+pub(crate) struct Allocation(BTreeMap<String, ResourceRequirements>);
 
 impl Allocation {
     /// What the pod asks for.
-    pub fn of(pod: &Pod) -> Self {
+    pub(crate) fn of(pod: &Pod) -> Self {
         let spec = pod.spec.iter();
         let containers = spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
         Self(containers.map(|each| (each.name.clone(), each.resources.clone().unwrap_or_default())).collect())
     }
 
     /// What a previous agent has reported that the containers have.
-    pub fn reported(pod: &Pod) -> Self {
+    pub(crate) fn reported(pod: &Pod) -> Self {
         let mut allocation = Self::of(pod);
         let status = pod.status.iter();
         let statuses = status.flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
@@ -32,7 +32,7 @@ impl Allocation {
     }
 
     /// The pod with these requests and limits.
-    pub fn apply(&self, mut pod: Arc<Pod>) -> Arc<Pod> {
+    pub(crate) fn apply(&self, mut pod: Arc<Pod>) -> Arc<Pod> {
         if *self == Self::of(&pod) {
             return pod;
         }

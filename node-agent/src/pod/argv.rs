@@ -3,7 +3,7 @@
 use super::environment::{Budget, TooLarge, expand};
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum ArgvError {
+pub(crate) enum ArgvError {
     #[error("no command specified")]
     NoCommand,
     #[error("{0}")]
@@ -12,7 +12,7 @@ pub enum ArgvError {
 
 /// `command` replaces both ENTRYPOINT and CMD, `args` alone only CMD. `environment` is the container's final
 /// environment.
-pub fn resolve(
+pub(crate) fn resolve(
     command: Option<&[String]>,
     args: Option<&[String]>,
     entrypoint: &[String],

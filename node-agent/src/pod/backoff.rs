@@ -62,7 +62,7 @@ impl Retry {
 }
 
 /// `instant` plus `delay`, saturating.
-pub fn after(instant: Timestamp, delay: SignedDuration) -> Timestamp {
+pub(crate) fn after(instant: Timestamp, delay: SignedDuration) -> Timestamp {
     instant.checked_add(delay).unwrap_or(Timestamp::MAX)
 }
 

@@ -26,7 +26,7 @@ pub enum FieldError {
 }
 
 /// The value of a `fieldRef`. Maps of labels and annotations become lines of `key="escaped value"`.
-pub fn field(pod: &Pod, facts: &Facts, selector: &ObjectFieldSelector) -> Result<String, FieldError> {
+pub(crate) fn field(pod: &Pod, facts: &Facts, selector: &ObjectFieldSelector) -> Result<String, FieldError> {
     let path = selector.field_path.as_str();
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
@@ -66,7 +66,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
 }
 
 /// The value of a `resourceFieldRef`, divided and rounded up. `own` is the container to use if the selector names none.
-pub fn resource(
+pub(crate) fn resource(
     pod: &Pod,
     facts: &Facts,
     own: Option<&Container>,

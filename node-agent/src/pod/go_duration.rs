@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::SignedDuration;
 
 /// `0s`, `250ms`, `1.2s`, `2m40s` or `1h0m0s`, truncated to milliseconds.
-pub fn go_duration(duration: SignedDuration) -> String {
+pub(crate) fn go_duration(duration: SignedDuration) -> String {
     let millis = u64::try_from(duration.as_millis()).unwrap_or(0);
     kontiki_encodings::duration::format(Duration::from_millis(millis))
 }

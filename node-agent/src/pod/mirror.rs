@@ -10,7 +10,7 @@ const MIRROR: &str = "kubernetes.io/config.mirror";
 const FILE: &str = "kontiki/manifest";
 
 #[derive(Debug)]
-pub struct Mirror {
+pub(crate) struct Mirror {
     /// Of the manifest's contents.
     pub hash: String,
     /// Untyped, so that the API server sees and rejects unknown fields.
@@ -20,7 +20,7 @@ pub struct Mirror {
 impl Mirror {
     /// # Errors
     /// If the text is not a named Pod in YAML or JSON.
-    pub fn parse(file: &str, text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(file: &str, text: &str) -> Result<Self, String> {
         let mut pod: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
         let typed = Pod::deserialize(&pod).map_err(|error| error.to_string())?;
         let spec = typed.metadata.name.and(typed.spec).ok_or("metadata.name and spec are required")?;
@@ -39,12 +39,12 @@ impl Mirror {
         Ok(Self { hash, pod })
     }
 
-    pub fn namespace(&self) -> &str {
+    pub(crate) fn namespace(&self) -> &str {
         self.pod["metadata"]["namespace"].as_str().unwrap_or("default")
     }
 
     /// The pod to create for a node.
-    pub fn on(&self, node: &Node) -> Value {
+    pub(crate) fn on(&self, node: &Node) -> Value {
         let (mut pod, name) = (self.pod.clone(), node.name_any());
         pod["metadata"]["name"] = format!("{}-{name}", pod["metadata"]["name"].as_str().unwrap_or_default()).into();
         pod["metadata"]["ownerReferences"] =
@@ -55,6 +55,6 @@ impl Mirror {
 }
 
 /// The file and the hash of the manifest, if this is a mirror pod.
-pub fn origin(pod: &Pod) -> Option<(&str, &str)> {
+pub(crate) fn origin(pod: &Pod) -> Option<(&str, &str)> {
     Some((pod.annotations().get(FILE)?, pod.annotations().get(MIRROR)?))
 }

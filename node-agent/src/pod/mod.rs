@@ -4,27 +4,27 @@
 //! environment variables or security contexts.
 
 pub mod machine;
-pub mod status;
+pub(crate) mod status;
 
-pub mod backoff;
-pub mod restart;
-pub mod termination;
+pub(crate) mod backoff;
+pub(crate) mod restart;
+mod termination;
 
-pub mod admission;
-pub mod allocation;
-pub mod argv;
-pub mod downward_api;
+pub(crate) mod admission;
+mod allocation;
+mod argv;
+pub(crate) mod downward_api;
 pub mod driver;
-pub mod environment;
-pub mod go_duration;
-pub mod mirror;
+pub(crate) mod environment;
+mod go_duration;
+mod mirror;
 pub mod name_resolution;
-pub mod probe;
+pub(crate) mod probe;
 pub mod pull_secrets;
-pub mod quantity;
-pub mod references;
+pub(crate) mod quantity;
+pub(crate) mod references;
 pub mod resources;
-pub mod security;
+pub(crate) mod security;
 pub mod timeline;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};

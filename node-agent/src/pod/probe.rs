@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Probe;
 use k8s_openapi::jiff::Timestamp;
 
 /// What is left of `initialDelaySeconds`, which counts from the container's start.
-pub fn initial_delay(probe: &Probe, started_at: Timestamp, now: Timestamp) -> Duration {
+pub(crate) fn initial_delay(probe: &Probe, started_at: Timestamp, now: Timestamp) -> Duration {
     let delay = Duration::from_secs(u64::try_from(probe.initial_delay_seconds.unwrap_or(0)).unwrap_or(0));
     delay.saturating_sub(Duration::try_from(now.duration_since(started_at)).unwrap_or_default())
 }
@@ -21,7 +21,7 @@ pub struct ProbeSeries {
 
 /// Counts consecutive equal results.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counter {
+pub(crate) struct Counter {
     success_threshold: i32,
     failure_threshold: i32,
     last: Option<bool>,
@@ -29,7 +29,7 @@ pub struct Counter {
 }
 
 impl Counter {
-    pub fn new(probe: &Probe) -> Self {
+    pub(crate) fn new(probe: &Probe) -> Self {
         let at_least_one = |threshold: Option<i32>, default: i32| threshold.unwrap_or(default).max(1);
         Self {
             success_threshold: at_least_one(probe.success_threshold, 1),
@@ -40,7 +40,7 @@ impl Counter {
     }
 
     /// Adds a result, and returns it as the verdict if its threshold is reached.
-    pub fn add(&mut self, is_success: bool) -> Option<bool> {
+    pub(crate) fn add(&mut self, is_success: bool) -> Option<bool> {
         self.consecutive = if self.last == Some(is_success) { self.consecutive.saturating_add(1) } else { 1 };
         self.last = Some(is_success);
         let threshold = if is_success { self.success_threshold } else { self.failure_threshold };

@@ -3,27 +3,27 @@
 use kontiki_rules::quantity::Quantity;
 
 /// The quantity in units of `divisor`, rounded up and capped. `None` if either is not a quantity or the divisor is not positive.
-pub fn divided(quantity: &str, divisor: &str) -> Option<i64> {
+pub(crate) fn divided(quantity: &str, divisor: &str) -> Option<i64> {
     Quantity::parse(quantity).ok()?.divided(Quantity::parse(divisor).ok()?)
 }
 
 /// Thousandths, rounded up, for CPU.
-pub fn milli(quantity: &str) -> Option<i64> {
+pub(crate) fn milli(quantity: &str) -> Option<i64> {
     Quantity::parse(quantity).ok().map(Quantity::millis)
 }
 
 /// Whole units, rounded up, for bytes.
-pub fn units(quantity: &str) -> Option<i64> {
+pub(crate) fn units(quantity: &str) -> Option<i64> {
     Quantity::parse(quantity).ok().map(Quantity::units)
 }
 
 /// A number of bytes with the largest binary suffix that keeps it exact.
-pub fn binary(bytes: u64) -> String {
+pub(crate) fn binary(bytes: u64) -> String {
     shortest(bytes, 1024, ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"])
 }
 
 /// The same with decimal suffixes, for what is counted.
-pub fn decimal(count: u64) -> String {
+pub(crate) fn decimal(count: u64) -> String {
     shortest(count, 1000, ["k", "M", "G", "T", "P", "E"])
 }
 

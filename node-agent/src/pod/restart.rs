@@ -23,19 +23,19 @@ impl ContainerKind {
 
 /// `spec.restartPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestartPolicy {
+pub(crate) enum RestartPolicy {
     Always,
     OnFailure,
     Never,
 }
 
 impl RestartPolicy {
-    pub fn of(spec: &PodSpec) -> Self {
+    pub(crate) fn of(spec: &PodSpec) -> Self {
         Self::named(spec.restart_policy.as_deref().unwrap_or_default())
     }
 
     /// That of a container, if it differs from the pod's.
-    pub fn of_container(container: &Container) -> Option<Self> {
+    pub(crate) fn of_container(container: &Container) -> Option<Self> {
         container.restart_policy.as_deref().filter(|name| !name.is_empty()).map(Self::named)
     }
 
@@ -47,7 +47,7 @@ impl RestartPolicy {
         }
     }
 
-    pub fn restarts(self, kind: ContainerKind, exit_code: i32) -> bool {
+    pub(crate) fn restarts(self, kind: ContainerKind, exit_code: i32) -> bool {
         match (kind, self) {
             (ContainerKind::Sidecar, _) => true,
             (ContainerKind::Init, Self::Never) => false,
@@ -60,7 +60,7 @@ impl RestartPolicy {
 }
 
 /// The action of the container's first rule that matches this exit code. It overrides all policies.
-pub fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
+pub(crate) fn rule_action(container: &Container, exit_code: i32) -> Option<&str> {
     container.restart_policy_rules.iter().flatten().find_map(|rule| {
         let codes = rule.exit_codes.as_ref()?;
         let is_listed = codes.values.iter().flatten().any(|value| *value == exit_code);

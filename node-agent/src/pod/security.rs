@@ -11,7 +11,7 @@ use crate::runtime::plan::{CapabilitySet, Seccomp, UserPlan};
 
 /// A user as found in the image's own files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ImageUser {
+pub(crate) struct ImageUser {
     pub uid: u32,
     pub gid: u32,
     /// Supplementary groups from `/etc/group`.
@@ -22,7 +22,7 @@ pub struct ImageUser {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Privileges {
+pub(crate) struct Privileges {
     pub user: UserPlan,
     pub capabilities: CapabilitySet,
     pub seccomp: Seccomp,
@@ -35,7 +35,7 @@ pub struct Privileges {
 }
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum SecurityError {
+pub(crate) enum SecurityError {
     /// `runAsNonRoot` is violated, or cannot be verified.
     #[error("{0}")]
     Root(String),
@@ -52,13 +52,13 @@ pub enum SecurityError {
 }
 
 /// The effective `runAsUser`, which the caller looks up in the image for [`resolve`].
-pub fn requested_uid(spec: &PodSpec, container: &Container) -> Option<i64> {
+pub(crate) fn requested_uid(spec: &PodSpec, container: &Container) -> Option<i64> {
     let own = container.security_context.as_ref().and_then(|context| context.run_as_user);
     own.or_else(|| spec.security_context.as_ref().and_then(|context| context.run_as_user))
 }
 
 /// `image_user` is the image's entry for [`requested_uid`] or, without one, for its `USER`.
-pub fn resolve(
+pub(crate) fn resolve(
     pod: &Pod,
     container: &Container,
     image_user: &ImageUser,

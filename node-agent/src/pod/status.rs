@@ -18,7 +18,7 @@ use super::termination::Termination;
 use crate::limits::POD_TERMINATION_MESSAGES_BYTES_MAX;
 
 /// Prefix of container ids in the API.
-pub const ID_SCHEME: &str = "kontiki://";
+pub(crate) const ID_SCHEME: &str = "kontiki://";
 
 const RESTARTING_ALL: &str = "AllContainersRestarting";
 const RESIZE_PENDING: &str = "PodResizePending";
@@ -43,7 +43,7 @@ const OWNED: [&str; 14] = [
 ];
 
 /// `previous` is the last result, which may be newer than the object from the API.
-pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], now: Timestamp) -> PodStatus {
+pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], now: Timestamp) -> PodStatus {
     let statuses = |kinds: &[ContainerKind]| -> Vec<ContainerStatus> {
         let records = machine.containers.iter().enumerate().filter(|(_, record)| kinds.contains(&record.kind));
         records.map(|(container, record)| container_status(machine, container, record)).collect()
@@ -78,13 +78,13 @@ pub fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], 
 }
 
 /// The statuses of all containers, whatever their kind.
-pub fn all_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+pub(crate) fn all_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
     lists.into_iter().flatten().flatten()
 }
 
 /// The merge patch that sets a pod's status.
-pub fn patch(status: &PodStatus) -> Value {
+pub(crate) fn patch(status: &PodStatus) -> Value {
     let mut fields = match serde_json::to_value(status) {
         Ok(Value::Object(fields)) => fields,
         other => unreachable!("invariant: a status is an object, not {other:?}"),
@@ -94,7 +94,7 @@ pub fn patch(status: &PodStatus) -> Value {
     Value::Object(owned)
 }
 
-pub fn phase(machine: &Machine) -> Phase {
+pub(crate) fn phase(machine: &Machine) -> Phase {
     if let Some(finished) = &machine.finished {
         return finished.phase;
     }
@@ -358,6 +358,6 @@ fn terminated(machine: &Machine, termination: &Termination) -> ContainerStateTer
 }
 
 /// The request body of a status patch. The uid makes the API reject it for another pod of the same name.
-pub fn patch_body(uid: &str, patch: &Value) -> Value {
+pub(crate) fn patch_body(uid: &str, patch: &Value) -> Value {
     json!({"metadata": {"uid": uid}, "status": patch})
 }

@@ -17,17 +17,17 @@ pub struct Termination {
     pub finished_at: Timestamp,
 }
 
-pub const COMPLETED: &str = "Completed";
-pub const ERROR: &str = "Error";
-pub const OOM_KILLED: &str = "OOMKilled";
-pub const START_ERROR: &str = "StartError";
-pub const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
-pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
-pub const EXIT_CODE_START_ERROR: i32 = 128;
-pub const EXIT_CODE_UNKNOWN: i32 = 137;
+pub(crate) const COMPLETED: &str = "Completed";
+pub(crate) const ERROR: &str = "Error";
+pub(crate) const OOM_KILLED: &str = "OOMKilled";
+pub(crate) const START_ERROR: &str = "StartError";
+pub(crate) const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
+pub(crate) const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
+pub(crate) const EXIT_CODE_START_ERROR: i32 = 128;
+pub(crate) const EXIT_CODE_UNKNOWN: i32 = 137;
 
 /// The reason for an observed exit.
-pub fn reason(exit_code: i32, is_oom: bool) -> &'static str {
+pub(crate) fn reason(exit_code: i32, is_oom: bool) -> &'static str {
     match (is_oom, exit_code) {
         (true, code) if code != 0 => OOM_KILLED,
         (_, 0) => COMPLETED,
@@ -36,7 +36,12 @@ pub fn reason(exit_code: i32, is_oom: bool) -> &'static str {
 }
 
 /// The termination of a container whose exit was not observed.
-pub fn unknown(attempt: u32, container_id: String, started_at: Option<Timestamp>, now: Timestamp) -> Termination {
+pub(crate) fn unknown(
+    attempt: u32,
+    container_id: String,
+    started_at: Option<Timestamp>,
+    now: Timestamp,
+) -> Termination {
     Termination {
         attempt,
         container_id,
@@ -50,7 +55,7 @@ pub fn unknown(attempt: u32, container_id: String, started_at: Option<Timestamp>
 
 /// The termination message: the contents of `terminationMessagePath`. If they are empty and the container failed,
 /// `FallbackToLogsOnError` selects the end of its log.
-pub fn message(
+pub(crate) fn message(
     file: &[u8],
     is_fallback_policy: bool,
     exit_code: i32,

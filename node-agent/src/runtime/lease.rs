@@ -15,27 +15,27 @@ use std::time::Duration;
 use rustix::time::{ClockId, Timespec};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// When the period began, in milliseconds.
     pub period: u64,
     pub until: Duration,
 }
 
 #[must_use]
-pub fn path(run_dir: &Path) -> PathBuf {
+pub(crate) fn path(run_dir: &Path) -> PathBuf {
     run_dir.join("lease")
 }
 
 /// The time since the machine was started.
 #[must_use]
-pub fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     let now = rustix::time::clock_gettime(ClockId::Boottime);
     Duration::new(now.tv_sec.cast_unsigned(), u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
 /// Reads the lease. If there has never been one, it expired long ago.
 #[must_use]
-pub fn read(path: &Path) -> Lease {
+pub(crate) fn read(path: &Path) -> Lease {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let parse = |(period, until): (&str, &str)| {
         Some(Lease { period: period.parse().ok()?, until: Duration::from_millis(until.parse().ok()?) })
@@ -44,7 +44,7 @@ pub fn read(path: &Path) -> Lease {
 }
 
 /// Extends the lease. Readers see either the old or the new one.
-pub fn extend(path: &Path, until: Duration) -> io::Result<()> {
+pub(crate) fn extend(path: &Path, until: Duration) -> io::Result<()> {
     let (now, old) = (now(), read(path));
     let period = if old.until > now { old.period } else { u64::try_from(now.as_millis()).unwrap_or(u64::MAX) };
     let new = path.with_extension("new");

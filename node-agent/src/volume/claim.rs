@@ -9,7 +9,7 @@ use super::csi::CsiVolume;
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum ClaimError {
+pub(crate) enum ClaimError {
     #[error("PVC is being deleted")]
     Deleted,
     #[error("PVC is not bound")]
@@ -24,7 +24,7 @@ pub enum ClaimError {
 
 /// The source of a persistent volume.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Source {
+pub(crate) enum Source {
     /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
     Local(PathBuf),
     HostPath {
@@ -36,7 +36,7 @@ pub enum Source {
 
 /// The name of the claim that backs a volume, and whether the volume is read-only.
 #[must_use]
-pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<(String, bool)> {
+pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<(String, bool)> {
     let pod = pod.metadata.name.as_deref().unwrap_or_default();
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(source), _) => Some((source.claim_name.clone(), source.read_only == Some(true))),
@@ -49,7 +49,11 @@ pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<(String, bool)> {
 ///
 /// # Errors
 /// If the pod cannot use the claim.
-pub fn volume_of<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClaim) -> Result<&'a str, ClaimError> {
+pub(crate) fn volume_of<'a>(
+    pod: &Pod,
+    volume: &Volume,
+    claim: &'a PersistentVolumeClaim,
+) -> Result<&'a str, ClaimError> {
     let meta = &claim.metadata;
     // A finalizer keeps a deleted claim as long as its pods run.
     if meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().next().is_none() {
@@ -75,7 +79,7 @@ pub fn volume_of<'a>(pod: &Pod, volume: &Volume, claim: &'a PersistentVolumeClai
 ///
 /// # Errors
 /// If this node cannot mount it.
-pub fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<Source, ClaimError> {
+pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<Source, ClaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
     if spec.claim_ref.and_then(|reference| reference.uid) != claim.metadata.uid {

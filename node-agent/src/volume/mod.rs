@@ -3,7 +3,7 @@
 //! [`plan`] and [`claim`] decide what a volume holds, and are pure. `driver` prepares and refreshes volumes, through
 //! [`disk`] for directories of this machine and [`csi`] for those of storage drivers.
 
-pub mod claim;
+mod claim;
 pub mod csi;
 pub mod disk;
 pub(crate) mod driver;

@@ -139,7 +139,7 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 impl AuthRecords {
     /// The sorted pairs of `auth`, `authRoles` and `authUsers`.
     #[must_use]
-    pub fn pairs(&self) -> [(&'static str, Vec<Pair>); 3] {
+    pub(crate) fn pairs(&self) -> [(&'static str, Vec<Pair>); 3] {
         let mut auth = Vec::new();
         if *self != Self::default() {
             auth.push((AUTH_ENABLED.to_vec(), vec![u8::from(self.enabled)]));
@@ -156,7 +156,7 @@ impl AuthRecords {
     ///
     /// # Errors
     /// When the value cannot be decoded.
-    pub fn take(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
+    pub(crate) fn take(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Result<(), BoltError> {
         let wrong = |error: prost::DecodeError| BoltError::Schema { bucket, what: error.to_string() };
         match (bucket, key) {
             (AUTH, AUTH_ENABLED) => self.enabled = value == [1],

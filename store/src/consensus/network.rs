@@ -32,14 +32,14 @@ use crate::io::peer::{Kind, Lane, PeerError};
 use crate::limits::{PEER_APPEND_TIMEOUT, PEER_APPENDS_IN_FLIGHT};
 
 /// Creates a [`Peer`] per follower and purpose.
-pub struct Network<S> {
+pub(crate) struct Network<S> {
     clients: Arc<Clients>,
     storage: PhantomData<fn() -> S>,
 }
 
 impl<S: Storage> Network<S> {
     #[must_use]
-    pub fn new(clients: Arc<Clients>) -> Self {
+    pub(crate) fn new(clients: Arc<Clients>) -> Self {
         Self { clients, storage: PhantomData }
     }
 
@@ -68,7 +68,7 @@ impl<S: Storage> RaftNetworkFactory<Types> for Network<S> {
 }
 
 /// openraft's client for one member.
-pub struct Peer<S> {
+pub(crate) struct Peer<S> {
     me: MemberId,
     /// `Append` or `Heartbeat`.
     kind: Kind,

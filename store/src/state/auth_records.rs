@@ -18,7 +18,7 @@ const ROLE: u8 = b'r';
 
 /// All records, as a snapshot carries them. The default means that auth was never configured.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct AuthRecords {
+pub(crate) struct AuthRecords {
     pub enabled: bool,
     pub revision: u64,
     pub roles: Vec<authpb::Role>,

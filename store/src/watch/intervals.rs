@@ -15,7 +15,7 @@ use crate::mvcc::interval::Interval;
 
 /// A set of non-empty ranges, each with a value.
 #[derive(Debug)]
-pub struct Intervals<T> {
+pub(crate) struct Intervals<T> {
     root: Link<T>,
 }
 
@@ -47,12 +47,12 @@ impl<T> Default for Intervals<T> {
 
 impl<T> Intervals<T> {
     #[cfg(test)]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.root.is_none()
     }
 
     /// Adds a range that is not in the set yet.
-    pub fn insert(&mut self, interval: Interval, value: T) {
+    pub(crate) fn insert(&mut self, interval: Interval, value: T) {
         let mut hasher = DefaultHasher::new();
         interval.hash(&mut hasher);
         let end_max = end_of(&interval);
@@ -62,13 +62,13 @@ impl<T> Intervals<T> {
     }
 
     /// Removes a range.
-    pub fn remove(&mut self, interval: &Interval) {
+    pub(crate) fn remove(&mut self, interval: &Interval) {
         let root = self.root.take();
         self.root = removed(root, interval);
     }
 
     /// Visits the value of every range that contains `key`.
-    pub fn containing(&self, key: &[u8], visit: &mut dyn FnMut(&T)) {
+    pub(crate) fn containing(&self, key: &[u8], visit: &mut dyn FnMut(&T)) {
         visit_containing(&self.root, key, visit);
     }
 }

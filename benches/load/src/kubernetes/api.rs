@@ -13,7 +13,7 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 const NODES: &str = "/api/v1/nodes";
 const IDLE_MS: u32 = 5000;
 
-pub async fn run(scale: Scale) -> Result<()> {
+pub(crate) async fn run(scale: Scale) -> Result<()> {
     // Each watcher has its own connection.
     kontiki_connections::raise_descriptor_limit();
     let start = || Cluster::start(&["--agents=0", "--node-grace=86400"]);

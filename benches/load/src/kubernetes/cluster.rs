@@ -21,7 +21,7 @@ use crate::measure::Usage;
 /// The benchmark fails if a watch stays silent for this long.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     client: kube::Client,
     pub servers: Vec<Process>,
     pub agents: Vec<Process>,
@@ -37,7 +37,7 @@ struct Ready {
 }
 
 #[derive(Deserialize)]
-pub struct Process {
+pub(crate) struct Process {
     pid: u32,
     #[serde(default)]
     api_url: String,
@@ -46,11 +46,11 @@ pub struct Process {
 /// Stops the cluster on drop.
 struct Dev(Child);
 
-pub struct Watch(Pin<Box<dyn AsyncBufRead>>);
+pub(crate) struct Watch(Pin<Box<dyn AsyncBufRead>>);
 
 impl Cluster {
     /// `flags` are for `kontiki dev`.
-    pub async fn start(flags: &[&str]) -> Result<Self> {
+    pub(crate) async fn start(flags: &[&str]) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["dev", "--client-port=0", "--api-port=0", "--output=json"]).args(flags);
         let mut dev =
@@ -65,20 +65,20 @@ impl Cluster {
         Ok(Self { client: config.try_into()?, servers, agents, _dev: dev })
     }
 
-    pub async fn get(&self, path: &str) -> Result<()> {
+    pub(crate) async fn get(&self, path: &str) -> Result<()> {
         let request = Request::get(path).body(Vec::new())?;
         self.client.request_text(request).await.map(drop).with_context(|| format!("GET {path}"))
     }
 
-    pub async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
+    pub(crate) async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.client.request(Request::get(path).body(Vec::new())?).await.with_context(|| format!("GET {path}"))
     }
 
-    pub async fn create(&self, path: &str, object: &Value) -> Result<()> {
+    pub(crate) async fn create(&self, path: &str, object: &Value) -> Result<()> {
         self.write(Method::POST, path, "application/json", object).await
     }
 
-    pub async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
+    pub(crate) async fn patch(&self, path: &str, patch: &Value) -> Result<()> {
         self.write(Method::PATCH, path, "application/merge-patch+json", patch).await
     }
 
@@ -89,14 +89,14 @@ impl Cluster {
     }
 
     /// The watch starts with the existing objects.
-    pub async fn watch(&self, path: &str, field_selector: &str) -> Result<Watch> {
+    pub(crate) async fn watch(&self, path: &str, field_selector: &str) -> Result<Watch> {
         let request = Request::get(format!("{path}?watch=1&fieldSelector={field_selector}")).body(Vec::new())?;
         Ok(Watch(Box::pin(self.client.request_stream(request).await.with_context(|| format!("watch {path}"))?)))
     }
 }
 
 impl Watch {
-    pub async fn event(&mut self) -> Result<String> {
+    pub(crate) async fn event(&mut self) -> Result<String> {
         let mut line = String::new();
         tokio::time::timeout(EVENT_TIMEOUT, self.0.read_line(&mut line)).await.context("no watch event in time")??;
         ensure!(!line.is_empty() && !line.starts_with(r#"{"type":"ERROR""#), "the watch ended: {line}");
@@ -104,7 +104,7 @@ impl Watch {
     }
 
     /// Waits until `count` different objects have met the condition.
-    pub async fn until(&mut self, count: u32, condition: impl Fn(&Value) -> bool) -> Result<()> {
+    pub(crate) async fn until(&mut self, count: u32, condition: impl Fn(&Value) -> bool) -> Result<()> {
         let mut seen = HashSet::new();
         while seen.len() < count as usize {
             let event: Value = serde_json::from_str(&self.event().await?)?;
@@ -118,7 +118,7 @@ impl Watch {
 
 impl Process {
     /// Pages that it shares with other processes, such as its code, count in part.
-    pub fn proportional_memory(&self) -> Result<String> {
+    pub(crate) fn proportional_memory(&self) -> Result<String> {
         let totals = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.pid))?;
         let megabytes = |key: &str| {
             let kib: f64 = totals.split_whitespace().skip_while(|word| *word != key).nth(1)?.parse().ok()?;
@@ -128,13 +128,13 @@ impl Process {
         Ok(format!("{all:.1} MB, of which {heap:.1} are anonymous"))
     }
 
-    pub fn usage(&self) -> Result<Usage> {
+    pub(crate) fn usage(&self) -> Result<Usage> {
         Usage::by(&[self.pid]).with_context(|| format!("process {} has exited", self.pid))
     }
 }
 
 /// The resident memory of each process.
-pub fn memory(processes: &[Process]) -> Result<String> {
+pub(crate) fn memory(processes: &[Process]) -> Result<String> {
     let each = processes.iter().map(|process| Ok((process.usage()?.resident_bytes() / 1_000_000).to_string()));
     Ok(each.collect::<Result<Vec<_>>>()?.join(", ") + " MB")
 }

@@ -23,7 +23,7 @@ const CLIENTS: usize = 32;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 #[derive(clap::Subcommand, Clone, Debug)]
-pub enum Benchmark {
+pub(crate) enum Benchmark {
     /// Measure the API server and the scheduler in a new cluster on this machine.
     Api(Scale),
     /// Measure how fast pods start in a new cluster on this machine. Needs root.
@@ -37,14 +37,14 @@ pub enum Benchmark {
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
-pub struct Scale {
+pub(crate) struct Scale {
     /// Divide all numbers of objects and requests by this, for a quick run.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     shrink: u32,
 }
 
 impl Benchmark {
-    pub async fn run(&self) -> Result<()> {
+    pub(crate) async fn run(&self) -> Result<()> {
         match self {
             Self::Api(scale) => api::run(*scale).await,
             Self::Pods { image, scale } => pods::run(image, *scale).await,

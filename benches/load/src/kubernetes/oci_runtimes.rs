@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{report, report_latency};
 
-pub fn run(image: &Path, count: u32) -> Result<()> {
+pub(crate) fn run(image: &Path, count: u32) -> Result<()> {
     let bundle = tempfile::tempdir()?;
     unpack(image, bundle.path())?;
     for program in ["runc", "crun"] {

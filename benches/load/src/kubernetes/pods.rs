@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::cluster::Cluster;
 use super::{PODS, Scale, concurrently, oci_runtimes, pod, rate, report, report_latency};
 
-pub async fn run(image: &Path, scale: Scale) -> Result<()> {
+pub(crate) async fn run(image: &Path, scale: Scale) -> Result<()> {
     let image = image.canonicalize().with_context(|| format!("--image {}", image.display()))?;
     let flag = format!("--image=bench={}", image.display());
     oci_runtimes::run(&image, scale.of(30))?;

@@ -12,7 +12,7 @@ pub mod host_image;
 pub mod limit_ranger;
 pub mod persistent_volume_claim_resize;
 pub mod pod_resize_validator;
-pub mod pod_resources;
+pub(crate) mod pod_resources;
 pub mod pod_security;
 pub mod pod_topology_labels;
 pub mod priority;

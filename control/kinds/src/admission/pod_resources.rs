@@ -9,24 +9,24 @@ use serde_json::Value;
 use crate::catalog::json_fields::{entries, items, text};
 
 /// Amounts by resource name.
-pub type Amounts = BTreeMap<String, Quantity>;
+pub(crate) type Amounts = BTreeMap<String, Quantity>;
 
 /// A list such as `{cpu: 500m}`. Malformed amounts are left out; validation rejects them.
 #[must_use]
-pub fn amounts(list: &Value) -> Amounts {
+pub(crate) fn amounts(list: &Value) -> Amounts {
     entries(list, "").filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?))).collect()
 }
 
 /// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod itself declares.
 #[must_use]
-pub fn of_pod(spec: &Value, list: &str) -> Amounts {
+pub(crate) fn of_pod(spec: &Value, list: &str) -> Amounts {
     total(spec, list, |container| amounts(&container["resources"][list]))
 }
 
 /// Like [`of_pod`], for a pod that may be running. During a resize, each container counts with what it has or with what it
 /// is to get, whichever is more.
 #[must_use]
-pub fn of_running_pod(pod: &Value, list: &str) -> Amounts {
+pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     let mut present: HashMap<&str, Amounts> = HashMap::new();
     for statuses in ["/status/containerStatuses", "/status/initContainerStatuses"] {
         for status in items(pod, statuses).iter().filter(|status| status["resources"].is_object()) {
@@ -57,7 +57,7 @@ pub fn of_running_pod(pod: &Value, list: &str) -> Amounts {
 
 /// What the containers request at the same time, whatever the pod itself declares.
 #[must_use]
-pub fn requests_of_containers(spec: &Value) -> Amounts {
+pub(crate) fn requests_of_containers(spec: &Value) -> Amounts {
     peak(spec, |container| amounts(&container["resources"]["requests"]))
 }
 

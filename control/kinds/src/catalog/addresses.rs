@@ -11,7 +11,7 @@ const BLOCK_RULE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:
 
 /// Why the text is not an address in an unambiguous form, if so.
 #[must_use]
-pub fn address_error(text: &str) -> Option<&'static str> {
+pub(crate) fn address_error(text: &str) -> Option<&'static str> {
     match text.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
             Some("must not be an IPv4-mapped IPv6 address")
@@ -24,7 +24,7 @@ pub fn address_error(text: &str) -> Option<&'static str> {
 
 /// Like [`address_error`], but the address must also be in its shortest form.
 #[must_use]
-pub fn canonical_address_error(text: &str) -> Option<String> {
+pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
     if let Some(error) = address_error(text) {
         return Some(error.to_owned());
     }
@@ -34,7 +34,7 @@ pub fn canonical_address_error(text: &str) -> Option<String> {
 
 /// Why traffic of a Service must not be sent to this address, if so.
 #[must_use]
-pub fn endpoint_error(address: IpAddr) -> Option<String> {
+pub(crate) fn endpoint_error(address: IpAddr) -> Option<String> {
     let (is_link_local, is_local_multicast) = match address {
         IpAddr::V4(address) => (address.is_link_local(), address.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(address) => (address.is_unicast_link_local(), address.segments()[0] & 0xff0f == 0xff02),
@@ -55,7 +55,7 @@ pub fn endpoint_error(address: IpAddr) -> Option<String> {
 
 /// An address block, such as `10.0.0.0/8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block {
+pub(crate) struct Block {
     pub address: IpAddr,
     pub length: u8,
 }
@@ -63,7 +63,7 @@ pub struct Block {
 impl Block {
     /// # Errors
     /// Why the text is not a block.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (address, length) = text.split_once('/').ok_or(BLOCK_RULE)?;
         let is_number = !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit());
         let bits = length.parse::<u8>().ok().filter(|_| is_number).ok_or(BLOCK_RULE)?;
@@ -90,7 +90,7 @@ impl Block {
 
     /// Whether `other` is a part of this block, but not all of it.
     #[must_use]
-    pub fn strictly_contains(self, other: Self) -> bool {
+    pub(crate) fn strictly_contains(self, other: Self) -> bool {
         let outer = Self { address: other.address, length: self.length };
         self.address.is_ipv4() == other.address.is_ipv4()
             && self.length < other.length
@@ -106,7 +106,7 @@ impl Block {
 }
 
 /// Adds an error unless the text is a block in its shortest form.
-pub fn canonical_block(text: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn canonical_block(text: &str, path: &str, errors: &mut Vec<FieldError>) {
     match Block::parse(text) {
         Err(why) => errors.push(FieldError::invalid(path, &json!(text), why)),
         Ok(block) => {

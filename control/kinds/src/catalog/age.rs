@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 /// The age at `now`, as `5s`, `2m30s`, `3h` or `2d5h`; `<unknown>` unless both are valid RFC 3339 times.
 #[must_use]
-pub fn since(then: &str, now: &str) -> String {
+pub(crate) fn since(then: &str, now: &str) -> String {
     match (parse_us(then), parse_us(now)) {
         (Some(then), Some(now)) => human(now - then),
         _ => "<unknown>".to_owned(),
@@ -16,7 +16,7 @@ pub fn since(then: &str, now: &str) -> String {
 
 /// Upstream's `duration.HumanDuration`: at most two units, less precise the longer the duration.
 #[must_use]
-pub fn human(duration_us: i64) -> String {
+pub(crate) fn human(duration_us: i64) -> String {
     let seconds = duration_us / 1_000_000;
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let (days, years) = (hours / 24, hours / 24 / 365);
@@ -51,7 +51,7 @@ fn pair(large: i64, large_unit: char, small: i64, small_unit: char) -> String {
 
 /// Microseconds since the Unix epoch, or `None` if `text` is not an RFC 3339 time.
 #[must_use]
-pub fn parse_us(text: &str) -> Option<i64> {
+pub(crate) fn parse_us(text: &str) -> Option<i64> {
     text.parse::<Timestamp>().ok().map(Timestamp::as_microsecond)
 }
 

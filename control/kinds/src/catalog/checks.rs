@@ -6,12 +6,17 @@ use serde_json::{Value, json};
 use super::json_fields::{items, text};
 
 /// The text must satisfy a rule of [`kontiki_rules::names`].
-pub fn named(rule: fn(&str) -> Option<String>, value: &str, path: impl Into<String>, errors: &mut Vec<FieldError>) {
+pub(crate) fn named(
+    rule: fn(&str) -> Option<String>,
+    value: &str,
+    path: impl Into<String>,
+    errors: &mut Vec<FieldError>,
+) {
     errors.extend(rule(value).map(|message| FieldError::invalid(path, &json!(value), &message)));
 }
 
 /// Like [`named`], for a mandatory field.
-pub fn required_name(
+pub(crate) fn required_name(
     rule: fn(&str) -> Option<String>,
     value: &str,
     path: impl Into<String>,
@@ -25,21 +30,27 @@ pub fn required_name(
 }
 
 /// The text must be one of `supported`.
-pub fn one_of(value: &str, supported: &[&str], path: impl Into<String>, errors: &mut Vec<FieldError>) {
+pub(crate) fn one_of(value: &str, supported: &[&str], path: impl Into<String>, errors: &mut Vec<FieldError>) {
     if !supported.contains(&value) {
         errors.push(FieldError::not_supported(path, value, supported));
     }
 }
 
 /// The text at the end of `path` must be one of `supported`, if there is one.
-pub fn optional_one_of(object: &Value, field: &str, supported: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn optional_one_of(
+    object: &Value,
+    field: &str,
+    supported: &[&str],
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if let Some(value) = object.get(field).and_then(Value::as_str) {
         one_of(value, supported, format!("{path}.{field}"), errors);
     }
 }
 
 /// The fields, given as `spec.controller`, must not change.
-pub fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
+pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in fields {
         let pointer = format!("/{}", field.replace('.', "/"));
@@ -52,12 +63,12 @@ pub fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
 }
 
 /// The strings of the array at `pointer`. Items of other types count as empty.
-pub fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
+pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
     items(value, pointer).iter().map(|item| item.as_str().unwrap_or_default()).collect()
 }
 
 /// A reference by group, kind and name, as in the parameters of an IngressClass.
-pub fn typed_reference(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn typed_reference(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
     use kontiki_rules::names::{dns1123_subdomain, path_segment};
     if let Some(group) = reference.get("apiGroup").and_then(Value::as_str) {
         named(dns1123_subdomain, group, format!("{path}.apiGroup"), errors);

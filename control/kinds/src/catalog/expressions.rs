@@ -6,7 +6,7 @@ use serde_json::json;
 
 /// What an expression can read.
 #[derive(Clone, Debug)]
-pub struct Scope {
+pub(crate) struct Scope {
     variables: Vec<(&'static str, Type<'static>)>,
     place: Place,
 }
@@ -14,13 +14,13 @@ pub struct Scope {
 impl Scope {
     /// Expressions that select devices.
     #[must_use]
-    pub fn device() -> Self {
+    pub(crate) fn device() -> Self {
         Self { variables: vec![("device", Type::Dyn)], place: Place::Validation }
     }
 
     /// Match conditions of webhooks, and all expressions of policies.
     #[must_use]
-    pub fn admission() -> Self {
+    pub(crate) fn admission() -> Self {
         let mut variables =
             ["object", "oldObject", "request", "namespaceObject"].map(|name| (name, Type::Dyn)).to_vec();
         variables.push(("authorizer", Type::AUTHORIZER));
@@ -28,20 +28,20 @@ impl Scope {
     }
 
     #[must_use]
-    pub fn with(mut self, name: &'static str, type_: Type<'static>) -> Self {
+    pub(crate) fn with(mut self, name: &'static str, type_: Type<'static>) -> Self {
         self.variables.push((name, type_));
         self
     }
 
     #[must_use]
-    pub fn mutating(self) -> Self {
+    pub(crate) fn mutating(self) -> Self {
         Self { place: Place::Mutation, ..self }
     }
 }
 
 /// Adds an error unless the expression compiles and can return one of the `expected` types. Without any, all will do.
 /// Returns its type.
-pub fn compiled(
+pub(crate) fn compiled(
     text: &str,
     scope: &Scope,
     expected: &[Type<'static>],

@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 
 use super::json_fields;
 
-pub const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+pub(crate) const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 
 /// The field must be a non-empty string.
-pub fn required(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn required(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
     if object.get(field).and_then(Value::as_str).unwrap_or_default().is_empty() {
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
 }
 
 /// The field must have one of the `supported` values.
-pub fn enumerated(object: &Value, path: &str, field: &str, supported: &[&str], errors: &mut Vec<FieldError>) {
+pub(crate) fn enumerated(object: &Value, path: &str, field: &str, supported: &[&str], errors: &mut Vec<FieldError>) {
     match object.get(field).and_then(Value::as_str).unwrap_or_default() {
         "" => errors.push(FieldError::required(format!("{path}.{field}"), "")),
         value if supported.contains(&value) => {}
@@ -26,7 +26,7 @@ pub fn enumerated(object: &Value, path: &str, field: &str, supported: &[&str], e
 }
 
 /// Validates the keys and values of a label map.
-pub fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) {
     for (key, value) in labels.and_then(Value::as_object).into_iter().flatten() {
         if let Some(message) = names::qualified_name(key) {
             errors.push(FieldError::invalid(path, &json!(key), &message));
@@ -38,18 +38,18 @@ pub fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) 
 }
 
 /// Validates a port number.
-pub fn port_error(field: &str, number: i64) -> Option<FieldError> {
+pub(crate) fn port_error(field: &str, number: i64) -> Option<FieldError> {
     let detail = "must be between 1 and 65535, inclusive";
     (!(1..=65_535).contains(&number)).then(|| FieldError::invalid(field, &json!(number), detail))
 }
 
 /// The field of `spec` must not be negative.
-pub fn not_negative(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn not_negative(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
     not_negative_at(&object["spec"], "spec", field, errors);
 }
 
 /// The field of the object at `path` must not be negative.
-pub fn not_negative_at(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn not_negative_at(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
     if let Some(number) = object.get(field).and_then(Value::as_i64)
         && number < 0
     {
@@ -60,14 +60,14 @@ pub fn not_negative_at(object: &Value, path: &str, field: &str, errors: &mut Vec
 
 /// The fields of `spec` must not change.
 #[must_use]
-pub fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
+pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     let (new, old) = (&new["spec"], &old["spec"]);
     let changed = fields.iter().filter(|field| !json_fields::same(&new[**field], &old[**field]));
     changed.map(|field| FieldError::invalid(format!("spec.{field}"), &new[*field], "field is immutable")).collect()
 }
 
 /// Validates a quantity of a resource: a request, a limit, or a node's capacity.
-pub fn resource_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn resource_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(message) = names::qualified_name(name) {
         errors.push(FieldError::invalid(path, &json!(name), &message));
     }

@@ -4,7 +4,7 @@ use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
 /// Validates that the value is a percentage or at least 0.
-pub fn validate(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn validate(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let detail = match value {
         Value::String(text) if percent(text).is_none() => {
             "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex \
@@ -19,7 +19,7 @@ pub fn validate(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates that a percentage is at most 100%.
-pub fn at_most_all(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn at_most_all(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if value.as_str().and_then(percent).is_some_and(|percent| percent > 100) {
         errors.push(FieldError::invalid(path, value, "must not be greater than 100%"));
     }
@@ -27,7 +27,7 @@ pub fn at_most_all(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Whether the value is 0, `0%` or not a number.
 #[must_use]
-pub fn is_zero(value: &Value) -> bool {
+pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::String(text) => percent(text).or_else(|| text.parse().ok()).unwrap_or(0) == 0,
         other => other.as_i64().unwrap_or(0) == 0,
@@ -36,7 +36,7 @@ pub fn is_zero(value: &Value) -> bool {
 
 /// The value as shown in a table cell, or `absent`.
 #[must_use]
-pub fn shown(value: &Value, absent: &str) -> String {
+pub(crate) fn shown(value: &Value, absent: &str) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Number(number) => number.to_string(),

@@ -13,32 +13,32 @@ mod strategy;
 mod user;
 
 // One folder per API group.
-pub mod admissionregistration;
-pub mod apiextensions;
+mod admissionregistration;
+mod apiextensions;
 pub mod apiregistration;
-pub mod apps;
-pub mod autoscaling;
+mod apps;
+mod autoscaling;
 pub mod batch;
 pub mod certificates;
-pub mod coordination;
+mod coordination;
 pub mod core;
 pub mod custom;
-pub mod discovery;
-pub mod events;
-pub mod flowcontrol;
+mod discovery;
+mod events;
+mod flowcontrol;
 pub mod metrics;
 pub mod networking;
-pub mod node;
+mod node;
 pub mod policy;
-pub mod rbac;
-pub mod resource;
-pub mod scheduling;
+mod rbac;
+mod resource;
+pub(crate) mod scheduling;
 pub mod storage;
-pub mod storagemigration;
+mod storagemigration;
 
 // Shared by several kinds.
 mod addresses;
-pub mod age;
+mod age;
 pub(crate) mod checks;
 mod expressions;
 mod field_rules;

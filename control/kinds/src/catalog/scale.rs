@@ -7,7 +7,7 @@ use super::json_fields::{integer, set, text};
 
 /// The Scale of an object. `selector` selects its pods, in selector syntax.
 #[must_use]
-pub fn of(object: &Value, selector: &str) -> Value {
+pub(crate) fn of(object: &Value, selector: &str) -> Value {
     let mut metadata = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = object["metadata"].get(field) {
@@ -27,7 +27,7 @@ pub fn of(object: &Value, selector: &str) -> Value {
 ///
 /// # Errors
 /// 422 for a negative number.
-pub fn apply(object: &mut Value, scale: &Value) -> Result<(), ApiError> {
+pub(crate) fn apply(object: &mut Value, scale: &Value) -> Result<(), ApiError> {
     let replicas = integer(scale, "/spec/replicas").unwrap_or(0);
     if replicas < 0 {
         let error = FieldError::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");

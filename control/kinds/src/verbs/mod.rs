@@ -165,7 +165,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
 }
 
 #[cfg(test)]
-pub mod testing {
+mod testing {
     //! A namespaced kind with spec and status for tests.
 
     use std::sync::{Arc, LazyLock};

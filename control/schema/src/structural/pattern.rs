@@ -15,7 +15,7 @@ type Cache = HashMap<Box<str>, Arc<Regex>>;
 static COMPILED: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
 
 /// Compiles a pattern, or returns a compiled one. The error is like Go's.
-pub fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
+pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
     if let Some(regex) = compiled().get(pattern) {
         return Ok(regex.clone());
     }

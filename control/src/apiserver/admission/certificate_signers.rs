@@ -13,7 +13,7 @@ use crate::auth::authorization::{self, Decision, ResourceRequest, authorize};
 const GROUP: &str = "certificates.k8s.io";
 
 #[derive(Debug)]
-pub struct CertificateApproval;
+pub(crate) struct CertificateApproval;
 
 impl Plugin for CertificateApproval {
     fn name(&self) -> &'static str {
@@ -29,7 +29,7 @@ impl Plugin for CertificateApproval {
 }
 
 #[derive(Debug)]
-pub struct CertificateSigning;
+pub(crate) struct CertificateSigning;
 
 impl Plugin for CertificateSigning {
     fn name(&self) -> &'static str {
@@ -49,7 +49,7 @@ impl Plugin for CertificateSigning {
 }
 
 #[derive(Debug)]
-pub struct ClusterTrustBundleAttest;
+pub(crate) struct ClusterTrustBundleAttest;
 
 impl Plugin for ClusterTrustBundleAttest {
     fn name(&self) -> &'static str {

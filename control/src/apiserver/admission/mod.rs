@@ -1,7 +1,7 @@
 //! The admission chain, and the plugins that depend on authorization.
 
-pub mod certificate_signers;
-pub mod node_restriction;
+mod certificate_signers;
+pub(crate) mod node_restriction;
 
 use kontiki_kinds::admission::{
     Plugin, certificate_subject_restriction::CertificateSubjectRestriction, default_ingress_class::DefaultIngressClass,
@@ -17,7 +17,7 @@ use self::certificate_signers::{CertificateApproval, CertificateSigning, Cluster
 use crate::auth::authorization::RoleEscalation;
 
 /// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when the write commits.
-pub static PLUGINS: &[&dyn Plugin] = &[
+pub(crate) static PLUGINS: &[&dyn Plugin] = &[
     &LimitRanger,
     &ServiceAccount,
     &node_restriction::NodeRestriction,

@@ -25,7 +25,7 @@ const CLAIM_STATUSES: [&str; 3] =
 
 /// The plugin for writes; token requests call [`check_token`].
 #[derive(Debug)]
-pub struct NodeRestriction;
+pub(crate) struct NodeRestriction;
 
 impl Plugin for NodeRestriction {
     fn name(&self) -> &'static str {
@@ -47,7 +47,7 @@ impl Plugin for NodeRestriction {
 ///
 /// # Errors
 /// 403 for an agent if the object belongs to another node.
-pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operation) -> Result<(), ApiError> {
+pub(crate) fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operation) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
     let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => text(old, "/spec/nodeName") == node,
@@ -72,7 +72,7 @@ pub fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operatio
 ///
 /// # Errors
 /// 403 for an agent that changes the taints, owners or restricted labels of its node, or the labels or claims of a pod.
-pub fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
+pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") if !changed_labels(old, new).is_empty() => {
@@ -102,7 +102,7 @@ pub fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Resul
 ///
 /// # Errors
 /// 403 for an agent, unless it is its own Node or lease, or a mirror pod without references to other objects.
-pub fn check_new(
+pub(crate) fn check_new(
     user: &User,
     kind: &Kind,
     new: &Value,
@@ -162,7 +162,7 @@ fn is_own_certificate(node: &str, spec: &Value) -> bool {
 /// # Errors
 /// 403 for an agent, unless a pod on its node uses the account and mounts a token for that audience, or one of the
 /// pod's CSI drivers asks for it.
-pub fn check_token(
+pub(crate) fn check_token(
     user: &User,
     name: &str,
     request: &Value,

@@ -60,7 +60,7 @@ impl Api {
     ///
     /// # Errors
     /// If one rejects the request.
-    pub async fn admit(
+    pub(crate) async fn admit(
         &self,
         operation: Operation,
         key: ObjectKey<'_>,

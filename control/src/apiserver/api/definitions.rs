@@ -17,13 +17,13 @@ use crate::apiserver::watch_cache::WatchCache;
 
 /// The kind CustomResourceDefinition.
 #[must_use]
-pub fn definition_kind() -> &'static Arc<Kind> {
+pub(crate) fn definition_kind() -> &'static Arc<Kind> {
     kind("apiextensions.k8s.io", "customresourcedefinitions")
 }
 
 impl Api {
     /// The watch cache of definitions.
-    pub fn definitions(&self) -> Arc<WatchCache> {
+    pub(crate) fn definitions(&self) -> Arc<WatchCache> {
         self.cache(definition_kind())
     }
 
@@ -31,7 +31,7 @@ impl Api {
     ///
     /// # Errors
     /// 404 for an unknown resource.
-    pub async fn kind(&self, group: &str, version: &str, resource: &str) -> Result<Arc<Kind>, ApiError> {
+    pub(crate) async fn kind(&self, group: &str, version: &str, resource: &str) -> Result<Arc<Kind>, ApiError> {
         let catalog = self.catalog();
         if let Some(kind) = catalog.find(group, version, resource) {
             return Ok(kind.clone());
@@ -44,14 +44,14 @@ impl Api {
     }
 
     /// Registers all definitions that have been stored so far.
-    pub async fn catch_up(&self) -> Result<(), ApiError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), ApiError> {
         self.definitions().wait_for_latest().await?;
         self.register();
         Ok(())
     }
 
     /// Registers the definitions in the watch cache.
-    pub fn register(&self) {
+    pub(crate) fn register(&self) {
         let mut known = self.inner.known_definitions.lock();
         let definitions = self.definitions().all();
         let mut has_changed = false;
@@ -66,7 +66,7 @@ impl Api {
     }
 
     /// Registers a definition that has just been written, before the watch cache has it.
-    pub fn register_written(&self, definition: &Value) {
+    pub(crate) fn register_written(&self, definition: &Value) {
         let Ok(revision) = meta(definition, "resourceVersion").parse() else { return };
         let mut known = self.inner.known_definitions.lock();
         let name = meta(definition, "name");
@@ -77,7 +77,7 @@ impl Api {
     }
 
     /// Reads the known definitions.
-    pub fn with_definitions<T>(&self, read: impl FnOnce(&KnownDefinitions) -> T) -> T {
+    pub(crate) fn with_definitions<T>(&self, read: impl FnOnce(&KnownDefinitions) -> T) -> T {
         read(&self.inner.known_definitions.lock())
     }
 

@@ -13,7 +13,7 @@ use crate::limits;
 
 /// A page of a list.
 #[derive(Debug)]
-pub struct List {
+pub(crate) struct List {
     pub revision: i64,
     pub items: Vec<Arc<Entry>>,
     /// Continue token of the next page.
@@ -23,14 +23,14 @@ pub struct List {
 }
 
 /// A new watch and its initial objects.
-pub struct WatchStart {
+pub(crate) struct WatchStart {
     pub watcher: Watcher,
     pub initial: Vec<Arc<Entry>>,
 }
 
 impl Api {
     /// Lists objects.
-    pub async fn list(
+    pub(crate) async fn list(
         &self,
         kind: &Arc<Kind>,
         namespace: Option<&str>,
@@ -124,7 +124,7 @@ impl Api {
     }
 
     /// Starts a watch.
-    pub async fn watch(
+    pub(crate) async fn watch(
         &self,
         kind: &Arc<Kind>,
         namespace: Option<&str>,

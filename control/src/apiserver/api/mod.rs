@@ -21,10 +21,10 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use definitions::definition_kind;
-pub use lists::{List, WatchStart};
-pub use webhooks::Webhooks;
-pub use writes::{Removed, WriteOptions};
+pub(crate) use definitions::definition_kind;
+pub(crate) use lists::List;
+pub(crate) use webhooks::Webhooks;
+pub(crate) use writes::{Removed, WriteOptions};
 
 use super::conversion::Converter;
 use super::etcd::{Precondition, Storage, Stored};
@@ -37,7 +37,7 @@ use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Api {
+pub(crate) struct Api {
     inner: Arc<Inner>,
 }
 
@@ -72,7 +72,7 @@ struct OpenCache {
 
 /// An object's key in the store.
 #[derive(Clone, Copy, Debug)]
-pub struct ObjectKey<'a> {
+pub(crate) struct ObjectKey<'a> {
     pub kind: &'a Arc<Kind>,
     /// `None` for cluster-scoped kinds.
     pub namespace: Option<&'a str>,
@@ -103,7 +103,7 @@ fn is_same(a: &Kind, b: &Kind) -> bool {
 
 /// A core kind that the API server itself depends on.
 #[must_use]
-pub fn core_kind(resource: &str) -> &'static Arc<Kind> {
+pub(crate) fn core_kind(resource: &str) -> &'static Arc<Kind> {
     kind("", resource)
 }
 
@@ -120,7 +120,7 @@ const RBAC: [(&str, &str); 4] = [
 impl Api {
     /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
-    pub fn new(storage: Storage, ranges: Ranges, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+    pub(crate) fn new(storage: Storage, ranges: Ranges, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
         let api = Self {
             inner: Arc::new(Inner {
                 storage,
@@ -144,23 +144,23 @@ impl Api {
     }
 
     #[must_use]
-    pub fn storage(&self) -> &Storage {
+    pub(crate) fn storage(&self) -> &Storage {
         &self.inner.storage
     }
 
     #[must_use]
-    pub fn ranges(&self) -> &Ranges {
+    pub(crate) fn ranges(&self) -> &Ranges {
         &self.inner.ranges
     }
 
     /// The kinds that are served now.
     #[must_use]
-    pub fn catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.inner.catalog.read().clone()
     }
 
     /// Serves these kinds from now on. Watches of kinds that are gone or have changed end.
-    pub fn set_catalog(&self, catalog: Catalog) {
+    pub(crate) fn set_catalog(&self, catalog: Catalog) {
         let catalog = Arc::new(catalog);
         *self.inner.catalog.write() = catalog.clone();
         self.inner.caches.write().retain(|_, open| {
@@ -175,13 +175,13 @@ impl Api {
     }
 
     /// Sets what calls webhooks.
-    pub fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
+    pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         self.inner.converter.set_webhooks(webhooks);
     }
 
     /// The stored roles and bindings. Until the default ones are stored, they apply as well.
     #[must_use]
-    pub fn policy(&self) -> Arc<Policy> {
+    pub(crate) fn policy(&self) -> Arc<Policy> {
         let has_defaults = self.inner.has_default_roles.load(Ordering::Relaxed);
         let version = (has_defaults, RBAC.map(|(group, resource)| self.cache(kind(group, resource)).version()));
         let mut policy = self.inner.policy.lock();
@@ -195,18 +195,18 @@ impl Api {
     }
 
     /// Tells that the default roles have been stored.
-    pub fn set_default_roles_stored(&self) {
+    pub(crate) fn set_default_roles_stored(&self) {
         self.inner.has_default_roles.store(true, Ordering::Relaxed);
     }
 
     #[must_use]
-    pub fn has_default_roles(&self) -> bool {
+    pub(crate) fn has_default_roles(&self) -> bool {
         self.inner.has_default_roles.load(Ordering::Relaxed)
     }
 
     /// The number of stored objects of each resource that has a watch cache.
     #[must_use]
-    pub fn object_counts(&self) -> BTreeMap<String, usize> {
+    pub(crate) fn object_counts(&self) -> BTreeMap<String, usize> {
         let caches = self.inner.caches.read();
         let count = |open: &OpenCache| {
             let Kind { group, resource, .. } = &**open.cache.kind();
@@ -217,7 +217,7 @@ impl Api {
     }
 
     /// Waits until the caches that authorization depends on have reached the store's current revision.
-    pub async fn wait_for_policy(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_policy(&self) -> Result<(), ApiError> {
         let revision = self.inner.storage.revision().await?;
         for (group, resource) in RBAC.into_iter().chain([("", "pods")]) {
             self.cache(kind(group, resource)).wait_for(revision).await?;
@@ -227,13 +227,13 @@ impl Api {
 
     /// The first watch cache that has not been filled yet, unless because of a failing webhook.
     #[must_use]
-    pub fn not_ready(&self) -> Option<String> {
+    pub(crate) fn not_ready(&self) -> Option<String> {
         let caches = self.inner.caches.read();
         caches.values().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
     }
 
     /// The watch cache of a kind. The first call starts it.
-    pub fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
+    pub(crate) fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
         let key = (kind.storage_prefix.clone(), kind.api_version());
         let is_current = |open: &OpenCache| {
             let catalog = self.inner.catalog.read();
@@ -260,7 +260,7 @@ impl Api {
     }
 
     /// Reads an object from the store, or if `cached` from the watch cache.
-    pub async fn get(&self, key: ObjectKey<'_>, cached: bool) -> Result<Value, ApiError> {
+    pub(crate) async fn get(&self, key: ObjectKey<'_>, cached: bool) -> Result<Value, ApiError> {
         if cached {
             let cache = self.cache(key.kind);
             cache.wait_ready().await?;
@@ -271,7 +271,7 @@ impl Api {
     }
 
     /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
-    pub async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
+    pub(crate) async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
         let (kind, stored) = (key.kind, self.stored(key).await?);
         let cache = self
             .inner

@@ -18,7 +18,7 @@ const TIMEOUT_S_DEFAULT: u64 = 10;
 
 /// Sends reviews to webhooks.
 #[async_trait]
-pub trait Webhooks: std::fmt::Debug + Send + Sync {
+pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
     /// Posts a body to the server of a `clientConfig`, and returns its answer.
     async fn post(&self, config: &Value, body: &Value) -> Result<Value, String>;
 }

@@ -20,7 +20,7 @@ use crate::limits;
 
 /// Who writes, and how.
 #[derive(Clone, Debug, Default)]
-pub struct WriteOptions {
+pub(crate) struct WriteOptions {
     pub user: User,
     /// Recorded in managedFields.
     pub manager: String,
@@ -41,13 +41,13 @@ pub struct WriteOptions {
 impl WriteOptions {
     /// A write of the API server itself, unless another manager is set.
     #[must_use]
-    pub fn of(user: User) -> Self {
+    pub(crate) fn of(user: User) -> Self {
         Self { user, manager: "kube-apiserver".to_owned(), ..Self::default() }
     }
 
     /// The writer as managedFields names it.
     #[must_use]
-    pub fn writer<'a>(&'a self, kind: &Kind, api_version: &'a str, now: &'a str) -> apply::Writer<'a> {
+    pub(crate) fn writer<'a>(&'a self, kind: &Kind, api_version: &'a str, now: &'a str) -> apply::Writer<'a> {
         let resets = match self.subresource.as_str() {
             "" if kind.subresource("status").is_some() => apply::Writer::MAIN_RESETS,
             "status" => apply::Writer::STATUS_RESETS,
@@ -89,7 +89,7 @@ type Edit<'a> = &'a (dyn Fn(&Value, &Context) -> Result<Value, ApiError> + Sync)
 
 /// Result of a deletion.
 #[derive(Debug)]
-pub enum Removed {
+pub(crate) enum Removed {
     /// The object's last state.
     Deleted(Value),
     /// Kept for now by finalizers or a grace period.
@@ -98,7 +98,7 @@ pub enum Removed {
 
 impl Api {
     /// Creates an object. For `generateName`, retries with new suffixes while the name is taken.
-    pub async fn create(
+    pub(crate) async fn create(
         &self,
         kind: &Arc<Kind>,
         namespace: Option<&str>,
@@ -157,7 +157,7 @@ impl Api {
 
     /// Updates an object. `edit` derives the new object from the current one, and runs again after a conflict. A
     /// `resourceVersion` in the new object is a precondition.
-    pub async fn modify(
+    pub(crate) async fn modify(
         &self,
         key: ObjectKey<'_>,
         target: Target,
@@ -226,7 +226,7 @@ impl Api {
     }
 
     /// Deletes an object, or marks it for deletion.
-    pub async fn delete(
+    pub(crate) async fn delete(
         &self,
         key: ObjectKey<'_>,
         deletion: &DeleteOptions,

@@ -16,13 +16,13 @@ use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::limits;
 
 /// Prefix under which running servers register their addresses.
-pub const SERVERS: &str = "/kontiki/servers/";
+pub(crate) const SERVERS: &str = "/kontiki/servers/";
 
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const US: &str = "kube-apiserver";
 
 /// Renews this server's registration, and writes all registered addresses.
-pub async fn update(api: &Api, address: SocketAddr) -> Result<(), ApiError> {
+pub(crate) async fn update(api: &Api, address: SocketAddr) -> Result<(), ApiError> {
     let storage = api.storage();
     let own = format!("{SERVERS}{address}");
     let (present, _) = storage.get(own.clone()).await?;

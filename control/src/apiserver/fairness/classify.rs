@@ -13,7 +13,7 @@ const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";
 
 /// `None` for requests that never wait: health probes, and administrators, who need access during an overload.
 #[must_use]
-pub fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
+pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
     let is_in = |group: &str| user::is_in(user, group);
     if is_in(MASTERS) || is_probe(request) {
         return None;

@@ -8,14 +8,14 @@ use crate::limits;
 
 /// A running or waiting request. Return it with [`Seats::leave`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     flow: Flow,
     number: u64,
 }
 
 /// What happens to a new request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Run(Ticket),
     /// Wait until [`Seats::leave`] returns this ticket's number, at most for [`limits::SEAT_WAIT`].
     Wait(Ticket),
@@ -27,7 +27,7 @@ pub enum Outcome {
 
 /// The seats of all priority levels.
 #[derive(Debug, Default)]
-pub struct Seats {
+pub(crate) struct Seats {
     levels: BTreeMap<Level, LevelState>,
     tickets: u64,
 }
@@ -53,7 +53,7 @@ struct Requests {
 
 impl Seats {
     /// Admits, queues or rejects a request. `now` is the time since any fixed point.
-    pub fn arrive(&mut self, flow: Flow, now: Duration) -> Outcome {
+    pub(crate) fn arrive(&mut self, flow: Flow, now: Duration) -> Outcome {
         let state = self.levels.entry(flow.level).or_default();
         let (running, waiting) =
             state.users.get(&flow.user).map_or((0, 0), |requests| (requests.running.len(), requests.waiting.len()));
@@ -75,7 +75,7 @@ impl Seats {
     }
 
     /// Releases the seat or queue position of a request. Returns the number of the waiting request that may run now.
-    pub fn leave(&mut self, ticket: &Ticket, now: Duration) -> Option<u64> {
+    pub(crate) fn leave(&mut self, ticket: &Ticket, now: Duration) -> Option<u64> {
         let Ticket { flow: Flow { level, user }, number } = ticket;
         let state = self.levels.get_mut(level)?;
         let requests = state.users.get_mut(user)?;
@@ -96,7 +96,7 @@ impl Seats {
 
 impl Ticket {
     #[must_use]
-    pub fn number(&self) -> u64 {
+    pub(crate) fn number(&self) -> u64 {
         self.number
     }
 }

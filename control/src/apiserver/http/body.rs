@@ -19,7 +19,7 @@ use crate::limits;
 
 /// How unknown and duplicate fields are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldValidation {
+pub(crate) enum FieldValidation {
     Strict,
     Warn,
     Ignore,
@@ -30,7 +30,7 @@ impl FieldValidation {
     ///
     /// # Errors
     /// 422 for an unknown value.
-    pub fn parse(query: &impl Query, options_kind: &str) -> Result<Self, ApiError> {
+    pub(crate) fn parse(query: &impl Query, options_kind: &str) -> Result<Self, ApiError> {
         match query.param("fieldValidation").unwrap_or_default() {
             "" | "Warn" => Ok(Self::Warn),
             "Strict" => Ok(Self::Strict),
@@ -46,7 +46,7 @@ impl FieldValidation {
     ///
     /// # Errors
     /// 400 if validation is strict and there are errors.
-    pub fn enforce(self, gvk: &Gvk, strict_errors: Vec<String>) -> Result<Vec<String>, ApiError> {
+    pub(crate) fn enforce(self, gvk: &Gvk, strict_errors: Vec<String>) -> Result<Vec<String>, ApiError> {
         match self {
             Self::Strict if !strict_errors.is_empty() => Err(strict::strict_decoding_error(gvk, &strict_errors)),
             Self::Strict | Self::Warn => Ok(strict_errors),
@@ -59,7 +59,7 @@ impl FieldValidation {
 ///
 /// # Errors
 /// 413 for too large a body, 504 for a client that takes too long.
-pub async fn read(body: Body) -> Result<Bytes, ApiError> {
+pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
     let bytes = receive(body, limits::REQUEST_BODY_SIZE_MAX).await?;
     if bytes.len() <= limits::LARGE_BODY_SIZE {
         return Ok(bytes);
@@ -73,7 +73,7 @@ pub async fn read(body: Body) -> Result<Bytes, ApiError> {
 ///
 /// # Errors
 /// As [`read`].
-pub async fn receive(body: Body, size_max: usize) -> Result<Bytes, ApiError> {
+pub(crate) async fn receive(body: Body, size_max: usize) -> Result<Bytes, ApiError> {
     match tokio::time::timeout(limits::BODY_TIMEOUT, axum::body::to_bytes(body, size_max)).await {
         Ok(read) => read.map_err(|error| unreadable(error, size_max)),
         Err(_) => Err(ApiError::timeout()),
@@ -104,7 +104,7 @@ fn unreadable(error: axum::Error, size_max: usize) -> ApiError {
 }
 
 /// Runs CPU-bound work on `size` bytes. If that is large, the runtime first moves other tasks to another thread.
-pub fn blocking<T>(size: usize, work: impl FnOnce() -> T) -> T {
+pub(crate) fn blocking<T>(size: usize, work: impl FnOnce() -> T) -> T {
     let has_threads = tokio::runtime::Handle::try_current()
         .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if size > limits::LARGE_BODY_SIZE && has_threads { tokio::task::block_in_place(work) } else { work() }
@@ -117,7 +117,7 @@ const YAML_EXPANDS: usize = usize::MAX;
 ///
 /// # Errors
 /// 400 for an invalid body, 415 for an unknown encoding.
-pub fn object(
+pub(crate) fn object(
     headers: &HeaderMap,
     kind: &Kind,
     raw: &[u8],
@@ -175,7 +175,7 @@ fn fit(
 ///
 /// # Errors
 /// 400 for an invalid body.
-pub fn plain(headers: &HeaderMap, raw: &[u8]) -> Result<Value, ApiError> {
+pub(crate) fn plain(headers: &HeaderMap, raw: &[u8]) -> Result<Value, ApiError> {
     if raw.is_empty() {
         return Ok(Value::Object(serde_json::Map::new()));
     }

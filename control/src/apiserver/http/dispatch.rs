@@ -37,7 +37,7 @@ pub(super) struct Exchange {
 
 impl HttpServer {
     /// Handles a request. A panic becomes a 500.
-    pub async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
+    pub(crate) async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let needs_protobuf = protobuf::is_required(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());

@@ -29,7 +29,7 @@ use crate::limits::JOINING_NODE_NAME_MAX;
 use crate::pki::{ClusterPki, PkiError, ServerKeys};
 
 /// Keys that a server needs to admit other machines.
-pub struct JoinConfig {
+pub(crate) struct JoinConfig {
     pub pki: Arc<ClusterPki>,
     /// Folder with the keys for joining servers. `None` if the store is run separately.
     pub server_keys: Option<PathBuf>,

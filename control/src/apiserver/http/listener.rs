@@ -31,7 +31,7 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 impl HttpServer {
     /// Serves HTTPS until `shutdown`, then gives requests in flight a moment to finish.
-    pub async fn serve(self, listener: TcpListener, tls: Arc<ServerConfig>, shutdown: CancellationToken) {
+    pub(crate) async fn serve(self, listener: TcpListener, tls: Arc<ServerConfig>, shutdown: CancellationToken) {
         let acceptor = TlsAcceptor::from(tls);
         let gate = Gate::new(Limits::of_process());
         let connections = TaskTracker::new();

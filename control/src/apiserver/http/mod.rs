@@ -62,12 +62,12 @@ use crate::auth::authentication::{Authenticator, Credentials};
 use crate::pki::PkiError;
 
 use dispatch::Exchange;
-pub use join::JoinConfig;
+pub(crate) use join::JoinConfig;
 use providers::KnownProvider;
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]
-pub enum Peer {
+pub(crate) enum Peer {
     /// A TLS client and its certificate chain, if any, verified against the cluster CA.
     Tls { address: IpAddr, certificates: Arc<Vec<CertificateDer<'static>>> },
     /// A client in the same process.
@@ -84,7 +84,7 @@ impl Peer {
 }
 
 /// How an API server authenticates, authorizes and audits requests.
-pub struct Access {
+pub(crate) struct Access {
     authenticator: Authenticator,
     signing_key: Arc<SigningKey>,
     /// Whose tokens are accepted too.
@@ -99,7 +99,7 @@ pub struct Access {
 impl Access {
     /// # Errors
     /// When the client certificate for node agents cannot be issued.
-    pub fn new(
+    pub(crate) fn new(
         join: JoinConfig,
         providers: &[Provider],
         authorizers: Chain,
@@ -122,7 +122,7 @@ impl Access {
 
 /// The API server. Cheap to clone.
 #[derive(Clone)]
-pub struct HttpServer {
+pub(crate) struct HttpServer {
     inner: Arc<Inner>,
 }
 
@@ -172,7 +172,7 @@ impl Call {
 
 impl HttpServer {
     #[must_use]
-    pub fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
         let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
         let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
         let inner = Arc::new(Inner { api, access, openapi, api_services, bound_pods, seats, requests, shutdown });
@@ -182,7 +182,7 @@ impl HttpServer {
 
     /// An in-process client that acts as `user`.
     #[must_use]
-    pub fn in_process_client(&self, user: User) -> kube::Client {
+    pub(crate) fn in_process_client(&self, user: User) -> kube::Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let (server, peer) = (server.clone(), Peer::InProcess(user.clone()));

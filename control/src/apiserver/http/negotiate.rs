@@ -10,7 +10,7 @@ use crate::apiserver::openapi;
 
 /// The format of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Json,
     Yaml,
     /// API version (`v1` or `v1beta1`), and how much of the object each row contains.
@@ -20,7 +20,7 @@ pub enum Format {
 
 /// The encoding of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Json,
     Yaml,
     Protobuf,
@@ -30,7 +30,7 @@ pub enum Encoding {
 ///
 /// # Errors
 /// 406 if there is none.
-pub fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, ApiError> {
+pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, ApiError> {
     let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
     for clause in accept.split(',') {
         let mut parts = clause.split(';').map(str::trim);
@@ -62,7 +62,7 @@ pub fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, 
 
 /// The requested version of aggregated discovery, unless plain JSON is preferred.
 #[must_use]
-pub fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
+pub(crate) fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
     let accept = headers.get(ACCEPT)?.to_str().ok()?;
     for clause in accept.split(',') {
         let parameters: Vec<&str> = clause.split(';').map(str::trim).collect();
@@ -87,7 +87,7 @@ pub fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
 ///
 /// # Errors
 /// 406 if none is supported.
-pub fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiError> {
+pub(crate) fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiError> {
     let accept = headers.get(ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("*/*");
     for clause in accept.split(',') {
         match clause.split(';').next().unwrap_or_default().trim() {
@@ -107,14 +107,14 @@ pub fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiError> {
 
 /// The media type of the request body, without parameters.
 #[must_use]
-pub fn media_type(headers: &HeaderMap) -> &str {
+pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     let value = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     value.split(';').next().unwrap_or_default().trim()
 }
 
 /// # Errors
 /// 415 for an unsupported type.
-pub fn encoding(headers: &HeaderMap) -> Result<Encoding, ApiError> {
+pub(crate) fn encoding(headers: &HeaderMap) -> Result<Encoding, ApiError> {
     match media_type(headers) {
         "" | "application/json" => Ok(Encoding::Json),
         "application/yaml" | "text/yaml" => Ok(Encoding::Yaml),

@@ -15,11 +15,11 @@ use crate::apiserver::api::List;
 use crate::clock;
 use crate::limits;
 
-pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
+pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// A response with a raw body.
 #[must_use]
-pub fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Response<Body> {
+pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = code;
     response.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -29,24 +29,24 @@ pub fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Respon
 
 /// A JSON response.
 #[must_use]
-pub fn json(code: StatusCode, value: &Value) -> Response<Body> {
+pub(crate) fn json(code: StatusCode, value: &Value) -> Response<Body> {
     bytes(code, JSON, encoded(value))
 }
 
 /// A plain text response.
 #[must_use]
-pub fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     bytes(code, HeaderValue::from_static("text/plain; charset=utf-8"), body.into())
 }
 
 #[must_use]
-pub fn encoded(value: &Value) -> Bytes {
+pub(crate) fn encoded(value: &Value) -> Bytes {
     serde_json::to_vec(value).expect("JSON values serialize").into()
 }
 
 /// An error response.
 #[must_use]
-pub fn failure(error: &ApiError) -> Response<Body> {
+pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = json(code, &error.to_status());
     let after = error.details.as_ref().and_then(|d| d["retryAfterSeconds"].as_u64());
@@ -59,7 +59,7 @@ pub fn failure(error: &ApiError) -> Response<Body> {
 
 /// The Status for a deleted object.
 #[must_use]
-pub fn deleted(kind: &Kind, object: &Value) -> Value {
+pub(crate) fn deleted(kind: &Kind, object: &Value) -> Value {
     let mut details = json!({"name": object["metadata"]["name"]});
     if !kind.group.is_empty() {
         details["group"] = kind.group.as_str().into();
@@ -71,13 +71,13 @@ pub fn deleted(kind: &Kind, object: &Value) -> Value {
 
 /// A success Status without details.
 #[must_use]
-pub fn success(code: u16) -> Value {
+pub(crate) fn success(code: u16) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": code})
 }
 
 /// An object in the requested format.
 #[must_use]
-pub fn object(code: StatusCode, kind: &Kind, object: &Value, format: Format) -> Response<Body> {
+pub(crate) fn object(code: StatusCode, kind: &Kind, object: &Value, format: Format) -> Response<Body> {
     // Other kinds, such as Status or Scale, have no table or metadata format.
     let foreign = object["kind"] != kind.kind;
     match format {
@@ -98,7 +98,7 @@ fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
 
 /// A list in the requested format.
 #[must_use]
-pub fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
+pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
     let mut metadata = json!({"resourceVersion": list.revision.to_string()});
     if let Some(continue_token) = &list.continue_token {
         metadata["continue"] = continue_token.as_str().into();
@@ -142,7 +142,7 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
 }
 
 /// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients reject large headers.
-pub fn warn(response: &mut Response<Body>, warnings: &[String]) {
+pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     let total: usize = warnings.iter().map(String::len).sum();
     let each_max = if total > limits::WARNINGS_SIZE_MAX { limits::WARNING_SIZE_MAX } else { total };
     let mut left = limits::WARNINGS_SIZE_MAX;

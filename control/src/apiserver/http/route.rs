@@ -4,7 +4,7 @@ use http::Method;
 
 /// A parsed path under `/api/v1` or `/apis/<group>/<version>`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResourcePath {
+pub(crate) struct ResourcePath {
     pub group: String,
     pub version: String,
     pub resource: String,
@@ -16,7 +16,7 @@ pub struct ResourcePath {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Route {
+pub(crate) enum Route {
     /// `/healthz`, `/livez`, `/readyz` and their subpaths.
     Health,
     Metrics,
@@ -48,7 +48,7 @@ pub enum Route {
 
 /// Parses a path.
 #[must_use]
-pub fn route(path: &str) -> Route {
+pub(crate) fn route(path: &str) -> Route {
     let decoded: Option<Vec<String>> = path.split('/').filter(|s| !s.is_empty()).map(percent_decoded).collect();
     let Some(segments) = decoded else { return Route::Unknown };
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -106,7 +106,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 
 /// The API verb of a request, for authorization and audit.
 #[must_use]
-pub fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
+pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
     let collection = path.name.is_none();
     Some(match *method {
         Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => "watch",

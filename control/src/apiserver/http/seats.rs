@@ -22,7 +22,7 @@ use crate::auth::authorization::Attributes;
 use crate::limits;
 
 /// The seats, and the requests that wait for one.
-pub struct SeatQueue {
+pub(crate) struct SeatQueue {
     state: Mutex<State>,
     started: Instant,
 }
@@ -40,7 +40,7 @@ impl Default for SeatQueue {
 }
 
 /// A seat or queue position, released on drop.
-pub struct Seat {
+pub(crate) struct Seat {
     queue: Arc<SeatQueue>,
     ticket: Ticket,
 }
@@ -63,7 +63,11 @@ impl SeatQueue {
     ///
     /// # Errors
     /// 429 if the queue is full, or after a timeout.
-    pub async fn take(self: &Arc<Self>, user: &User, request: &Attributes<'_>) -> Result<Option<Seat>, ApiError> {
+    pub(crate) async fn take(
+        self: &Arc<Self>,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<Option<Seat>, ApiError> {
         let Some(flow) = classify(user, request) else { return Ok(None) };
         let (seat, called) = {
             let mut state = self.state.lock();
@@ -86,7 +90,7 @@ impl SeatQueue {
 }
 
 /// Requests with unbounded responses release their seat when the response starts.
-pub fn is_long_running(request: &Attributes<'_>) -> bool {
+pub(crate) fn is_long_running(request: &Attributes<'_>) -> bool {
     match request {
         Attributes::Resource(resource) => {
             resource.verb == "watch"
@@ -97,7 +101,7 @@ pub fn is_long_running(request: &Attributes<'_>) -> bool {
 }
 
 /// Large responses keep their seat until they are sent, because seats limit memory use.
-pub fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
+pub(crate) fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
     let is_large = answer.body().size_hint().lower() > limits::LARGE_BODY_SIZE as u64;
     match seat {
         Some(seat) if is_large => holding(answer, seat),
@@ -106,7 +110,7 @@ pub fn seated(answer: Response<Body>, seat: Option<Seat>) -> Response<Body> {
 }
 
 /// Keeps `held` until the response is sent.
-pub fn holding<T: Send + Unpin + 'static>(answer: Response<Body>, held: T) -> Response<Body> {
+pub(crate) fn holding<T: Send + Unpin + 'static>(answer: Response<Body>, held: T) -> Response<Body> {
     answer.map(|body| Body::new(Holding { body, _held: held }))
 }
 

@@ -13,30 +13,30 @@ use super::custom;
 
 /// The types of each API group and version.
 mod types {
-    pub use k8s_openapi::api::admissionregistration::v1 as admissionregistration;
-    pub use k8s_openapi::api::apps::v1 as apps;
-    pub use k8s_openapi::api::authentication::v1 as authentication;
-    pub use k8s_openapi::api::authorization::v1 as authorization;
-    pub use k8s_openapi::api::autoscaling::v1 as autoscaling;
-    pub use k8s_openapi::api::autoscaling::v2 as autoscaling_v2;
-    pub use k8s_openapi::api::batch::v1 as batch;
-    pub use k8s_openapi::api::certificates::v1 as certificates;
-    pub use k8s_openapi::api::coordination::v1 as coordination;
-    pub use k8s_openapi::api::core::v1 as core;
-    pub use k8s_openapi::api::discovery::v1 as discovery;
-    pub use k8s_openapi::api::events::v1 as events;
-    pub use k8s_openapi::api::flowcontrol::v1 as flowcontrol;
-    pub use k8s_openapi::api::networking::v1 as networking;
-    pub use k8s_openapi::api::node::v1 as node;
-    pub use k8s_openapi::api::policy::v1 as policy;
-    pub use k8s_openapi::api::rbac::v1 as rbac;
-    pub use k8s_openapi::api::resource::v1 as resource;
-    pub use k8s_openapi::api::scheduling::v1 as scheduling;
-    pub use k8s_openapi::api::storage::v1 as storage;
-    pub use k8s_openapi::api::storagemigration::v1 as storagemigration;
-    pub use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1 as apiextensions;
-    pub use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-    pub use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 as apiregistration;
+    pub(crate) use k8s_openapi::api::admissionregistration::v1 as admissionregistration;
+    pub(crate) use k8s_openapi::api::apps::v1 as apps;
+    pub(crate) use k8s_openapi::api::authentication::v1 as authentication;
+    pub(crate) use k8s_openapi::api::authorization::v1 as authorization;
+    pub(crate) use k8s_openapi::api::autoscaling::v1 as autoscaling;
+    pub(crate) use k8s_openapi::api::autoscaling::v2 as autoscaling_v2;
+    pub(crate) use k8s_openapi::api::batch::v1 as batch;
+    pub(crate) use k8s_openapi::api::certificates::v1 as certificates;
+    pub(crate) use k8s_openapi::api::coordination::v1 as coordination;
+    pub(crate) use k8s_openapi::api::core::v1 as core;
+    pub(crate) use k8s_openapi::api::discovery::v1 as discovery;
+    pub(crate) use k8s_openapi::api::events::v1 as events;
+    pub(crate) use k8s_openapi::api::flowcontrol::v1 as flowcontrol;
+    pub(crate) use k8s_openapi::api::networking::v1 as networking;
+    pub(crate) use k8s_openapi::api::node::v1 as node;
+    pub(crate) use k8s_openapi::api::policy::v1 as policy;
+    pub(crate) use k8s_openapi::api::rbac::v1 as rbac;
+    pub(crate) use k8s_openapi::api::resource::v1 as resource;
+    pub(crate) use k8s_openapi::api::scheduling::v1 as scheduling;
+    pub(crate) use k8s_openapi::api::storage::v1 as storage;
+    pub(crate) use k8s_openapi::api::storagemigration::v1 as storagemigration;
+    pub(crate) use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1 as apiextensions;
+    pub(crate) use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+    pub(crate) use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 as apiregistration;
 }
 
 pub(super) const REFERENCE: &str = "#/components/schemas/";

@@ -11,7 +11,7 @@ use crate::apiserver::etcd::Stored;
 
 /// An encoded object, and the values that selectors match.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub namespace: Box<str>,
     pub name: Box<str>,
     pub revision: i64,
@@ -24,7 +24,7 @@ pub struct Entry {
 impl Entry {
     /// Decodes a stored object. One that is not JSON was not written by an API server, and is logged and skipped.
     #[must_use]
-    pub fn from_stored(kind: &Kind, stored: &Stored) -> Option<Self> {
+    pub(crate) fn from_stored(kind: &Kind, stored: &Stored) -> Option<Self> {
         let revision = stored.mod_revision;
         let Some(object) = parse(&stored.value) else {
             let key = String::from_utf8_lossy(&stored.key);
@@ -36,7 +36,7 @@ impl Entry {
 
     /// `object` already has `revision` as its `resourceVersion`.
     #[must_use]
-    pub fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
+    pub(crate) fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
         let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
         Self {
             namespace: meta(object, "namespace").into(),
@@ -50,12 +50,12 @@ impl Entry {
     }
 
     #[must_use]
-    pub fn label(&self, key: &str) -> Option<&str> {
+    pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.labels.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
     #[must_use]
-    pub fn field(&self, field: &str) -> Option<&str> {
+    pub(crate) fn field(&self, field: &str) -> Option<&str> {
         match field {
             "metadata.name" => Some(&self.name),
             "metadata.namespace" => Some(&self.namespace),
@@ -65,13 +65,13 @@ impl Entry {
 
     /// The decoded object.
     #[must_use]
-    pub fn object(&self) -> Value {
+    pub(crate) fn object(&self) -> Value {
         serde_json::from_slice(&self.json).expect("encoded by the cache")
     }
 
     /// The object with another `resourceVersion`. A DELETED event shows the last state at the revision of the deletion.
     #[must_use]
-    pub fn json_at(&self, revision: i64) -> Bytes {
+    pub(crate) fn json_at(&self, revision: i64) -> Bytes {
         if revision == self.revision {
             return self.json.clone();
         }
@@ -83,13 +83,13 @@ impl Entry {
 
 /// Reads a stored object. `None` if it is not a JSON object.
 #[must_use]
-pub fn parse(value: &[u8]) -> Option<Value> {
+pub(crate) fn parse(value: &[u8]) -> Option<Value> {
     serde_json::from_slice(value).ok().filter(Value::is_object)
 }
 
 /// Brings a stored object into the form in which the kind is served, and adds its `resourceVersion`.
 #[must_use]
-pub fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
+pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
     kind.strategy.convert_from_storage(&mut object);
     set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
     if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
@@ -100,7 +100,7 @@ pub fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
 
 /// Encodes an object for the store, without `resourceVersion`, which follows from the key's revision.
 #[must_use]
-pub fn encode(kind: &Kind, object: &Value) -> Bytes {
+pub(crate) fn encode(kind: &Kind, object: &Value) -> Bytes {
     let mut object = object.clone();
     kind.strategy.convert_to_storage(&mut object);
     set_meta(&mut object, "resourceVersion", None);

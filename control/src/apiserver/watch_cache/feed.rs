@@ -36,7 +36,7 @@ impl Drop for EndGuard<'_> {
 
 impl WatchCache {
     /// Runs until `shutdown`.
-    pub async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
+    pub(crate) async fn feed(self: Arc<Self>, shutdown: CancellationToken) {
         let _ended = EndGuard(&self);
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         let mut next = Next::Relist;

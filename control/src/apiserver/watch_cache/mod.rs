@@ -18,8 +18,8 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
-pub use entry::{Entry, complete, encode, parse};
-pub use watcher::{WatchEvent, Watcher};
+pub(crate) use entry::{Entry, complete, encode, parse};
+pub(crate) use watcher::{WatchEvent, Watcher};
 
 use super::conversion::Converter;
 use super::etcd::{Storage, StoreFailure};
@@ -30,7 +30,7 @@ use kontiki_schema::status::ApiError;
 
 /// A change to an object.
 #[derive(Debug)]
-pub struct Change {
+pub(crate) struct Change {
     pub revision: i64,
     /// The new object; `None` for a deletion.
     pub current: Option<Arc<Entry>>,
@@ -39,7 +39,7 @@ pub struct Change {
 }
 
 /// Cheap to share.
-pub struct WatchCache {
+pub(crate) struct WatchCache {
     kind: Arc<Kind>,
     storage: Storage,
     converter: Converter,
@@ -76,7 +76,7 @@ struct State {
 
 /// Objects at a single revision.
 #[derive(Debug)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub revision: i64,
     pub items: Vec<Arc<Entry>>,
     /// The last key and the number of objects after it, if `limit` truncated the list.
@@ -85,7 +85,7 @@ pub struct Snapshot {
 
 /// Selects objects of a resource.
 #[derive(Debug)]
-pub struct Filter<'a> {
+pub(crate) struct Filter<'a> {
     pub namespace: Option<&'a str>,
     pub labels: &'a LabelSelector,
     pub fields: &'a FieldSelector,
@@ -93,12 +93,12 @@ pub struct Filter<'a> {
 
 impl Filter<'_> {
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
     #[must_use]
-    pub fn accepts(&self, entry: &Entry) -> bool {
+    pub(crate) fn accepts(&self, entry: &Entry) -> bool {
         self.namespace.is_none_or(|n| n == &*entry.namespace)
             && (self.labels.is_empty() || self.labels.matches(|key| entry.label(key)))
             && (self.fields.is_empty() || self.fields.matches(|field| entry.field(field)))
@@ -107,7 +107,7 @@ impl Filter<'_> {
 
 impl WatchCache {
     #[must_use]
-    pub fn new(kind: Arc<Kind>, storage: Storage, converter: Converter) -> Self {
+    pub(crate) fn new(kind: Arc<Kind>, storage: Storage, converter: Converter) -> Self {
         let (reached, _) = watch::channel(0);
         let (obstacle, _) = watch::channel(None);
         Self {
@@ -123,43 +123,43 @@ impl WatchCache {
     }
 
     #[must_use]
-    pub fn kind(&self) -> &Arc<Kind> {
+    pub(crate) fn kind(&self) -> &Arc<Kind> {
         &self.kind
     }
 
     /// Key prefix of the resource in the store.
     #[must_use]
-    pub fn prefix(&self) -> String {
+    pub(crate) fn prefix(&self) -> String {
         format!("/registry/{}/", &self.kind.storage_prefix)
     }
 
     /// Changes whenever an object does.
     #[must_use]
-    pub fn version(&self) -> (u64, u64) {
+    pub(crate) fn version(&self) -> (u64, u64) {
         let state = self.state.read();
         (state.epoch, state.first_position + state.history.len() as u64)
     }
 
     /// The revision that the cache has reached.
     #[must_use]
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         *self.reached.borrow()
     }
 
     /// Looks up an object by its key relative to the prefix. May be stale.
     #[must_use]
-    pub fn get(&self, key: &str) -> Option<Arc<Entry>> {
+    pub(crate) fn get(&self, key: &str) -> Option<Arc<Entry>> {
         self.state.read().items.get(key).cloned()
     }
 
     /// Waits until the cache has reached the store's current revision.
-    pub async fn wait_for_latest(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_latest(&self) -> Result<(), ApiError> {
         let revision = self.storage.revision().await?;
         self.wait_for(revision).await
     }
 
     /// Waits for the first list.
-    pub async fn wait_ready(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_ready(&self) -> Result<(), ApiError> {
         let mut obstacle = self.obstacle.subscribe();
         tokio::select! {
             biased;
@@ -174,12 +174,12 @@ impl WatchCache {
 
     /// Whether the first list has neither succeeded nor met an obstacle outside the store.
     #[must_use]
-    pub fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.revision() == 0 && self.obstacle.borrow().is_none()
     }
 
     /// Waits until the cache has reached `revision`. 504 after a timeout.
-    pub async fn wait_for(&self, revision: i64) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for(&self, revision: i64) -> Result<(), ApiError> {
         let reached = self.wait_until(revision.max(1), limits::CACHE_WAIT).await;
         if reached { Ok(()) } else { Err(ApiError::too_large_resource_version(revision, self.revision())) }
     }
@@ -205,7 +205,7 @@ impl WatchCache {
 
     /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0 for all).
     #[must_use]
-    pub fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
+    pub(crate) fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
         let scope = filter.namespace.map(|n| format!("{n}/")).unwrap_or_default();
         let from = if start > scope.as_str() { start } else { scope.as_str() };
         let state = self.state.read();
@@ -238,13 +238,13 @@ impl WatchCache {
     }
 
     #[must_use]
-    pub fn object_count(&self) -> usize {
+    pub(crate) fn object_count(&self) -> usize {
         self.state.read().items.len()
     }
 
     /// All objects of the resource.
     #[must_use]
-    pub fn all(&self) -> Vec<Arc<Entry>> {
+    pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.state.read().items.values().cloned().collect()
     }
 

@@ -11,7 +11,7 @@ use super::{Change, Entry, Filter, WatchCache};
 
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchEvent {
+pub(crate) enum WatchEvent {
     Added(Arc<Entry>),
     Modified(Arc<Entry>),
     /// The last matching state, and the revision at which the object was deleted or stopped matching.
@@ -19,7 +19,7 @@ pub enum WatchEvent {
 }
 
 /// Reads the changes of a cache at its own pace.
-pub struct Watcher {
+pub(crate) struct Watcher {
     cache: Arc<WatchCache>,
     namespace: Option<String>,
     labels: LabelSelector,
@@ -37,7 +37,7 @@ pub struct Watcher {
 impl Watcher {
     /// Starts at the current state, which it returns.
     #[must_use]
-    pub fn from_now(
+    pub(crate) fn from_now(
         cache: Arc<WatchCache>,
         namespace: Option<String>,
         labels: LabelSelector,
@@ -59,7 +59,7 @@ impl Watcher {
     ///
     /// # Errors
     /// 410 if the history no longer covers it.
-    pub fn after(
+    pub(crate) fn after(
         cache: Arc<WatchCache>,
         namespace: Option<String>,
         labels: LabelSelector,
@@ -80,7 +80,7 @@ impl Watcher {
 
     /// The revision up to which all changes have been delivered, as used in bookmarks.
     #[must_use]
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.revision
     }
 
@@ -88,7 +88,7 @@ impl Watcher {
     ///
     /// # Errors
     /// 410 if this watcher is too slow for the history, 503 if the cache has stopped.
-    pub async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
+    pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
             self.reached.borrow_and_update();
             let events = self.take()?;
@@ -106,7 +106,7 @@ impl Watcher {
     ///
     /// # Errors
     /// 410 if this watcher is too slow for the history.
-    pub fn pending(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
+    pub(crate) fn pending(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         let mut events = Vec::new();
         loop {
             let before = self.position;

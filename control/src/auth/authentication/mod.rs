@@ -6,9 +6,9 @@
 mod authenticator;
 pub mod jwks;
 pub mod provider;
-pub mod token;
-pub mod token_request;
-pub mod token_review;
-pub mod user;
+pub(crate) mod token;
+pub(crate) mod token_request;
+pub(crate) mod token_review;
+pub(crate) mod user;
 
 pub use authenticator::{Authenticator, Credentials, bearer_token};

@@ -21,11 +21,11 @@ use sha2::{Digest as _, Sha256};
 use crate::limits;
 
 /// Issuer of all tokens, and the API server's own audience.
-pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
+pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 /// The discovery document through which other programs find the keys that verify tokens.
 #[must_use]
-pub fn openid_configuration() -> Value {
+pub(crate) fn openid_configuration() -> Value {
     json!({
         "issuer": ISSUER,
         "jwks_uri": format!("{ISSUER}/openid/v1/jwks"),

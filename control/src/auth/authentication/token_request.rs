@@ -10,7 +10,7 @@ use crate::limits;
 
 /// The ServiceAccount for which a token is requested.
 #[derive(Clone, Copy, Debug)]
-pub struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub uid: &'a str,
@@ -20,7 +20,7 @@ pub struct Subject<'a> {
 ///
 /// # Errors
 /// 422 for too short an expiry, 400 or 409 for an invalid reference.
-pub fn respond(
+pub(crate) fn respond(
     key: &SigningKey,
     body: &Value,
     subject: Subject<'_>,
@@ -69,18 +69,18 @@ pub fn respond(
 ///
 /// # Errors
 /// 400 if it does not.
-pub fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
+pub(crate) fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
     let Some(pod) = bound.filter(|_| reference["kind"] == "Pod") else { return Ok(()) };
     if pod["spec"]["serviceAccountName"] == name { Ok(()) } else { Err(ApiError::bad_request(account_mismatch(name))) }
 }
 
 #[must_use]
-pub fn account_mismatch(name: &str) -> String {
+pub(crate) fn account_mismatch(name: &str) -> String {
     format!("cannot bind token for serviceaccount \"{name}\" to pod running with different serviceaccount name.")
 }
 
 #[must_use]
-pub fn uid_mismatch(uid: &str) -> String {
+pub(crate) fn uid_mismatch(uid: &str) -> String {
     format!(
         "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been \
          deleted and then recreated"

@@ -9,7 +9,7 @@ use super::token::ISSUER;
 
 /// The status of a TokenReview. `user` is `None` if the token is no longer valid.
 #[must_use]
-pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
+pub(crate) fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
     let error = |why: &str| json!({"user": {}, "error": why});
     let Some(user) = user else {
         return error("the token's service account or bound object has been deleted");

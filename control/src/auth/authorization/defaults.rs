@@ -9,7 +9,7 @@ const CONTROLLER: &str = "system:controller:";
 
 /// An object to create.
 #[derive(Debug)]
-pub struct Default {
+pub(crate) struct Default {
     /// `clusterroles`, `rolebindings`, …
     pub resource: &'static str,
     pub namespace: Option<String>,
@@ -18,7 +18,7 @@ pub struct Default {
 
 /// All default objects: roles before bindings.
 #[must_use]
-pub fn objects() -> Vec<Default> {
+pub(crate) fn objects() -> Vec<Default> {
     let mut objects: Vec<Default> = Vec::new();
     for line in TEXT.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<&str> = line.trim_start().split(' ').collect();

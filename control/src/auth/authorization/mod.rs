@@ -5,13 +5,13 @@
 
 mod authorize;
 pub mod chain;
-pub mod defaults;
+pub(crate) mod defaults;
 mod escalation;
 mod impersonation;
-pub mod node;
-pub mod rbac;
-pub mod review;
-pub mod roles;
+pub(crate) mod node;
+pub(crate) mod rbac;
+pub(crate) mod review;
+mod roles;
 
 pub use authorize::{Attributes, Decision, ResourceRequest, authorize, denial};
 pub use escalation::RoleEscalation;

@@ -129,7 +129,7 @@ fn parsed<T: DeserializeOwned>(object: Value) -> Option<T> {
 
 /// Whether a rule allows the request.
 #[must_use]
-pub fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
+pub(crate) fn allows(rule: &PolicyRule, request: &Attributes<'_>) -> bool {
     let has = |list: &[String], wanted: &str| list.iter().any(|entry| entry == "*" || entry == wanted);
     match request {
         Attributes::Resource(resource) => {

@@ -15,19 +15,19 @@ use crate::auth::authentication::user::{self, MASTERS};
 
 /// The request that an access review asks about.
 #[derive(Debug)]
-pub struct AccessReview<'a> {
+pub(crate) struct AccessReview<'a> {
     spec: &'a Value,
     fields: FieldSelector,
 }
 
 impl<'a> AccessReview<'a> {
     #[must_use]
-    pub fn new(spec: &'a Value) -> Self {
+    pub(crate) fn new(spec: &'a Value) -> Self {
         Self { spec, fields: selector(&spec["resourceAttributes"]["fieldSelector"]) }
     }
 
     #[must_use]
-    pub fn attributes(&self) -> Attributes<'_> {
+    pub(crate) fn attributes(&self) -> Attributes<'_> {
         let resource = &self.spec["resourceAttributes"];
         if !resource.is_object() {
             let path = &self.spec["nonResourceAttributes"];
@@ -62,7 +62,7 @@ fn selector(selector: &Value) -> FieldSelector {
 ///
 /// # Errors
 /// 422 if not.
-pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
+pub(crate) fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     if resource.is_object() == path.is_object() {
         let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
@@ -90,7 +90,7 @@ fn invalid(error: &FieldError) -> ApiError {
 ///
 /// # Errors
 /// 422 without user and group.
-pub fn subject(spec: &Value) -> Result<User, ApiError> {
+pub(crate) fn subject(spec: &Value) -> Result<User, ApiError> {
     let names = |list: &[Value]| list.iter().filter_map(Value::as_str).map(str::to_owned).collect();
     let user = User {
         uid: text(spec, "/uid").to_owned(),
@@ -106,7 +106,7 @@ pub fn subject(spec: &Value) -> Result<User, ApiError> {
 
 /// The status of a SelfSubjectRulesReview.
 #[must_use]
-pub fn rules(user: &User, namespace: &str, policy: &Policy) -> Value {
+pub(crate) fn rules(user: &User, namespace: &str, policy: &Policy) -> Value {
     let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) = BUILT_IN
         .rules(user, namespace)
         .chain(policy.rules(user, namespace))

@@ -269,7 +269,7 @@ const ROLES: &[(&str, &[Row])] = &[
 ];
 
 /// The policy for components.
-pub static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
+pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
     let mut roles: Vec<(String, Vec<PolicyRule>)> =
         ROLES.iter().map(|(name, rows)| ((*name).to_owned(), rules(rows))).collect();
     let bind = |subject, role: String| Binding { subject, role, namespace: None };

@@ -7,14 +7,14 @@ use crate::pki::API_SERVER_NAME;
 use crate::pki::signer::Usage;
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 
 /// Common names of API servers' client certificates, which every node agent trusts.
 const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
 
 /// The usages to certify, or which rule the request breaks. `None` for other signers.
-pub fn check(
+pub(crate) fn check(
     spec: &CertificateSigningRequestSpec,
     subject: &Subject,
     usages: &[String],

@@ -12,11 +12,11 @@ use kontiki_kinds::catalog::batch::schedule::{Calendar, Schedule};
 /// A schedule that does not match within this time never does, such as 30 February.
 const YEARS_MAX: i16 = 5;
 /// Missed times that are tolerated without a warning.
-pub const MISSED_MAX: i64 = 100;
+pub(crate) const MISSED_MAX: i64 = 100;
 
 /// The first time after `after`.
 #[must_use]
-pub fn next(schedule: &Schedule, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+pub(crate) fn next(schedule: &Schedule, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     match schedule {
         Schedule::Every { nanos } => {
             let seconds = (nanos / 1_000_000_000).max(1);
@@ -55,7 +55,7 @@ fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<
 
 /// Times since the last Job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Missed {
+pub(crate) struct Missed {
     pub latest: Option<Timestamp>,
     /// An estimate, because a schedule may be irregular.
     pub count: i64,
@@ -63,7 +63,7 @@ pub struct Missed {
 
 /// The times after `since`, up to `now`. Cheap even after years.
 #[must_use]
-pub fn missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Missed {
+pub(crate) fn missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Missed {
     let Some(first) = next(schedule, zone, since).filter(|first| *first <= now) else { return Missed::default() };
     let Some(second) = next(schedule, zone, first).filter(|second| *second <= now) else {
         return Missed { latest: Some(first), count: 1 };

@@ -25,21 +25,21 @@ const NAME_FIELD: &str = "metadata.name";
 
 /// Whether a new pod may start on a node, and whether an existing one may stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fit {
+pub(crate) struct Fit {
     pub starts: bool,
     pub stays: bool,
 }
 
 /// A pod as it would be created, but for no particular node.
 #[must_use]
-pub fn probe(template: &PodTemplateSpec) -> Pod {
+pub(crate) fn probe(template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone().unwrap_or_default();
     tolerate(&mut spec);
     Pod { spec: Some(spec), ..Pod::default() }
 }
 
 #[must_use]
-pub fn fit(probe: &Pod, node: &Node) -> Fit {
+pub(crate) fn fit(probe: &Pod, node: &Node) -> Fit {
     let is_chosen = pods::node_name(probe).is_none_or(|name| name == node.name()) && affinity::accepts(probe, node);
     let tolerates = |effects: &[&str]| untolerated(probe, node, effects).next().is_none();
     let stays = is_chosen && tolerates(&["NoExecute"]);
@@ -47,7 +47,7 @@ pub fn fit(probe: &Pod, node: &Node) -> Fit {
 }
 
 /// Adds the tolerations that all daemon pods have.
-pub fn tolerate(spec: &mut PodSpec) {
+pub(crate) fn tolerate(spec: &mut PodSpec) {
     let network = spec.host_network.unwrap_or(false).then_some(("network-unavailable", "NoSchedule"));
     let tolerations = spec.tolerations.get_or_insert_default();
     for (condition, effect) in TOLERATED.into_iter().chain(network) {
@@ -66,7 +66,7 @@ pub fn tolerate(spec: &mut PodSpec) {
 }
 
 /// Requires the node by its name, in place of all other requirements on nodes.
-pub fn pin(spec: &mut PodSpec, node: &str) {
+pub(crate) fn pin(spec: &mut PodSpec, node: &str) {
     let by_name =
         NodeSelectorRequirement { key: NAME_FIELD.into(), operator: "In".into(), values: Some(vec![node.to_owned()]) };
     let term = NodeSelectorTerm { match_fields: Some(vec![by_name]), match_expressions: None };
@@ -77,7 +77,7 @@ pub fn pin(spec: &mut PodSpec, node: &str) {
 
 /// The node that a pod runs on or is meant for.
 #[must_use]
-pub fn node_of(pod: &Pod) -> Option<&str> {
+pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
     if let Some(node) = pods::node_name(pod) {
         return Some(node);
     }
@@ -88,7 +88,7 @@ pub fn node_of(pod: &Pod) -> Option<&str> {
 }
 
 /// Fills nodes that lack a pod, and removes pods that are superfluous or finished.
-pub fn manage(view: &View<'_>) -> Changes {
+pub(crate) fn manage(view: &View<'_>) -> Changes {
     let mut changes = Changes::default();
     for (node, fit) in &view.nodes {
         let present = view.pods_on(node.name());

@@ -22,13 +22,13 @@ fn desired(view: &View<'_>) -> i64 {
 
 /// How many nodes may run an old and a new pod at once.
 #[must_use]
-pub fn surge(view: &View<'_>) -> usize {
+pub(crate) fn surge(view: &View<'_>) -> usize {
     let surge = rolling(view).flatten().and_then(|rolling| rolling.max_surge.as_ref());
     usize::try_from(pods::part_of(surge, desired(view), true)).unwrap_or(0)
 }
 
 /// The next pods to replace. All nodes have their pod already, if only an old one.
-pub fn next(view: &View<'_>) -> Changes {
+pub(crate) fn next(view: &View<'_>) -> Changes {
     let Some(rolling) = rolling(view) else { return Changes::default() };
     match surge(view) {
         0 => {

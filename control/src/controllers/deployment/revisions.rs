@@ -12,8 +12,8 @@ use crate::controllers::pods;
 use crate::informers::object::{self, Object};
 use crate::informers::resource::Resource;
 
-pub const HASH_LABEL: &str = "pod-template-hash";
-pub const REVISION: &str = "deployment.kubernetes.io/revision";
+pub(crate) const HASH_LABEL: &str = "pod-template-hash";
+pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX: &str = "deployment.kubernetes.io/max-replicas";
@@ -30,7 +30,7 @@ const NAME_LENGTH_MAX: usize = 253;
 
 /// The ReplicaSets of a Deployment.
 #[derive(Debug, Default)]
-pub struct Revisions {
+pub(crate) struct Revisions {
     /// That of the current template.
     pub new: Option<Arc<ReplicaSet>>,
     /// All others, oldest first.
@@ -39,7 +39,7 @@ pub struct Revisions {
 
 impl Revisions {
     #[must_use]
-    pub fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
+    pub(crate) fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
         sets.sort_by_key(|set| (set.created_at(), set.name().to_owned()));
         let template = without_hash(&deployment.spec.template);
         let templates = || sets.iter().map(|set| set.spec.template.as_ref().map(without_hash));
@@ -52,20 +52,20 @@ impl Revisions {
         Self { new, old: sets }
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
         self.old.iter().chain(&self.new)
     }
 
     /// The revision that the new ReplicaSet has or gets. It moves to the end after a rollback.
     #[must_use]
-    pub fn number(&self) -> i64 {
+    pub(crate) fn number(&self) -> i64 {
         let latest = self.old.iter().map(|set| revision(set.as_ref())).max().unwrap_or(0);
         self.new.as_ref().map_or(0, |set| revision(set.as_ref())).max(latest + 1)
     }
 }
 
 #[must_use]
-pub fn revision(object: &impl Object) -> i64 {
+pub(crate) fn revision(object: &impl Object) -> i64 {
     number(object, REVISION).unwrap_or(0)
 }
 
@@ -75,7 +75,7 @@ fn number(object: &impl Object, annotation: &str) -> Option<i64> {
 
 /// The Deployment's replicas and largest total size when the set was last scaled.
 #[must_use]
-pub fn scaled_for(set: &ReplicaSet) -> (Option<i64>, Option<i64>) {
+pub(crate) fn scaled_for(set: &ReplicaSet) -> (Option<i64>, Option<i64>) {
     (number(set, DESIRED), number(set, MAX))
 }
 
@@ -89,7 +89,7 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
 
 /// Annotations that the new ReplicaSet should have.
 #[must_use]
-pub fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -> BTreeMap<String, String> {
+pub(crate) fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -> BTreeMap<String, String> {
     let own = deployment.metadata.annotations.iter().flatten();
     let mut annotations: BTreeMap<String, String> =
         own.filter(|(name, _)| !NOT_COPIED.contains(&name.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect();
@@ -99,13 +99,13 @@ pub fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -> BTree
 }
 
 #[must_use]
-pub fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
+pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
     [(DESIRED, goal.replicas), (MAX, goal.allowed())].map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }
 
 /// The ReplicaSet for the current template.
 #[must_use]
-pub fn new_set(deployment: &Deployment, hash: &str, size: i64, annotations: &BTreeMap<String, String>) -> Value {
+pub(crate) fn new_set(deployment: &Deployment, hash: &str, size: i64, annotations: &BTreeMap<String, String>) -> Value {
     let spec = json!(deployment.spec);
     let mut template = spec["template"].clone();
     template["metadata"]["labels"][HASH_LABEL] = hash.into();

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 /// A ReplicaSet, as far as a rollout depends on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Set {
+pub(crate) struct Set {
     /// `spec.replicas`.
     pub size: i64,
     pub available: i64,
@@ -18,7 +18,7 @@ pub struct Set {
 
 /// What the Deployment asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Goal {
+pub(crate) struct Goal {
     pub replicas: i64,
     pub max_surge: i64,
     pub max_unavailable: i64,
@@ -28,7 +28,7 @@ pub struct Goal {
 
 /// Next sizes of the old sets, oldest first, and of the new set, which may not exist yet (its size is then 0).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sizes {
+pub(crate) struct Sizes {
     pub old: Vec<i64>,
     pub new: i64,
 }
@@ -36,14 +36,14 @@ pub struct Sizes {
 impl Goal {
     /// The largest total size during a rollout.
     #[must_use]
-    pub fn allowed(&self) -> i64 {
+    pub(crate) fn allowed(&self) -> i64 {
         self.replicas + self.max_surge
     }
 }
 
 /// Plans the next step. `has_new` tells whether the new set exists.
 #[must_use]
-pub fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
+pub(crate) fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
     let is_scaling = old.iter().chain([new]).any(|set| set.size > 0 && set.desired.is_some_and(|d| d != goal.replicas));
     if goal.is_paused || is_scaling {
         return scaled(goal, old, new, has_new);

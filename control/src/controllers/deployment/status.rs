@@ -13,7 +13,7 @@ use crate::informers::object::{self, Object};
 
 /// The wanted status, and when a rollout without progress times out.
 #[must_use]
-pub fn status(
+pub(crate) fn status(
     deployment: &Deployment,
     sets: &Revisions,
     goal: &Goal,

@@ -13,17 +13,17 @@ use crate::informers::object::{Custom, Object};
 use crate::informers::resource::Key;
 
 #[derive(Clone, Copy)]
-pub struct Listener<'a> {
+pub(crate) struct Listener<'a> {
     pub gateway: &'a Custom,
     pub spec: &'a Value,
 }
 
-pub fn listeners(gateway: &Custom) -> impl Iterator<Item = Listener<'_>> {
+pub(crate) fn listeners(gateway: &Custom) -> impl Iterator<Item = Listener<'_>> {
     items(&gateway.spec, "/listeners").iter().map(move |spec| Listener { gateway, spec })
 }
 
 impl<'a> Listener<'a> {
-    pub fn hostname(self) -> &'a str {
+    pub(crate) fn hostname(self) -> &'a str {
         text(self.spec, "/hostname")
     }
 
@@ -31,7 +31,7 @@ impl<'a> Listener<'a> {
         matches!(text(self.spec, "/protocol"), "HTTP" | "HTTPS")
     }
 
-    pub fn accepted(self) -> Verdict {
+    pub(crate) fn accepted(self) -> Verdict {
         let conflicts =
             |other: Self| other.spec["port"] == self.spec["port"] && other.spec["protocol"] != self.spec["protocol"];
         if !self.speaks_http() {
@@ -46,21 +46,21 @@ impl<'a> Listener<'a> {
     }
 
     /// The supported kinds of routes among those that it asks for.
-    pub fn kinds(self) -> Vec<&'static str> {
+    pub(crate) fn kinds(self) -> Vec<&'static str> {
         let wanted = items(self.spec, "/allowedRoutes/kinds");
         let is_wanted =
             |kind: &&str| wanted.is_empty() || wanted.iter().any(|of| of["kind"] == *kind && of["group"] == GROUP);
         ROUTES.into_iter().filter(|kind| self.speaks_http() && is_wanted(kind)).collect()
     }
 
-    pub fn kinds_verdict(self) -> Verdict {
+    pub(crate) fn kinds_verdict(self) -> Verdict {
         match items(self.spec, "/allowedRoutes/kinds").len() <= self.kinds().len() {
             true => Ok(()),
             false => Err(("InvalidRouteKinds", "only HTTPRoute and GRPCRoute are supported".to_owned())),
         }
     }
 
-    pub fn admits(self, cluster: &Cluster, kind: &str, route: &Custom) -> bool {
+    pub(crate) fn admits(self, cluster: &Cluster, kind: &str, route: &Custom) -> bool {
         let namespaces = &self.spec["allowedRoutes"]["namespaces"];
         let is_allowed = match namespaces["from"].as_str().unwrap_or("Same") {
             "All" => true,
@@ -75,7 +75,7 @@ impl<'a> Listener<'a> {
     }
 
     /// Chain and key as PEM; `None` for HTTP.
-    pub fn certificate(self, cluster: &Cluster) -> Result<Option<(String, String)>, Problem> {
+    pub(crate) fn certificate(self, cluster: &Cluster) -> Result<Option<(String, String)>, Problem> {
         if self.spec["protocol"] != "HTTPS" {
             return Ok(None);
         }

@@ -25,7 +25,7 @@ struct Route<'a> {
 }
 
 /// The status of a route. Keeps what other controllers have written about their Gateways.
-pub fn status(cluster: &Cluster, kind: &str, object: &Custom, report: Report) -> Value {
+pub(crate) fn status(cluster: &Cluster, kind: &str, object: &Custom, report: Report) -> Value {
     let route = Route { cluster, kind, object };
     let old = items(&object.status, "/parents");
     let is_own = |entry: &&Value| entry["controllerName"] == CONTROLLER;
@@ -46,7 +46,7 @@ pub fn status(cluster: &Cluster, kind: &str, object: &Custom, report: Report) ->
 }
 
 /// The number of routes that are attached to a listener, and their rules.
-pub fn of_listener(cluster: &Cluster, listener: Listener<'_>) -> (usize, Vec<Rule>) {
+pub(crate) fn of_listener(cluster: &Cluster, listener: Listener<'_>) -> (usize, Vec<Rule>) {
     let routes =
         ROUTES.into_iter().flat_map(|kind| all(cluster, kind).map(move |object| Route { cluster, kind, object }));
     let mut routes: Vec<Route<'_>> = routes.filter(|route| route.is_attached_to(listener)).collect();
@@ -70,7 +70,7 @@ pub fn of_listener(cluster: &Cluster, listener: Listener<'_>) -> (usize, Vec<Rul
     (count, rules)
 }
 
-pub fn specificity(hostname: &str) -> (bool, usize) {
+pub(crate) fn specificity(hostname: &str) -> (bool, usize) {
     (!hostname.is_empty() && !hostname.starts_with('*'), hostname.len())
 }
 

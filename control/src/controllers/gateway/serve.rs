@@ -22,7 +22,13 @@ const ADDRESSES_MAX: usize = 16;
 type Ports = BTreeMap<u16, Vec<Listener>>;
 
 /// Adds the writes for a Gateway to `plan`, and returns its status.
-pub fn gateway(cluster: &Cluster, resource: &Resource, gateway: &Custom, report: Report, plan: &mut Plan) -> Value {
+pub(crate) fn gateway(
+    cluster: &Cluster,
+    resource: &Resource,
+    gateway: &Custom,
+    report: Report,
+    plan: &mut Plan,
+) -> Value {
     let (mut ports, listener_statuses) = ports(cluster, gateway, report);
     let accepted = accepted(gateway);
     let name = service_name(gateway);
@@ -68,7 +74,7 @@ pub fn gateway(cluster: &Cluster, resource: &Resource, gateway: &Custom, report:
 }
 
 /// Deletes the Secret of a Gateway that is gone, and also the Service of one that has changed its class.
-pub fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
+pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
     let mut plan = Plan::nothing();
     let gateway = all(cluster, GATEWAY).find(|gateway| secret_name(gateway) == *key);
     if cache(cluster, GATEWAY).is_none() || gateway.is_some_and(|gateway| is_ours(cluster, gateway)) {

@@ -12,7 +12,7 @@ fn is_events(plural: &str) -> bool {
 }
 
 /// All kinds, each in its most stable version. The preferred version of a group need not have all of them.
-pub async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
+pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
     let discovery = Discovery::new(client.clone()).run_aggregated().await?;
     let mut all = Vec::new();
     for group in discovery.groups() {

@@ -14,29 +14,29 @@ use crate::controllers::plan::{EventRecord, Failure};
 use crate::informers::resource::{Resource, Target};
 
 /// An event, and the client to write it with.
-pub type QueuedEvent = (Client, EventRecord, Instant);
+pub(crate) type QueuedEvent = (Client, EventRecord, Instant);
 
 /// The queue shared by all recorders.
 #[must_use]
-pub fn queue() -> (mpsc::Sender<QueuedEvent>, mpsc::Receiver<QueuedEvent>) {
+pub(crate) fn queue() -> (mpsc::Sender<QueuedEvent>, mpsc::Receiver<QueuedEvent>) {
     mpsc::channel(limits::EVENT_QUEUE_MAX)
 }
 
 /// Records the events of one component, under its identity.
 #[derive(Clone)]
-pub struct EventRecorder {
+pub(crate) struct EventRecorder {
     client: Client,
     queue: mpsc::Sender<QueuedEvent>,
 }
 
 impl EventRecorder {
     #[must_use]
-    pub fn new(client: Client, queue: &mpsc::Sender<QueuedEvent>) -> Self {
+    pub(crate) fn new(client: Client, queue: &mpsc::Sender<QueuedEvent>) -> Self {
         Self { client, queue: queue.clone() }
     }
 
     /// Queues an event, or drops it when the queue is full.
-    pub fn record(&self, record: EventRecord) {
+    pub(crate) fn record(&self, record: EventRecord) {
         if self.queue.try_send((self.client.clone(), record, Instant::now() + limits::EVENT_DELAY)).is_err() {
             tracing::debug!("event dropped, because the queue is full");
         }
@@ -44,7 +44,7 @@ impl EventRecorder {
 }
 
 /// Writes queued events until all recorders are dropped.
-pub async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>) {
+pub(crate) async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>) {
     let mut series = Series::new(None, limits::EVENT_SERIES_MAX, Some(limits::EVENT_SERIES_AGE));
     while let Some((client, record, due)) = records.recv().await {
         tokio::time::sleep_until(due).await;

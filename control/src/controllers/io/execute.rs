@@ -20,19 +20,19 @@ use crate::pki::signer::{CertificateOrder, Signer};
 
 /// The state of an object after a write.
 #[derive(Clone, Debug)]
-pub enum Written {
+pub(crate) enum Written {
     Object(Resource, Value),
     Removed { resource: Resource, key: Key, uid: String },
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     pub written: Vec<Written>,
     pub failure: Option<Failure>,
 }
 
 #[derive(Clone)]
-pub struct Executor {
+pub(crate) struct Executor {
     client: Client,
     events: EventRecorder,
     signer: Option<Signer>,
@@ -40,11 +40,11 @@ pub struct Executor {
 
 impl Executor {
     #[must_use]
-    pub fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
+    pub(crate) fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
         Self { client, events, signer }
     }
 
-    pub async fn run(&self, plan: Plan) -> Outcome {
+    pub(crate) async fn run(&self, plan: Plan) -> Outcome {
         let mut outcome = Outcome::default();
         for batch in plan.batches {
             let mut steps = Vec::new();
@@ -236,7 +236,7 @@ impl Executor {
 }
 
 /// Sends a request with a JSON body and parses the JSON response.
-pub async fn request(
+pub(crate) async fn request(
     client: &Client,
     method: Method,
     path: &str,
@@ -254,8 +254,8 @@ pub async fn request(
     client.request::<Value>(request).await.map_err(failure)
 }
 
-pub const JSON: &str = "application/json";
-pub const MERGE_PATCH: &str = "application/merge-patch+json";
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
 
 fn failure(error: kube::Error) -> Failure {
     match error {

@@ -20,7 +20,7 @@ use crate::informers::untyped::Untyped;
 
 /// Tells the controllers which kinds there are, and watches the metadata of all that are not `cached` in full. Returns when
 /// the controllers have stopped.
-pub async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscribers) {
+pub(crate) async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscribers) {
     let changes = |resource: &Resource| {
         let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
         watcher(api, watcher::Config::default()).backoff(WatchBackoff::default()).boxed()

@@ -13,7 +13,7 @@ use crate::controllers::limits::AUTOSCALING_PERIOD;
 use crate::informers::resource::{Key, Resource};
 
 /// Returns when the controllers have stopped.
-pub async fn follow(client: Client, subscribers: Subscribers) {
+pub(crate) async fn follow(client: Client, subscribers: Subscribers) {
     let get = async |path: &str| {
         let request = http::Request::get(path).body(Vec::new()).expect("a path is a valid URI");
         client.request::<Value>(request).await

@@ -23,7 +23,7 @@ use crate::join::token;
 
 /// Receivers of the watch events.
 #[derive(Clone, Debug)]
-pub struct Subscribers {
+pub(crate) struct Subscribers {
     /// Receives all events.
     pub controllers: mpsc::Sender<Watched>,
     /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made of.
@@ -56,7 +56,7 @@ impl Subscribers {
 }
 
 /// Watches all kinds that are cached in full.
-pub fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>) {
+pub(crate) fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>) {
     let mut watch = |resource: &Resource, config: watcher::Config, read: Read| {
         let api = Api::<Untyped>::all_with(client.clone(), resource);
         tasks.spawn(pump(watcher::watcher(api, config), read, subscribers.clone()));
@@ -85,7 +85,7 @@ pub fn start(client: &Client, subscribers: &Subscribers, tasks: &mut JoinSet<()>
 }
 
 /// Watches the metadata of a kind that discovery has found, and its whole objects if a controller reads them.
-pub async fn watch_discovered(client: Client, resource: Resource, subscribers: Subscribers) {
+pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscribers: Subscribers) {
     let whole = async {
         if gateway::reads(&resource) {
             let api = Api::<Untyped>::all_with(client.clone(), &resource);

@@ -10,7 +10,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::Key;
 
 #[derive(Debug)]
-pub struct FinishedJobs;
+pub(crate) struct FinishedJobs;
 
 impl Controller for FinishedJobs {
     fn name(&self) -> &'static str {

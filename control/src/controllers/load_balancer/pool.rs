@@ -17,7 +17,7 @@ use crate::informers::resource::Key;
 /// Assigns addresses to all Services, so that concurrent reconciles agree, and returns that of one.
 ///
 /// Services keep what they have. Then requests are granted, and then the rest is handed out, each time oldest first.
-pub fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result<IpAddr, &'static str> {
+pub(crate) fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result<IpAddr, &'static str> {
     let mut waiting: Vec<&Service> =
         cluster.services.iter().map(AsRef::as_ref).filter(|other| is_ours(other)).collect();
     waiting.sort_by_key(|other| age(other));
@@ -42,7 +42,7 @@ pub fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result
 }
 
 /// The nodes that can take the traffic of a Service. Each Service has its own order, which spreads the load.
-pub fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) -> Vec<&'a str> {
+pub(crate) fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) -> Vec<&'a str> {
     let is_on_link =
         |node: &Node| node.annotation(LINK).and_then(Network::parse).is_none_or(|link| link.contains(address));
     let mut names: Vec<&str> = nodes(cluster).filter(|node| is_on_link(node)).map(|node| node.name()).collect();
@@ -58,6 +58,6 @@ pub fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) 
     names
 }
 
-pub fn service_of(slice: &EndpointSlice) -> Option<Key> {
+pub(crate) fn service_of(slice: &EndpointSlice) -> Option<Key> {
     Some(Key::new(slice.namespace(), slice.label("kubernetes.io/service-name")?))
 }

@@ -25,14 +25,14 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct Evictions {
+pub(crate) struct Evictions {
     defaulted_toleration_s: i64,
     force_remove_after: Option<Duration>,
 }
 
 impl Evictions {
     #[must_use]
-    pub fn new(config: &ControllersConfig) -> Self {
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             defaulted_toleration_s: config.unreachable_toleration_s.unwrap_or(DEFAULT_TOLERATION_S),
             force_remove_after: config.force_remove_after,

@@ -18,13 +18,13 @@ use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub struct NodeHealth {
+pub(crate) struct NodeHealth {
     grace: Duration,
 }
 
 impl NodeHealth {
     #[must_use]
-    pub fn new(config: &ControllersConfig) -> Self {
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self { grace: config.node_grace }
     }
 }

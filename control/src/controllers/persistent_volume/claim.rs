@@ -13,7 +13,7 @@ use crate::informers::cache::Index;
 use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Target};
 
-pub fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
+pub(crate) fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let is_completed = claim.annotation(volumes::BIND_COMPLETED).is_some();
     match volumes::volume_name(claim) {
         Some(name) if is_completed => bound(cluster, claim, name),

@@ -21,7 +21,7 @@ const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-pub fn plan(cluster: &Cluster, claim: &PersistentVolumeClaim, class: Option<&Arc<StorageClass>>) -> Plan {
+pub(crate) fn plan(cluster: &Cluster, claim: &PersistentVolumeClaim, class: Option<&Arc<StorageClass>>) -> Plan {
     let failed = |why: String| Plan::one(claim_event(claim, true, "ProvisioningFailed", why));
     let Some(class) = class else {
         let name = volumes::wanted_class(claim).unwrap_or_default();

@@ -11,9 +11,9 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::Target;
 
 /// Keeps a volume until its data is deleted.
-pub const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
+pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
 
-pub fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
+pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
     // The reclaim policy may have changed.
     let is_kept = is_local(volume) && policy(volume) == "Delete";
     // The API adds no finalizers to a deleted object.

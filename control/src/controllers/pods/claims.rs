@@ -12,14 +12,14 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::Resource;
 
 #[derive(Debug, Default)]
-pub struct Claims {
+pub(crate) struct Claims {
     /// Including pods about to be adopted, and finished and terminating ones.
     pub owned: Vec<Arc<Pod>>,
     pub writes: Vec<Step>,
 }
 
 /// Pods that match the selector and that `is_member` accepts belong to the owner, unless they have another one.
-pub fn claim(
+pub(crate) fn claim(
     cluster: &Cluster,
     kind: &Resource,
     owner: &impl Object,

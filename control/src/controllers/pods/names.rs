@@ -19,7 +19,7 @@ const HASH_LENGTH: usize = 10;
 
 /// A short hash of a pod template. `collisions` yields another one when the name made from it is taken.
 #[must_use]
-pub fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
+pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let text = serde_json::to_vec(template).expect("a template can be written as JSON");
     let digest = Sha256::new().chain_update(text).chain_update(collisions.to_be_bytes()).finalize();
     digest.iter().take(HASH_LENGTH).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
@@ -27,7 +27,7 @@ pub fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
 
 /// Name generator for the pods of one owner.
 #[derive(Clone, Debug)]
-pub struct Suffixes {
+pub(crate) struct Suffixes {
     prefix: String,
     multiplier: u64,
     offset: u64,
@@ -36,7 +36,7 @@ pub struct Suffixes {
 impl Suffixes {
     /// `prefix` excludes the dash.
     #[must_use]
-    pub fn new(prefix: &str, owner_uid: &str) -> Self {
+    pub(crate) fn new(prefix: &str, owner_uid: &str) -> Self {
         let digest = Sha256::new().chain_update(owner_uid).chain_update([0]).chain_update(prefix).finalize();
         let word = |at: usize| u64::from_be_bytes(digest[at..at + 8].try_into().expect("the slice has eight bytes"));
         // 27⁵ is a power of three, so multipliers that are not divisible by three are invertible.
@@ -50,7 +50,7 @@ impl Suffixes {
     }
 
     #[must_use]
-    pub fn name(&self, number: u64) -> String {
+    pub(crate) fn name(&self, number: u64) -> String {
         let mut value = (self.multiplier * (number % VALUES) + self.offset) % VALUES;
         let mut suffix = [0u8; LENGTH];
         for place in suffix.iter_mut().rev() {
@@ -63,7 +63,7 @@ impl Suffixes {
 
     /// The counter encoded in a name, or `None` for other names.
     #[must_use]
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
         let suffix = name.strip_prefix(&self.prefix)?;
         if suffix.len() != LENGTH {
             return None;
@@ -76,7 +76,7 @@ impl Suffixes {
     }
 
     /// Returns `count` names after the highest one in `seen`, skipping those that are `taken`.
-    pub fn fresh<'a>(
+    pub(crate) fn fresh<'a>(
         &self,
         seen: impl Iterator<Item = &'a str>,
         count: usize,

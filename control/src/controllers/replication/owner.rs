@@ -11,7 +11,7 @@ use crate::informers::object::Object;
 use crate::informers::resource::Resource;
 
 /// An object that keeps a number of pods running.
-pub trait Owner: Object + Send + Sync + 'static {
+pub(crate) trait Owner: Object + Send + Sync + 'static {
     const KIND: Resource;
     /// Name of the controller, and of its service account.
     const CONTROLLER: &'static str;

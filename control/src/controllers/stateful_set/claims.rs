@@ -14,13 +14,13 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 #[must_use]
-pub fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
+pub(crate) fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
     format!("{template}-{}-{ordinal}", set.name())
 }
 
 /// Whether a claim of this name belongs to a pod of the set.
 #[must_use]
-pub fn is_of(claim: &str, set: &StatefulSet) -> bool {
+pub(crate) fn is_of(claim: &str, set: &StatefulSet) -> bool {
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let Some((prefix, _)) = identity::split(claim) else { return false };
     templates.into_iter().any(|template| prefix == format!("{}-{}", template.name(), set.name()))
@@ -28,7 +28,7 @@ pub fn is_of(claim: &str, set: &StatefulSet) -> bool {
 
 /// Creates the claims that the pod lacks.
 #[must_use]
-pub fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
+pub(crate) fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
     let set = view.set;
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let claims = templates.map(|template| (template, name(set, template.name(), ordinal)));
@@ -78,7 +78,7 @@ fn retained_by(set: &StatefulSet, is_wanted: bool) -> bool {
 
 /// Gives the pod's claims the owners that the retention policy asks for.
 #[must_use]
-pub fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) -> Vec<Step> {
+pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) -> Vec<Step> {
     let set = view.set;
     let is_ours = |owner: &&OwnerReference| owner.uid == set.uid() || owner.uid == pod.uid();
     let mut steps = Vec::new();
@@ -105,7 +105,7 @@ pub fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) -> Vec<
 
 /// Whether a claim is about to be deleted with an earlier pod of this ordinal.
 #[must_use]
-pub fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
+pub(crate) fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
     let set = view.set;
     let pod = format!("{}-{ordinal}", set.name());
     let templates = set.spec.volume_claim_templates.iter().flatten();

@@ -10,26 +10,26 @@ use crate::informers::object::{self, Object};
 
 /// Splits a pod's name into that of its set and its ordinal.
 #[must_use]
-pub fn split(pod: &str) -> Option<(&str, i64)> {
+pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
     Some((set, ordinal.parse().ok().filter(|number: &i64| *number >= 0)?))
 }
 
 /// The pod's ordinal; `None` if it is not named after this set.
 #[must_use]
-pub fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i64> {
+pub(crate) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i64> {
     split(pod.name()).filter(|(name, _)| *name == set.name()).map(|(_, ordinal)| ordinal)
 }
 
 /// The first ordinal.
 #[must_use]
-pub fn start(set: &StatefulSet) -> i64 {
+pub(crate) fn start(set: &StatefulSet) -> i64 {
     set.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0).into()
 }
 
 /// The pod with this ordinal. During a rollout, those below the partition keep the old revision.
 #[must_use]
-pub fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
+pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let set = view.set;
     let strategy = set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());

@@ -18,7 +18,7 @@ use crate::informers::object::{self, Object};
 type Slot<'a> = (i64, Option<&'a Arc<Pod>>);
 
 /// Batches of steps.
-pub fn next(view: &View<'_>) -> Vec<Vec<Step>> {
+pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let set = view.set;
     let is_ordered = set.spec.pod_management_policy.as_deref() != Some("Parallel");
     let start = identity::start(set);

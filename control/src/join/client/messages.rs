@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::pki::ServerKeys;
 
 /// Prefix of the API server's paths that are not Kubernetes'.
-pub const PATH_PREFIX: &str = "/kontiki/v1/";
+pub(crate) const PATH_PREFIX: &str = "/kontiki/v1/";
 
 /// `POST join`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct JoinRequest {
+pub(crate) struct JoinRequest {
     /// A bootstrap token: `id.secret`.
     pub token: Secret,
     #[serde(flatten)]
@@ -21,7 +21,7 @@ pub struct JoinRequest {
 /// A string that is kept out of logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Secret(pub String);
+pub(crate) struct Secret(pub String);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,7 +32,7 @@ impl fmt::Debug for Secret {
 /// The joining machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "role", rename_all = "lowercase")]
-pub enum Machine {
+pub(crate) enum Machine {
     Agent {
         node_name: String,
         /// Certificate signing request, PEM. The private key never leaves the machine.
@@ -46,7 +46,7 @@ pub enum Machine {
 
 /// Response to a node agent that joins or renews its certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AgentGrant {
+pub(crate) struct AgentGrant {
     /// PEM, followed by the CA certificate.
     pub certificate: String,
     /// CA certificate, PEM.
@@ -65,12 +65,12 @@ pub struct ServerGrant {
 
 /// `POST renew`, authenticated by the current certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RenewRequest {
+pub(crate) struct RenewRequest {
     pub request: String,
 }
 
 /// `GET servers`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Servers {
+pub(crate) struct Servers {
     pub servers: Vec<String>,
 }

@@ -3,7 +3,7 @@
 //! A machine with only a token connects to servers whose certificate chain contains the CA that the token names
 //! ([`pinned`]), and sends nothing, not even the secret, to any other. After joining it uses its client certificate.
 
-pub mod messages;
+pub(crate) mod messages;
 mod pinned;
 
 use std::sync::Arc;

@@ -36,12 +36,12 @@ use crate::scheduler::profile::Profiles;
 use crate::scheduler::view::ClusterView;
 
 /// Runs the script, and compares its lines.
-pub fn check(script: &str, expected: Expect) {
+pub(crate) fn check(script: &str, expected: Expect) {
     expected.assert_eq(&run(script));
 }
 
 /// Runs the script, and returns one line for each pod to schedule.
-pub fn run(script: &str) -> String {
+pub(crate) fn run(script: &str) -> String {
     let mut cluster = Cluster::default();
     let lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.filter_map(|line| cluster.execute(line)).map(|line| line + "\n").collect()
@@ -144,7 +144,7 @@ impl Cluster {
     }
 }
 
-pub fn profiles(name: &str, settings: &str) -> Result<Profiles, String> {
+pub(crate) fn profiles(name: &str, settings: &str) -> Result<Profiles, String> {
     let head = "apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration";
     Profiles::parse(&format!("{{{head}, profiles: [{{schedulerName: {name}, {settings}}}]}}"))
 }

@@ -17,7 +17,7 @@ use crate::scheduler::view::{Candidate, ClusterView, NodeId};
 const UNEVEN: &str = "node(s) didn't match pod topology spread constraints";
 const NO_DOMAIN: &str = "node(s) didn't match pod topology spread constraints (missing required label)";
 /// The topologies of upstream's constraints for pods that have none.
-pub const DEFAULT_TOPOLOGIES: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
+pub(crate) const DEFAULT_TOPOLOGIES: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
 const DEFAULT_SKEWS: [i64; 2] = [3, 5];
 
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ fn count<'a>(
 
 /// The constraints that a node must satisfy.
 #[derive(Debug)]
-pub struct Spread<'a> {
+pub(crate) struct Spread<'a> {
     view: &'a ClusterView,
     /// With the least number of pods in any domain, and whether the new pod is counted itself.
     required: Vec<(Counted<'a>, i64, bool)>,
@@ -129,7 +129,7 @@ pub struct Spread<'a> {
 
 impl<'a> Spread<'a> {
     #[must_use]
-    pub fn of(info: &PodInfo<'_>, view: &'a ClusterView) -> Self {
+    pub(crate) fn of(info: &PodInfo<'_>, view: &'a ClusterView) -> Self {
         let look = Look::of(info.pod);
         let constraints = constraints(info.pod, "DoNotSchedule");
         let with_least = |counted: Counted<'a>| {
@@ -143,7 +143,7 @@ impl<'a> Spread<'a> {
 
     /// Why the pod cannot run on the node.
     #[must_use]
-    pub fn refusal(&self, node: NodeId) -> Option<Refusal> {
+    pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
         self.required.iter().find_map(|(counted, least, is_counted)| match counted.tally.at(node) {
             None => Some(Refusal::always(NO_DOMAIN)),
             Some(pods) => {
@@ -154,7 +154,7 @@ impl<'a> Spread<'a> {
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
-    pub fn shift(&mut self, placed: &PlacedPod, node: NodeId, by: i64) {
+    pub(crate) fn shift(&mut self, placed: &PlacedPod, node: NodeId, by: i64) {
         for (counted, least, _) in &mut self.required {
             let is_selected = counted.constraint.pods.selects(&placed.look, &self.view.namespaces);
             if is_selected && !placed.look.is_terminating && counted.included[node.index()] {
@@ -176,7 +176,7 @@ impl Counted<'_> {
 
 /// How well each candidate satisfies the pod's preferences, or upstream's for pods without constraints: from 0 to 100.
 #[must_use]
-pub fn scores(info: &PodInfo<'_>, view: &ClusterView, candidates: &[Candidate<'_>]) -> Vec<i64> {
+pub(crate) fn scores(info: &PodInfo<'_>, view: &ClusterView, candidates: &[Candidate<'_>]) -> Vec<i64> {
     const MAX: i64 = 100;
     let is_default =
         info.pod.spec.as_ref().is_none_or(|spec| spec.topology_spread_constraints.iter().flatten().next().is_none());

@@ -15,7 +15,7 @@ const NOT_APART: &str = "node(s) didn't match pod anti-affinity rules";
 const REFUSED: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
 
 #[derive(Debug)]
-pub struct Surroundings<'a> {
+pub(crate) struct Surroundings<'a> {
     view: &'a ClusterView,
     look: Look,
     terms: Terms,
@@ -30,7 +30,7 @@ pub struct Surroundings<'a> {
 
 impl<'a> Surroundings<'a> {
     #[must_use]
-    pub fn of(pod: &Pod, view: &'a ClusterView) -> Self {
+    pub(crate) fn of(pod: &Pod, view: &'a ClusterView) -> Self {
         let (look, terms) = (Look::of(pod), Terms::of(pod));
         let tally = |term: &Term| Tally::new(view.topology(&term.topology_key));
         let mut near: Vec<Tally<'_>> = terms.near.iter().map(tally).collect();
@@ -57,7 +57,7 @@ impl<'a> Surroundings<'a> {
 
     /// Why the pod cannot run on the node.
     #[must_use]
-    pub fn refusal(&self, node: NodeId) -> Option<Refusal> {
+    pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
         let is_near = |tally: &Tally<'_>| tally.at(node).is_some_and(|pods| pods > 0 || self.is_first);
         let has_pods = |tally: &Tally<'_>| tally.at(node).is_some_and(|pods| pods > 0);
         if !self.near.iter().all(is_near) {
@@ -72,7 +72,7 @@ impl<'a> Surroundings<'a> {
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
-    pub fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
+    pub(crate) fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
         let (view, selects) = (self.view, |term: &Term, look: &Look| term.selects(look, &self.view.namespaces));
         if !self.near.is_empty() && self.terms.near.iter().all(|term| selects(term, &placed.look)) {
             self.near.iter_mut().for_each(|tally| tally.add(node, by));
@@ -93,7 +93,7 @@ impl<'a> Surroundings<'a> {
 
     /// How much the pod and those on nodes attract each other, by topology.
     #[must_use]
-    pub fn attraction(&self) -> Vec<Tally<'a>> {
+    pub(crate) fn attraction(&self) -> Vec<Tally<'a>> {
         let view = self.view;
         let mut attraction: BTreeMap<&str, Tally<'a>> = BTreeMap::new();
         for (term, weight) in &self.terms.preferred {

@@ -11,10 +11,10 @@ use crate::scheduler::view::ClusterView;
 use crate::scheduler::view::node::PlacedPod;
 
 /// The budgets of each namespace, with their selectors.
-pub struct Budgets<'a>(BTreeMap<&'a str, Vec<(&'a Arc<PodDisruptionBudget>, LabelSelector)>>);
+pub(crate) struct Budgets<'a>(BTreeMap<&'a str, Vec<(&'a Arc<PodDisruptionBudget>, LabelSelector)>>);
 
 impl<'a> Budgets<'a> {
-    pub fn of(view: &'a ClusterView) -> Self {
+    pub(crate) fn of(view: &'a ClusterView) -> Self {
         let mut budgets: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for budget in view.budgets.iter() {
             let selector = budget.spec.as_ref().and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
@@ -27,7 +27,10 @@ impl<'a> Budgets<'a> {
     }
 
     /// Separates the pods whose eviction would violate a budget, if all were evicted in this order.
-    pub fn divide<'b>(&self, victims: &[&'b Arc<PlacedPod>]) -> (Vec<&'b Arc<PlacedPod>>, Vec<&'b Arc<PlacedPod>>) {
+    pub(crate) fn divide<'b>(
+        &self,
+        victims: &[&'b Arc<PlacedPod>],
+    ) -> (Vec<&'b Arc<PlacedPod>>, Vec<&'b Arc<PlacedPod>>) {
         let mut left: BTreeMap<(&str, usize), i32> = BTreeMap::new();
         victims.iter().partition(|placed| {
             let namespace = placed.pod.namespace();

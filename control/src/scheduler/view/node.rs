@@ -31,7 +31,7 @@ impl HostPort {
 }
 
 #[must_use]
-pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
+pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers = pod.spec.iter().flat_map(|s| {
         let sidecars = s.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
         s.containers.iter().chain(sidecars)

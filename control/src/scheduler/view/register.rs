@@ -9,9 +9,9 @@ use std::sync::Arc;
 use super::NodeId;
 
 /// Where to look for an entry: in a namespace or in all, by a label or without one.
-pub type Handle = (Option<String>, Option<(String, String)>);
+pub(crate) type Handle = (Option<String>, Option<(String, String)>);
 
-pub trait Registered: Ord {
+pub(crate) trait Registered: Ord {
     /// All handles by which the entry can be found.
     fn handles(&self) -> Vec<Handle>;
 }
@@ -24,7 +24,7 @@ pub struct Shared<K> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Register<K> {
+pub(crate) struct Register<K> {
     numbers: BTreeMap<Arc<K>, u64>,
     entries: BTreeMap<u64, Shared<K>>,
     found_by: HashMap<Handle, BTreeSet<u64>>,
@@ -38,12 +38,12 @@ impl<K> Default for Register<K> {
 }
 
 impl<K: Registered> Register<K> {
-    pub fn find(&self, handle: &Handle) -> impl Iterator<Item = &Shared<K>> {
+    pub(crate) fn find(&self, handle: &Handle) -> impl Iterator<Item = &Shared<K>> {
         self.found_by.get(handle).into_iter().flatten().map(|number| &self.entries[number])
     }
 
     /// Adds a pod on the node. Returns the one copy that all pods share.
-    pub fn add(&mut self, shared: &Arc<K>, node: NodeId) -> Arc<K> {
+    pub(crate) fn add(&mut self, shared: &Arc<K>, node: NodeId) -> Arc<K> {
         let number = self.numbers.get(shared).copied().unwrap_or_else(|| self.insert(shared));
         let entry = self.entries.get_mut(&number).expect("every number has an entry");
         *entry.pods.entry(node).or_insert(0) += 1;
@@ -61,7 +61,7 @@ impl<K: Registered> Register<K> {
     }
 
     /// Removes a pod that was added before.
-    pub fn remove(&mut self, shared: &K, node: NodeId) {
+    pub(crate) fn remove(&mut self, shared: &K, node: NodeId) {
         let number = self.numbers[shared];
         let entry = self.entries.get_mut(&number).expect("every number has an entry");
         let pods = entry.pods.get_mut(&node).expect("the pod was added on this node");

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Gid, Mode, RawMode, Timespec, Timestamps, Uid, XattrFlags};
 use tar::{Entry, EntryType};
 
-pub const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
-pub const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
+pub(crate) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
+pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
 /// Sets the owner before the mode, because `chown` clears set-user-id bits.
-pub fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+pub(crate) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
     let header = entry.header();
     let symlink = header.entry_type() == EntryType::Symlink;
     let (uid, gid) = (Uid::from_raw(id(header.uid()?)?), Gid::from_raw(id(header.gid()?)?));
@@ -31,23 +31,23 @@ fn id(value: u64) -> io::Result<u32> {
     id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
 }
 
-pub fn modified(entry: &Entry<'_, impl Read>) -> i64 {
+pub(crate) fn modified(entry: &Entry<'_, impl Read>) -> i64 {
     entry.header().mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(0)
 }
 
-pub fn set_time(parent: BorrowedFd<'_>, name: &OsStr, seconds: i64) -> io::Result<()> {
+pub(crate) fn set_time(parent: BorrowedFd<'_>, name: &OsStr, seconds: i64) -> io::Result<()> {
     let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(rustix::fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-pub fn set_opaque(parent: &impl AsFd, name: &OsStr) -> io::Result<()> {
+pub(crate) fn set_opaque(parent: &impl AsFd, name: &OsStr) -> io::Result<()> {
     Ok(rustix::fs::lsetxattr(through_proc(parent, name), OPAQUE_XATTR, b"y", XattrFlags::empty())?)
 }
 
 /// Images may set file capabilities, ACLs and user attributes. Others would control the node's overlayfs
 /// (`trusted.overlay.`) or its security modules (`security.selinux`, `security.ima`).
-pub fn is_allowed(key: &str) -> bool {
+pub(crate) fn is_allowed(key: &str) -> bool {
     let is_own = key.starts_with("user.") && !key.starts_with("user.overlay.");
     is_own || key == "security.capability" || key.starts_with("system.posix_acl_")
 }
@@ -72,7 +72,7 @@ fn set_xattrs(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl R
 }
 
 /// A path for system calls without a directory descriptor. Only for those that do not follow the last component.
-pub fn through_proc(directory: &impl AsFd, name: &OsStr) -> PathBuf {
+pub(crate) fn through_proc(directory: &impl AsFd, name: &OsStr) -> PathBuf {
     let fd = std::os::fd::AsRawFd::as_raw_fd(&directory.as_fd());
     Path::new("/proc/self/fd").join(fd.to_string()).join(name)
 }

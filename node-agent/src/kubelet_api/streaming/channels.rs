@@ -6,14 +6,14 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 /// How a subprotocol writes messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Binary,
     /// For old browsers: a digit, then the data as base64.
     Base64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Message {
+pub(crate) enum Message {
     Data {
         channel: u8,
         data: Bytes,
@@ -28,7 +28,7 @@ pub enum Message {
 const END: u8 = 255;
 
 /// Decodes a message. `None`: it means nothing, and is ignored as by Kubernetes.
-pub fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> Option<Message> {
+pub(crate) fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> Option<Message> {
     if has_end && message.first() == Some(&END) {
         return message.get(1).map(|channel| Message::End { channel: *channel });
     }
@@ -46,7 +46,7 @@ pub fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> Option<M
 }
 
 /// Encodes data for a channel. Base64 messages are text.
-pub fn encode(encoding: Encoding, channel: u8, data: &[u8]) -> Bytes {
+pub(crate) fn encode(encoding: Encoding, channel: u8, data: &[u8]) -> Bytes {
     let mut message = BytesMut::with_capacity(1 + data.len());
     match encoding {
         Encoding::Binary => {

@@ -4,8 +4,8 @@
 //! in WebSocket messages for newer ones. [`protocol`] chooses, [`options`] says what a client asks for, and [`status`]
 //! is the last word of each session. [`crate::kubelet_api`] moves the bytes.
 
-pub mod channels;
-pub mod options;
-pub mod protocol;
-pub mod spdy;
-pub mod status;
+pub(crate) mod channels;
+pub(crate) mod options;
+pub(crate) mod protocol;
+pub(crate) mod spdy;
+pub(crate) mod status;

@@ -2,7 +2,7 @@
 
 /// The streams of an exec or attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamOptions {
+pub(crate) struct StreamOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
@@ -12,7 +12,7 @@ pub struct StreamOptions {
 impl StreamOptions {
     /// # Errors
     /// Worded as by the kubelet.
-    pub fn parse(query: &[(String, String)]) -> Result<Self, String> {
+    pub(crate) fn parse(query: &[(String, String)]) -> Result<Self, String> {
         let is_set =
             |name: &str| query.iter().any(|(key, value)| key == name && matches!(value.as_str(), "1" | "true"));
         let tty = is_set("tty");
@@ -26,7 +26,7 @@ impl StreamOptions {
 }
 
 /// The command of an exec.
-pub fn command(query: &[(String, String)]) -> Vec<String> {
+pub(crate) fn command(query: &[(String, String)]) -> Vec<String> {
     query.iter().filter(|(key, _)| key == "command").map(|(_, value)| value.clone()).collect()
 }
 
@@ -34,7 +34,7 @@ pub fn command(query: &[(String, String)]) -> Vec<String> {
 ///
 /// # Errors
 /// Worded as by the kubelet.
-pub fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
+pub(crate) fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
     let lists: Vec<&str> = query.iter().filter(|(key, _)| key == "port").map(|(_, value)| value.as_str()).collect();
     if lists.is_empty() {
         return Err("query parameter \"port\" is required".to_owned());
@@ -44,7 +44,7 @@ pub fn ports(query: &[(String, String)]) -> Result<Vec<u16>, String> {
 
 /// # Errors
 /// Worded as by the kubelet.
-pub fn port(text: &str) -> Result<u16, String> {
+pub(crate) fn port(text: &str) -> Result<u16, String> {
     match text.parse() {
         Ok(0) => Err(format!("port {text:?} must be > 0")),
         Ok(port) => Ok(port),

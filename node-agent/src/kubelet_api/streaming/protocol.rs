@@ -6,13 +6,13 @@ use http::header::{CONNECTION, HeaderName, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use super::channels::Encoding;
 use super::status::Form;
 
-pub const SPDY: &str = "SPDY/3.1";
-pub static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-pub static ACCEPTED_PROTOCOLS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
+pub(crate) const SPDY: &str = "SPDY/3.1";
+pub(crate) static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub(crate) static ACCEPTED_PROTOCOLS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
 
 /// How an exec or attach works over WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SocketProtocol {
+pub(crate) struct SocketProtocol {
     /// Empty if the client named none.
     pub name: &'static str,
     pub encoding: Encoding,
@@ -26,7 +26,7 @@ const fn socket(name: &'static str, encoding: Encoding, form: Form, has_end: boo
 }
 
 /// For exec and attach.
-pub const SOCKET_PROTOCOLS: [SocketProtocol; 6] = [
+pub(crate) const SOCKET_PROTOCOLS: [SocketProtocol; 6] = [
     socket("v5.channel.k8s.io", Encoding::Binary, Form::Json, true),
     socket("v4.channel.k8s.io", Encoding::Binary, Form::Json, false),
     socket("v4.base64.channel.k8s.io", Encoding::Base64, Form::Json, false),
@@ -37,7 +37,7 @@ pub const SOCKET_PROTOCOLS: [SocketProtocol; 6] = [
 
 /// How a port-forward works over WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PortProtocol {
+pub(crate) enum PortProtocol {
     /// The messages carry a SPDY connection.
     Tunnel,
     /// Two channels for each port.
@@ -45,7 +45,7 @@ pub enum PortProtocol {
 }
 
 /// For port-forward.
-pub const PORT_PROTOCOLS: [(&str, PortProtocol); 4] = [
+pub(crate) const PORT_PROTOCOLS: [(&str, PortProtocol); 4] = [
     ("SPDY/3.1+portforward.k8s.io", PortProtocol::Tunnel),
     ("v4.channel.k8s.io", PortProtocol::Channels(Encoding::Binary)),
     ("v4.base64.channel.k8s.io", PortProtocol::Channels(Encoding::Base64)),
@@ -54,7 +54,7 @@ pub const PORT_PROTOCOLS: [(&str, PortProtocol); 4] = [
 
 /// How an exec or attach works over SPDY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SpdyProtocol {
+pub(crate) struct SpdyProtocol {
     pub name: &'static str,
     pub form: Form,
     /// Whether there is a stream for the terminal's size.
@@ -65,7 +65,7 @@ const fn spdy(name: &'static str, form: Form, has_resize: bool) -> SpdyProtocol 
     SpdyProtocol { name, form, has_resize }
 }
 
-pub const SPDY_PROTOCOLS: [SpdyProtocol; 4] = [
+pub(crate) const SPDY_PROTOCOLS: [SpdyProtocol; 4] = [
     spdy("v4.channel.k8s.io", Form::Json, true),
     spdy("v3.channel.k8s.io", Form::Text, true),
     spdy("v2.channel.k8s.io", Form::Text, false),
@@ -73,13 +73,13 @@ pub const SPDY_PROTOCOLS: [SpdyProtocol; 4] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carrier {
+pub(crate) enum Carrier {
     WebSocket,
     Spdy,
 }
 
 /// What the client wants the connection to become. `None` if this is no such request.
-pub fn carrier(headers: &HeaderMap) -> Option<Carrier> {
+pub(crate) fn carrier(headers: &HeaderMap) -> Option<Carrier> {
     let has = |name: &HeaderName, word: &str| {
         headers.get_all(name).iter().any(|value| value.to_str().is_ok_and(|v| v.to_ascii_lowercase().contains(word)))
     };
@@ -94,7 +94,7 @@ pub fn carrier(headers: &HeaderMap) -> Option<Carrier> {
 ///
 /// # Errors
 /// Worded as by the kubelet.
-pub fn choose(headers: &HeaderMap, header: &HeaderName, names: &[&'static str]) -> Result<&'static str, String> {
+pub(crate) fn choose(headers: &HeaderMap, header: &HeaderName, names: &[&'static str]) -> Result<&'static str, String> {
     let values = headers.get_all(header).iter().filter_map(|value| value.to_str().ok());
     let mut offered: Vec<&str> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
     if offered.is_empty() && *header == SEC_WEBSOCKET_PROTOCOL {

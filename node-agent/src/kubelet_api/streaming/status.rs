@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Exited(i32),
     /// The command could not be run, or was lost.
     Failed(String),
@@ -11,7 +11,7 @@ pub enum Outcome {
 
 /// The form of the message, which depends on the subprotocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// Text if the command failed, nothing if it succeeded. Up to v3.
     Text,
     /// A Status object. From v4.
@@ -19,7 +19,7 @@ pub enum Form {
 }
 
 /// The message for the error stream.
-pub fn message(outcome: &Outcome, form: Form) -> Vec<u8> {
+pub(crate) fn message(outcome: &Outcome, form: Form) -> Vec<u8> {
     let status = status(outcome);
     match form {
         Form::Text => status["message"].as_str().unwrap_or_default().as_bytes().to_vec(),

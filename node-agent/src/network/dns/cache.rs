@@ -7,7 +7,7 @@ use super::message::Foreign;
 use crate::limits::{DNS_CACHE_ENTRIES_MAX, DNS_CACHE_TTL_MAX_S};
 
 #[derive(Debug, Default)]
-pub struct Cache {
+pub(crate) struct Cache {
     /// By the query without its id.
     entries: HashMap<Vec<u8>, Entry>,
 }
@@ -22,14 +22,14 @@ struct Entry {
 impl Cache {
     /// The answer to a query of at least two bytes.
     #[must_use]
-    pub fn get(&self, query: &[u8], now: Duration) -> Option<Vec<u8>> {
+    pub(crate) fn get(&self, query: &[u8], now: Duration) -> Option<Vec<u8>> {
         let entry = self.entries.get(&query[2..]).filter(|entry| now < entry.expires_at)?;
         let age_s = u32::try_from((now - entry.stored_at).as_secs()).unwrap_or(u32::MAX);
         Some(entry.answer.aged(u16::from_be_bytes([query[0], query[1]]), age_s))
     }
 
     /// Keeps an answer, unless it is a failure that may pass at any time.
-    pub fn insert(&mut self, query: &[u8], answer: Foreign, now: Duration) {
+    pub(crate) fn insert(&mut self, query: &[u8], answer: Foreign, now: Duration) {
         const NO_SUCH_NAME: u8 = 3;
         let ttl_s = answer.ttl_s().unwrap_or(0).min(DNS_CACHE_TTL_MAX_S);
         if ttl_s == 0 || answer.is_truncated() || !matches!(answer.code(), 0 | NO_SUCH_NAME) {

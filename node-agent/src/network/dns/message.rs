@@ -6,35 +6,35 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 
-pub const A: u16 = 1;
-pub const CNAME: u16 = 5;
-pub const SOA: u16 = 6;
-pub const PTR: u16 = 12;
-pub const TXT: u16 = 16;
-pub const AAAA: u16 = 28;
-pub const SRV: u16 = 33;
+pub(crate) const A: u16 = 1;
+pub(crate) const CNAME: u16 = 5;
+pub(crate) const SOA: u16 = 6;
+pub(crate) const PTR: u16 = 12;
+pub(crate) const TXT: u16 = 16;
+pub(crate) const AAAA: u16 = 28;
+pub(crate) const SRV: u16 = 33;
 const OPT: u16 = 41;
-pub const ANY: u16 = 255;
+pub(crate) const ANY: u16 = 255;
 const INTERNET: u16 = 1;
 
 const HEADER_SIZE: usize = 12;
 /// Largest answer over UDP, if the client does not name another size.
-pub const DATAGRAM_SIZE_DEFAULT: usize = 512;
+pub(crate) const DATAGRAM_SIZE_DEFAULT: usize = 512;
 /// Larger datagrams are likely to be fragmented.
 const DATAGRAM_SIZE_MAX: u16 = 1232;
 
 /// A domain name in lower case, without the final dot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Name(String);
+pub(crate) struct Name(String);
 
 impl Name {
     #[must_use]
-    pub fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         Self(text.trim_end_matches('.').to_ascii_lowercase())
     }
 
     #[must_use]
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
@@ -55,7 +55,7 @@ impl fmt::Display for Name {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Code {
+pub(crate) enum Code {
     Success = 0,
     Malformed = 1,
     Failure = 2,
@@ -64,7 +64,7 @@ pub enum Code {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Query {
+pub(crate) struct Query {
     pub id: u16,
     pub name: Name,
     pub kind: u16,
@@ -78,7 +78,7 @@ pub struct Query {
 impl Query {
     /// # Errors
     /// The code to answer with. Without a header, there is none.
-    pub fn parse(bytes: &[u8]) -> Result<Self, Option<Code>> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Option<Code>> {
         let flags = number(bytes, 2).filter(|_| bytes.len() >= HEADER_SIZE).ok_or(None)?;
         if flags & 0x8000 != 0 {
             // Answering an answer could go on forever.
@@ -128,7 +128,7 @@ impl Query {
 
     /// A query for something else, for the same client.
     #[must_use]
-    pub fn about(&self, name: &Name) -> Vec<u8> {
+    pub(crate) fn about(&self, name: &Name) -> Vec<u8> {
         let mut bytes = [self.id.to_be_bytes(), [1, 0], [0, 1], [0, 0], [0, 0], [0, 0]].concat();
         name.encode(&mut bytes);
         bytes.extend([self.kind.to_be_bytes(), INTERNET.to_be_bytes()].concat());
@@ -137,14 +137,14 @@ impl Query {
 
     /// Largest answer that fits into a datagram.
     #[must_use]
-    pub fn datagram_size(&self) -> usize {
+    pub(crate) fn datagram_size(&self) -> usize {
         let size = self.datagram_size.map(|size| usize::from(size.min(DATAGRAM_SIZE_MAX)));
         size.unwrap_or(0).max(DATAGRAM_SIZE_DEFAULT)
     }
 
     /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP.
     #[must_use]
-    pub fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
+    pub(crate) fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
         let all = self.encode_answer(code, sections, false);
         if all.len() <= size_max { all } else { self.encode_answer(code, &Sections::default(), true) }
     }
@@ -175,7 +175,7 @@ impl Query {
 
 /// The answer to a query that cannot be parsed.
 #[must_use]
-pub fn refusal(query: &[u8], code: Code) -> Vec<u8> {
+pub(crate) fn refusal(query: &[u8], code: Code) -> Vec<u8> {
     let mut out = vec![0; HEADER_SIZE];
     out[..2].copy_from_slice(&query[..2]);
     (out[2], out[3]) = (0x80, code as u8);
@@ -183,21 +183,21 @@ pub fn refusal(query: &[u8], code: Code) -> Vec<u8> {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sections {
+pub(crate) struct Sections {
     pub answers: Vec<Record>,
     pub authority: Vec<Record>,
     pub additional: Vec<Record>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub name: Name,
     pub ttl_s: u32,
     pub data: Data,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Data {
+pub(crate) enum Data {
     Address(IpAddr),
     Alias(Name),
     Pointer(Name),
@@ -217,7 +217,7 @@ pub enum Data {
 
 impl Data {
     #[must_use]
-    pub fn kind(&self) -> u16 {
+    pub(crate) fn kind(&self) -> u16 {
         match self {
             Self::Address(IpAddr::V4(_)) => A,
             Self::Address(IpAddr::V6(_)) => AAAA,
@@ -268,7 +268,7 @@ impl Record {
 
 /// Where a record is in a message.
 #[derive(Debug, Clone)]
-pub struct Located {
+pub(crate) struct Located {
     pub kind: u16,
     pub class: u16,
     /// Offset of the remaining lifetime. An `OPT` record has flags there.
@@ -313,7 +313,7 @@ fn number(bytes: &[u8], at: usize) -> Option<u16> {
 
 /// An answer of another server.
 #[derive(Debug, Clone)]
-pub struct Foreign {
+pub(crate) struct Foreign {
     pub bytes: Vec<u8>,
     records: Vec<Located>,
 }
@@ -321,7 +321,7 @@ pub struct Foreign {
 impl Foreign {
     /// Checks that the answer belongs to the query, whose `id` and question it repeats.
     #[must_use]
-    pub fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
         let end = skip_name(query, HEADER_SIZE)? + 4;
         let is_answer = number(&bytes, 2)? & 0x8000 != 0 && bytes[..2] == query[..2];
         let same = is_answer && bytes.get(HEADER_SIZE..end)?.eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
@@ -330,24 +330,24 @@ impl Foreign {
     }
 
     #[must_use]
-    pub fn code(&self) -> u8 {
+    pub(crate) fn code(&self) -> u8 {
         self.bytes[3] & 0x0f
     }
 
     #[must_use]
-    pub fn is_truncated(&self) -> bool {
+    pub(crate) fn is_truncated(&self) -> bool {
         self.bytes[2] & 0x02 != 0
     }
 
     /// The shortest lifetime of a record.
     #[must_use]
-    pub fn ttl_s(&self) -> Option<u32> {
+    pub(crate) fn ttl_s(&self) -> Option<u32> {
         self.lifetimes().map(|at| self.ttl_at(at)).min()
     }
 
     /// The same answer to the query `id`, after some time.
     #[must_use]
-    pub fn aged(&self, id: u16, age_s: u32) -> Vec<u8> {
+    pub(crate) fn aged(&self, id: u16, age_s: u32) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         bytes[..2].copy_from_slice(&id.to_be_bytes());
         for at in self.lifetimes() {
@@ -357,7 +357,7 @@ impl Foreign {
     }
 
     /// All addresses with their lifetimes.
-    pub fn addresses(&self) -> impl Iterator<Item = (IpAddr, u32)> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (IpAddr, u32)> {
         self.records.iter().filter_map(|record| {
             let data = &self.bytes[record.data.clone()];
             let address = match record.kind {

@@ -3,7 +3,7 @@
 //! [`message`] reads queries and writes answers, [`zone`] finds the records, and [`cache`] keeps answers of other
 //! servers. These are pure. [`server`] has the sockets.
 
-pub mod cache;
-pub mod message;
-pub mod server;
-pub mod zone;
+mod cache;
+mod message;
+pub(crate) mod server;
+mod zone;

@@ -38,7 +38,7 @@ enum Transport {
 
 /// Sockets that do not answer yet.
 #[derive(Debug)]
-pub struct DnsListener {
+pub(crate) struct DnsListener {
     datagrams: Arc<UdpSocket>,
     streams: TcpListener,
     address: IpAddr,
@@ -46,7 +46,7 @@ pub struct DnsListener {
 
 impl DnsListener {
     /// Listens on port 53, or if another program has it, on a free one: clients are led to either.
-    pub async fn bind(address: IpAddr) -> io::Result<Self> {
+    pub(crate) async fn bind(address: IpAddr) -> io::Result<Self> {
         let datagrams = match UdpSocket::bind((address, PORT)).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => UdpSocket::bind((address, 0)).await?,
             result => result?,
@@ -59,13 +59,13 @@ impl DnsListener {
     }
 
     /// Where it listens, over UDP and TCP.
-    pub fn backends(&self) -> io::Result<(Backend, Backend)> {
+    pub(crate) fn backends(&self) -> io::Result<(Backend, Backend)> {
         let backend = |port| Backend { address: self.address, port };
         Ok((backend(self.datagrams.local_addr()?.port()), backend(self.streams.local_addr()?.port())))
     }
 
     /// Answers queries. Never returns. Those that arrive before the Services are known have to wait.
-    pub async fn serve(self, services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) {
+    pub(crate) async fn serve(self, services: Arc<Services>, domain: &str, resolv_conf: Option<&Path>) {
         services.complete().await;
         let resolv_conf = resolv_conf.unwrap_or(Path::new(machine::RESOLV_CONF)).to_owned();
         let forwarder = Forwarder { resolv_conf, cache: Mutex::default(), started: Instant::now() };

@@ -15,7 +15,7 @@ const TTL_S: u32 = 30;
 const SCHEMA_VERSION: &str = "1.1.0";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The name exists. Without records, it has none of the wanted type.
     Found {
         answers: Vec<Record>,
@@ -36,26 +36,26 @@ impl Outcome {
 
 /// The cluster's domain, e.g. `cluster.local`.
 #[derive(Debug, Clone)]
-pub struct Zone {
+pub(crate) struct Zone {
     domain: Name,
 }
 
 impl Zone {
     #[must_use]
-    pub fn new(domain: &str) -> Self {
+    pub(crate) fn new(domain: &str) -> Self {
         Self { domain: Name::new(domain) }
     }
 
     /// Which server is responsible for the domain. Negative answers contain it.
     #[must_use]
-    pub fn authority(&self) -> Record {
+    pub(crate) fn authority(&self) -> Record {
         let name = |host: &str| Name::new(&format!("{host}.{}", self.domain));
         let data = Data::Authority { server: name("ns.dns"), contact: name("hostmaster"), negative_ttl_s: TTL_S };
         Record { name: self.domain.clone(), ttl_s: TTL_S, data }
     }
 
     #[must_use]
-    pub fn find(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
+    pub(crate) fn find(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
         if let Some(address) = reversed(name.as_str()) {
             let names = self.names_of(objects, address);
             let answers = names.into_iter().map(|target| record(name, Data::Pointer(Name::new(&target))));

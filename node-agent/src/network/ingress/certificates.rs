@@ -16,10 +16,10 @@ use super::by_age;
 use super::host::{ByHost, HostPattern};
 
 /// Namespace and name.
-pub type SecretName = (String, String);
+pub(crate) type SecretName = (String, String);
 
 #[derive(Debug)]
-pub struct Certificates {
+pub(crate) struct Certificates {
     by_host: ByHost<Arc<CertifiedKey>>,
     /// For all other hosts. No client trusts it, but those that do not ask for trust can connect.
     fallback: Arc<CertifiedKey>,
@@ -27,7 +27,7 @@ pub struct Certificates {
 
 impl Certificates {
     #[must_use]
-    pub fn new<'a>(
+    pub(crate) fn new<'a>(
         ingresses: impl IntoIterator<Item = &'a Ingress>,
         secrets: &BTreeMap<SecretName, Arc<CertifiedKey>>,
         fallback: Arc<CertifiedKey>,
@@ -48,13 +48,13 @@ impl Certificates {
     }
 
     #[must_use]
-    pub fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
+    pub(crate) fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
         host.and_then(|host| self.by_host.matching(host).next()).unwrap_or(&self.fallback).clone()
     }
 }
 
 /// The Secrets that Ingresses name.
-pub fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTreeSet<SecretName> {
+pub(crate) fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTreeSet<SecretName> {
     let of = |ingress: &'a Ingress| {
         let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let names = tls.filter_map(|tls| tls.secret_name.clone()).filter(|name| !name.is_empty());
@@ -64,7 +64,7 @@ pub fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTr
 }
 
 /// Reads a Secret of type `kubernetes.io/tls`.
-pub fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+pub(crate) fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let field = |name: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(name));
         data.map(|data| data.0.as_slice()).ok_or_else(|| format!("it has no {name}"))
@@ -72,7 +72,7 @@ pub fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey,
     from_pem(field("tls.crt")?, field("tls.key")?, provider)
 }
 
-pub fn from_pem(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+pub(crate) fn from_pem(chain: &[u8], key: &[u8], provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
     if chain.is_empty() {

@@ -11,24 +11,29 @@ use crate::network::services::routes::{ready_backends, uses_affinity};
 
 /// What the proxy speaks to the pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Http1,
     /// HTTP/2 without TLS, as gRPC needs it.
     Http2,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoints {
+pub(crate) struct Endpoints {
     /// In the order in which they are tried.
     pub addresses: Vec<SocketAddr>,
     pub protocol: Protocol,
 }
 
 /// Why nobody can answer, as the client is told.
-pub type Unavailable = &'static str;
+pub(crate) type Unavailable = &'static str;
 
 /// The endpoints for one request. `random` chooses among them, unless the Service keeps clients at their endpoint.
-pub fn endpoints(objects: &Objects, backend: &Backend, client: IpAddr, random: u64) -> Result<Endpoints, Unavailable> {
+pub(crate) fn endpoints(
+    objects: &Objects,
+    backend: &Backend,
+    client: IpAddr,
+    random: u64,
+) -> Result<Endpoints, Unavailable> {
     let Backend::Service { name, port } = backend else { return Err("the backend is not a Service") };
     let entry = objects.get(name);
     let Some((entry, service)) = entry.and_then(|entry| Some((entry, entry.service.as_ref()?))) else {

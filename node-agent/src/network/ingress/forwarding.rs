@@ -26,13 +26,13 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 
 /// Who has sent a request, and how.
 #[derive(Debug, Clone, Copy)]
-pub struct Client {
+pub(crate) struct Client {
     pub address: IpAddr,
     pub is_encrypted: bool,
 }
 
 /// The host and port that a request is for. HTTP/1.0 has none.
-pub fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
+pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
     if let Some(authority) = request.uri.authority() {
         return Ok(Some(authority.clone()));
     }
@@ -49,13 +49,13 @@ pub fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
 
 /// The protocol to which a client wants to switch, such as `websocket`.
 #[must_use]
-pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_wanted = tokens(headers, &CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
     headers.get(UPGRADE).filter(|_| is_wanted).cloned()
 }
 
 /// Prepares a request for a pod. Everything that clients say about themselves is replaced.
-pub fn prepare(request: &mut Parts, authority: Option<&Authority>, client: Client, protocol: Protocol) {
+pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client: Client, protocol: Protocol) {
     let headers = &mut request.headers;
     let upgrade = upgrade(headers).filter(|_| request.version == Version::HTTP_11 && protocol == Protocol::Http1);
     let takes_trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
@@ -105,7 +105,7 @@ pub fn prepare(request: &mut Parts, authority: Option<&Authority>, client: Clien
     }
 }
 
-pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|token| token.parse().ok()).collect();
     named.iter().chain(&HOP_BY_HOP).for_each(|name| drop(headers.remove(name)));
 }

@@ -20,14 +20,14 @@ const NO_BACKEND: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "the 
 const INVALID_URL: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "a filter produces an invalid URL");
 
 #[derive(Debug)]
-pub struct GatewayPort {
+pub(crate) struct GatewayPort {
     number: u16,
     listeners: Vec<(Listener, Option<Arc<CertifiedKey>>)>,
 }
 
 impl GatewayPort {
     #[must_use]
-    pub fn new(number: u16, listeners: Vec<Listener>) -> Self {
+    pub(crate) fn new(number: u16, listeners: Vec<Listener>) -> Self {
         let with_certificate = |listener: Listener| {
             // The control plane has checked it.
             let parse =
@@ -39,17 +39,17 @@ impl GatewayPort {
     }
 
     #[must_use]
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.listeners.iter().any(|(listener, _)| listener.certificate.is_some())
     }
 
     #[must_use]
-    pub fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+    pub(crate) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         self.listeners.iter().find(|(listener, _)| covers(&listener.hostname, host))?.1.clone()
     }
 
     /// Rewrites the request's path if the rule says so. `random` chooses among the backends.
-    pub fn route(&self, host: &str, request: &mut Parts, random: u64) -> Result<Forward, Reply> {
+    pub(crate) fn route(&self, host: &str, request: &mut Parts, random: u64) -> Result<Forward, Reply> {
         let (host, path) = (host.trim_end_matches('.').to_ascii_lowercase(), plain_path(request.uri.path())?);
         let (listener, _) =
             self.listeners.iter().find(|(listener, _)| covers(&listener.hostname, &host)).ok_or(NOT_FOUND)?;
@@ -132,7 +132,7 @@ fn new_path(
 }
 
 /// Leaves the headers alone that delimit a message. Connections are shared, so a route could otherwise smuggle requests.
-pub fn change_headers<'a>(headers: &mut HeaderMap, changes: impl Iterator<Item = &'a HeaderChanges>) {
+pub(crate) fn change_headers<'a>(headers: &mut HeaderMap, changes: impl Iterator<Item = &'a HeaderChanges>) {
     let name = |name: &String| {
         HeaderName::try_from(name).ok().filter(|name| name != "content-length" && name != "transfer-encoding")
     };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum HostPattern {
+pub(crate) enum HostPattern {
     Exactly(String),
     /// `*.example.com`, without the `*`. Stands for exactly one label.
     Below(String),
@@ -12,7 +12,7 @@ pub enum HostPattern {
 
 impl HostPattern {
     #[must_use]
-    pub fn new(host: Option<&str>) -> Self {
+    pub(crate) fn new(host: Option<&str>) -> Self {
         match host.unwrap_or_default() {
             "" => Self::Any,
             host => match host.strip_prefix('*') {
@@ -25,7 +25,7 @@ impl HostPattern {
 
 /// Values by host.
 #[derive(Debug, Clone)]
-pub struct ByHost<T>(HashMap<HostPattern, T>);
+pub(crate) struct ByHost<T>(HashMap<HostPattern, T>);
 
 impl<T> Default for ByHost<T> {
     fn default() -> Self {
@@ -34,16 +34,16 @@ impl<T> Default for ByHost<T> {
 }
 
 impl<T> ByHost<T> {
-    pub fn entry(&mut self, host: HostPattern) -> std::collections::hash_map::Entry<'_, HostPattern, T> {
+    pub(crate) fn entry(&mut self, host: HostPattern) -> std::collections::hash_map::Entry<'_, HostPattern, T> {
         self.0.entry(host)
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.0.values_mut()
     }
 
     /// The values whose pattern matches, the most specific one first.
-    pub fn matching(&self, host: &str) -> impl Iterator<Item = &T> {
+    pub(crate) fn matching(&self, host: &str) -> impl Iterator<Item = &T> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let parent = host.find('.').filter(|at| *at > 0).map(|at| HostPattern::Below(host[at..].to_owned()));
         let patterns = [Some(HostPattern::Exactly(host)), parent, Some(HostPattern::Any)];

@@ -4,14 +4,14 @@
 //! [`certificates`] the certificate for a host name, and [`forwarding`] says how a request changes on its way. These are
 //! pure. `driver` follows the API, and [`server`] moves the bytes.
 
-pub mod certificates;
+mod certificates;
 pub(crate) mod driver;
-pub mod endpoints;
-pub mod forwarding;
-pub mod gateway;
-pub mod host;
-pub mod server;
-pub mod table;
+mod endpoints;
+mod forwarding;
+mod gateway;
+mod host;
+mod server;
+mod table;
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use super::services::ServiceName;
 
 /// Where requests go.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Backend {
+pub(crate) enum Backend {
     Service {
         name: ServiceName,
         port: Port,
@@ -36,7 +36,7 @@ pub enum Backend {
 
 /// How a request is passed on.
 #[derive(Debug)]
-pub struct Forward {
+pub(crate) struct Forward {
     pub backend: Backend,
     /// Replaces the host that the client has named.
     pub host: Option<Authority>,
@@ -48,14 +48,14 @@ pub struct Forward {
 
 impl Forward {
     #[must_use]
-    pub fn to(backend: Backend) -> Self {
+    pub(crate) fn to(backend: Backend) -> Self {
         Self { backend, host: None, filters: Vec::new(), is_grpc: false, timeout: None }
     }
 }
 
 /// A response of the proxy itself.
 #[derive(Debug)]
-pub enum Reply {
+pub(crate) enum Reply {
     Refuse(StatusCode, &'static str),
     Redirect(StatusCode, Box<HeaderMap>),
 }
@@ -68,7 +68,7 @@ impl From<table::AmbiguousPath> for Reply {
 
 /// Refers to a port of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Port {
+pub(crate) enum Port {
     Number(i32),
     Name(String),
 }

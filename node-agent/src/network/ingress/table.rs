@@ -14,7 +14,7 @@ use super::{Backend, Port, by_age};
 use crate::network::services::ServiceName;
 
 #[derive(Debug, Clone, Default)]
-pub struct Table(ByHost<Rules>);
+pub(crate) struct Table(ByHost<Rules>);
 
 #[derive(Debug, Clone, Default)]
 struct Rules {
@@ -32,11 +32,11 @@ struct Rule {
 
 /// A path that could mean different things to this table and to the backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AmbiguousPath;
+pub(crate) struct AmbiguousPath;
 
 impl Table {
     #[must_use]
-    pub fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
+    pub(crate) fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
         let mut table = ByHost::<Rules>::default();
         for ingress in by_age(ingresses) {
             let (namespace, Some(spec)) = (ingress.namespace().unwrap_or_default(), &ingress.spec) else { continue };
@@ -61,7 +61,7 @@ impl Table {
     }
 
     /// The backend for a request. `path` is as the client has sent it.
-    pub fn find(&self, host: &str, path: &str) -> Result<Option<&Backend>, AmbiguousPath> {
+    pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Backend>, AmbiguousPath> {
         let path = plain_path(path)?;
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
         let found = rules.find(|rule| rule.matches(&path)).map(|rule| &rule.backend);

@@ -55,7 +55,7 @@ enum Value {
 }
 
 /// Never returns.
-pub async fn follow(client: Client, node_name: &str, bridge: &str, own_pods: mpsc::Receiver<OwnPod>) {
+pub(crate) async fn follow(client: Client, node_name: &str, bridge: &str, own_pods: mpsc::Receiver<OwnPod>) {
     let mut sources: StreamMap<Source, BoxStream<'static, Change>> = StreamMap::new();
     sources.insert(Source::OwnPods, ReceiverStream::new(own_pods).map(Change::Own).boxed());
     sources.insert(Source::Policies, watch_policies(&client));

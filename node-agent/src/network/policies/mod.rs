@@ -7,8 +7,8 @@
 //! The rules name groups of pods, whose addresses are in sets. So a new pod elsewhere adds elements, and no rule.
 
 pub mod objects;
-pub mod rules;
-pub mod selector;
+mod rules;
+mod selector;
 pub mod table;
 
 pub(crate) mod driver;

@@ -65,7 +65,7 @@ pub enum Ports {
 
 /// What a pod may receive or send, which is everything if the result is `None`. Several policies add up.
 #[must_use]
-pub fn allowed<'a>(
+pub(crate) fn allowed<'a>(
     policies: impl IntoIterator<Item = &'a Policy>,
     pod: &Pod,
     direction: Direction,

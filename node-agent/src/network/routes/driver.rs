@@ -29,13 +29,13 @@ use crate::limits::{
 
 /// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
 /// program takes care of them.
-pub type Outcome = Option<Result<(), String>>;
+pub(crate) type Outcome = Option<Result<(), String>>;
 
 /// The other nodes by name.
 type Nodes = BTreeMap<String, Location>;
 
 /// Never returns. `own` is this node, and `pods` their range.
-pub async fn follow(
+pub(crate) async fn follow(
     client: Client,
     config: &AgentConfig,
     own: &v1::Node,
@@ -198,13 +198,13 @@ fn own_link(mode: Mode, links: &Links, address: IpAddr) -> Option<Network> {
 }
 
 /// What other nodes have to know about this one.
-pub fn published_link(config: &AgentConfig) -> Option<Network> {
+pub(crate) fn published_link(config: &AgentConfig) -> Option<Network> {
     let links = Links::read().inspect_err(|error| tracing::warn!(%error, "cannot read the machine's addresses"));
     own_link(config.network, &links.ok()?, config.address)
 }
 
 /// The node's public key, if it is to use WireGuard and can.
-pub fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
+pub(crate) fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
     let is_wanted =
         config.network == Mode::WireGuard || (config.network == Mode::Auto && !config.address.is_loopback());
     let key = is_wanted.then(|| PodRoutes::new(&config.bridge).wireguard_key())?;
@@ -212,7 +212,7 @@ pub fn wireguard_key(config: &AgentConfig) -> Option<PublicKey> {
 }
 
 /// Whether an earlier test has found that the link drops packets of pods.
-pub fn has_bad_link(node: &v1::Node) -> bool {
+pub(crate) fn has_bad_link(node: &v1::Node) -> bool {
     node.annotations().get(LINK).is_some_and(String::is_empty)
 }
 

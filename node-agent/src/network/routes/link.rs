@@ -6,7 +6,7 @@ const SILENCES_MAX: u32 = 5;
 
 /// What is known about the link of this machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub(crate) enum Link {
     /// `silences`: how often a neighbour's agent has answered, but its pod network has not.
     Untested {
         silences: u32,
@@ -18,7 +18,7 @@ pub enum Link {
 impl Link {
     /// The result of a test: whether a neighbour's agent can be reached, and whether its pod network answers ours.
     #[must_use]
-    pub fn after(self, agent_answers: bool, pods_answer: bool) -> Self {
+    pub(crate) fn after(self, agent_answers: bool, pods_answer: bool) -> Self {
         match self {
             Self::Untested { .. } if pods_answer => Self::CarriesPods,
             Self::Untested { silences } if agent_answers && silences + 1 >= SILENCES_MAX => Self::DropsPods,

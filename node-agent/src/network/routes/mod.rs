@@ -7,8 +7,8 @@
 pub(crate) mod driver;
 pub mod echo;
 pub mod kernel;
-pub mod link;
-pub mod objects;
+mod link;
+mod objects;
 pub mod table;
 
 pub use kontiki_rules::annotations::LINK;

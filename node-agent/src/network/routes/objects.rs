@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::{LINK, Network, WIREGUARD_KEY, table};
 
 #[derive(Debug, Clone, Deserialize)]
-pub struct Node {
+pub(crate) struct Node {
     metadata: ObjectMeta,
     #[serde(default)]
     spec: Spec,
@@ -60,7 +60,7 @@ struct Endpoint {
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Location {
+pub(crate) struct Location {
     pub node: table::Node,
     /// Port of the agent's server.
     pub agent: u16,
@@ -69,7 +69,7 @@ pub struct Location {
 impl Node {
     /// `None` until the node has a range of pods and an IPv4 address.
     #[must_use]
-    pub fn location(&self) -> Option<Location> {
+    pub(crate) fn location(&self) -> Option<Location> {
         let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
         let node = table::Node {
             address: addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)?,

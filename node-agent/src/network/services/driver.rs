@@ -30,7 +30,7 @@ use crate::runtime::announce;
 
 /// The cluster's Services, shared by all who need them.
 #[derive(Debug, Default)]
-pub struct Services {
+pub(crate) struct Services {
     objects: RwLock<Objects>,
     listed: watch::Sender<Listed>,
     pub(crate) gateways: watch::Sender<GatewayPorts>,
@@ -50,18 +50,18 @@ enum Change {
 
 impl Services {
     #[cfg(test)]
-    pub fn of(objects: Objects) -> Arc<Self> {
+    pub(crate) fn of(objects: Objects) -> Arc<Self> {
         Arc::new(Self { objects: RwLock::new(objects), ..Self::default() })
     }
 
     /// All Services. Waits for the first complete list.
-    pub async fn all(&self) -> Vec<Arc<Service>> {
+    pub(crate) async fn all(&self) -> Vec<Arc<Service>> {
         self.wait_until(|listed| listed.services).await;
         self.objects.read().services().cloned().collect()
     }
 
     /// Waits for the first complete lists of Services and their endpoints.
-    pub async fn complete(&self) {
+    pub(crate) async fn complete(&self) {
         self.wait_until(|listed| listed.services && listed.slices).await;
     }
 
@@ -70,7 +70,7 @@ impl Services {
         let _ = self.listed.subscribe().wait_for(condition).await;
     }
 
-    pub fn read<T>(&self, look: impl FnOnce(&Objects) -> T) -> T {
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&Objects) -> T) -> T {
         look(&self.objects.read())
     }
 
@@ -97,7 +97,7 @@ impl Services {
     }
 
     /// Follows the API and updates `router`. Never returns.
-    pub async fn follow(&self, client: Client, mut router: Router, mut host_ports: mpsc::Receiver<Routes>) {
+    pub(crate) async fn follow(&self, client: Client, mut router: Router, mut host_ports: mpsc::Receiver<Routes>) {
         let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         let node = watcher::watch_object(Api::<Node>::all(client.clone()), &router.node.name).default_backoff();
         let mut node = std::pin::pin!(node.filter_map(async |node| node.ok().flatten()));
@@ -146,10 +146,10 @@ impl Services {
 }
 
 /// The routes of some Services. Without any, a Service is gone.
-pub type Routes = Vec<(ServiceName, BTreeMap<Frontend, Route>)>;
+pub(crate) type Routes = Vec<(ServiceName, BTreeMap<Frontend, Route>)>;
 
 /// Keeps the kernel's rules.
-pub struct Router {
+pub(crate) struct Router {
     node: NodeView,
     table: Table,
     rules: Arc<Mutex<ServiceRules>>,
@@ -162,7 +162,7 @@ pub struct Router {
 }
 
 impl Router {
-    pub fn new(node: NodeView, rules: ServiceRules) -> Self {
+    pub(crate) fn new(node: NodeView, rules: ServiceRules) -> Self {
         let rules = Arc::new(Mutex::new(rules));
         Self {
             node,

@@ -17,7 +17,7 @@ use super::ServiceName;
 use crate::limits::{HEALTH_CHECK_TIMEOUT, HEALTH_CHECKS_AT_ONCE, SERVICE_RULES_RETRY};
 
 #[derive(Debug, Default)]
-pub struct HealthPorts(BTreeMap<ServiceName, Open>);
+pub(crate) struct HealthPorts(BTreeMap<ServiceName, Open>);
 
 #[derive(Debug)]
 struct Open {
@@ -28,7 +28,7 @@ struct Open {
 
 impl HealthPorts {
     /// `health` is the port and the number of local endpoints.
-    pub fn set(&mut self, name: &ServiceName, health: Option<(u16, usize)>) {
+    pub(crate) fn set(&mut self, name: &ServiceName, health: Option<(u16, usize)>) {
         let old = self.0.remove(name);
         let Some((port, endpoints)) = health else { return };
         let open = old.filter(|open| open.port == port).unwrap_or_else(|| {

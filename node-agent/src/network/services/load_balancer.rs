@@ -10,20 +10,20 @@ use kontiki_rules::network::{Family, Network};
 use super::objects::Entry;
 
 /// The addresses of the load balancer that packets still have when they reach a node.
-pub fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+pub(crate) fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     let points = service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref()).flatten();
     points.filter(|point| point.ip_mode.as_deref() != Some("Proxy")).filter_map(|point| point.ip.as_ref()?.parse().ok())
 }
 
 /// Whether the cluster's own controller has given the Service the addresses of nodes.
 #[must_use]
-pub fn uses_node_addresses(service: &Service) -> bool {
+pub(crate) fn uses_node_addresses(service: &Service) -> bool {
     service.spec.iter().all(|spec| spec.load_balancer_class.is_none()) && announcement(service).is_none()
 }
 
 /// The address for which the node answers ARP.
 #[must_use]
-pub fn announced(service: &Service, node: &str) -> Option<IpAddr> {
+pub(crate) fn announced(service: &Service, node: &str) -> Option<IpAddr> {
     announcement(service).filter(|message| *message == announced_by(node)).and(addresses(service).find(IpAddr::is_ipv4))
 }
 
@@ -34,7 +34,7 @@ fn announcement(service: &Service) -> Option<&str> {
 
 /// The clients that may connect to an address of the Service; `None` for all.
 #[must_use]
-pub fn sources(service: &Service, address: IpAddr) -> Option<BTreeSet<Network>> {
+pub(crate) fn sources(service: &Service, address: IpAddr) -> Option<BTreeSet<Network>> {
     let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
     let ranges = ranges.iter().filter_map(|range| Network::parse(range));
     let of_family = ranges.filter(|range| range.family() == Family::of(address));
@@ -43,7 +43,7 @@ pub fn sources(service: &Service, address: IpAddr) -> Option<BTreeSet<Network>> 
 
 /// The `healthCheckNodePort`, and the number of ready endpoints on the node.
 #[must_use]
-pub fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
+pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
     let port = entry.service.as_ref()?.spec.as_ref()?.health_check_node_port.filter(|port| *port != 0)?;
     let count = |family: Family| {
         let slices = entry.slices.values().filter(|slice| slice.address_type == family.name());

@@ -5,13 +5,13 @@
 //! that. These are pure. [`driver`] watches the API, and [`kernel`] writes the elements.
 
 pub(crate) mod conntrack;
-pub mod driver;
-pub mod health_ports;
+pub(crate) mod driver;
+mod health_ports;
 pub mod host_ports;
 pub mod kernel;
-pub mod load_balancer;
-pub mod node_ports;
-pub mod objects;
+mod load_balancer;
+mod node_ports;
+pub(crate) mod objects;
 pub mod routes;
 pub mod table;
 

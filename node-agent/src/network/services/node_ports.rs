@@ -20,11 +20,11 @@ type Port = (IpAddr, Protocol, u16);
 type Held = Option<OwnedFd>;
 
 #[derive(Debug, Default)]
-pub struct NodePorts(BTreeMap<ServiceName, BTreeMap<Port, Held>>);
+pub(crate) struct NodePorts(BTreeMap<ServiceName, BTreeMap<Port, Held>>);
 
 impl NodePorts {
     /// Holds the ports that a Service needs now, and removes the routes of those that it cannot have.
-    pub fn claim(&mut self, name: &ServiceName, routes: &mut BTreeMap<Frontend, Route>) {
+    pub(crate) fn claim(&mut self, name: &ServiceName, routes: &mut BTreeMap<Frontend, Route>) {
         let mut old = self.0.remove(name).unwrap_or_default();
         let of_node = routes.iter().filter(|(_, route)| route.owner == Owner::Node);
         let wanted: BTreeSet<Port> = of_node.map(|(frontend, _)| port(frontend)).collect();

@@ -11,10 +11,10 @@ use kube::runtime::watcher::Event;
 use super::ServiceName;
 
 /// Namespace and name of the Service at whose address pods find cluster DNS.
-pub const CLUSTER_DNS: (&str, &str) = ("kube-system", "kube-dns");
+pub(crate) const CLUSTER_DNS: (&str, &str) = ("kube-system", "kube-dns");
 
 /// The address of cluster DNS, if its Service exists.
-pub fn cluster_dns<'a>(services: impl IntoIterator<Item = &'a Service>) -> Option<String> {
+pub(crate) fn cluster_dns<'a>(services: impl IntoIterator<Item = &'a Service>) -> Option<String> {
     let is_dns = |service: &&Service| {
         let name = (service.metadata.namespace.as_deref(), service.metadata.name.as_deref());
         name == (Some(CLUSTER_DNS.0), Some(CLUSTER_DNS.1))
@@ -30,14 +30,14 @@ type Name = (String, String);
 
 /// A Service, of which either part may arrive first.
 #[derive(Debug, Clone, Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub service: Option<Arc<Service>>,
     /// By name.
     pub slices: BTreeMap<String, EndpointSlice>,
 }
 
 #[derive(Debug, Default)]
-pub struct Objects {
+pub(crate) struct Objects {
     entries: BTreeMap<ServiceName, Entry>,
     /// The Service of each slice, since its label may change.
     owners: HashMap<Name, ServiceName>,
@@ -48,20 +48,20 @@ pub struct Objects {
 
 impl Objects {
     #[must_use]
-    pub fn get(&self, name: &ServiceName) -> Option<&Entry> {
+    pub(crate) fn get(&self, name: &ServiceName) -> Option<&Entry> {
         self.entries.get(name)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&ServiceName, &Entry)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ServiceName, &Entry)> {
         self.entries.iter()
     }
 
-    pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
+    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.entries.values().filter_map(|entry| entry.service.as_ref())
     }
 
     /// Applies an event, and adds the Services that it concerns to `changed`.
-    pub fn apply_service(&mut self, event: Event<Service>, changed: &mut BTreeSet<ServiceName>) {
+    pub(crate) fn apply_service(&mut self, event: Event<Service>, changed: &mut BTreeSet<ServiceName>) {
         match event {
             Event::Init => self.listed_services.clear(),
             Event::InitApply(service) => {
@@ -81,7 +81,7 @@ impl Objects {
     }
 
     /// Like [`apply_service`](Self::apply_service).
-    pub fn apply_slice(&mut self, event: Event<EndpointSlice>, changed: &mut BTreeSet<ServiceName>) {
+    pub(crate) fn apply_slice(&mut self, event: Event<EndpointSlice>, changed: &mut BTreeSet<ServiceName>) {
         match event {
             Event::Init => self.listed_slices.clear(),
             Event::InitApply(slice) => {

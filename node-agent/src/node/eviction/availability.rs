@@ -6,7 +6,7 @@ use super::threshold::{Observation, Signal};
 use crate::io::machine;
 use crate::node::usage::driver::Accounting;
 
-pub struct Availability {
+pub(crate) struct Availability {
     pub data_dir: PathBuf,
     /// May be on a file system of its own.
     pub image_dir: PathBuf,
@@ -14,7 +14,7 @@ pub struct Availability {
 
 impl Availability {
     /// What cannot be measured is left out.
-    pub fn observe(&self, accounting: &dyn Accounting) -> Vec<Observation> {
+    pub(crate) fn observe(&self, accounting: &dyn Accounting) -> Vec<Observation> {
         let mut observations = memory(accounting);
         observations.extend(disk(&self.data_dir, Signal::NodeDisk, Signal::NodeInodes));
         observations.extend(disk(&self.image_dir, Signal::ImageDisk, Signal::ImageInodes));
@@ -40,7 +40,7 @@ fn memory(accounting: &dyn Accounting) -> Vec<Observation> {
 }
 
 /// The bytes of the file system that holds the images.
-pub fn image_space(image_dir: &Path) -> Option<Observation> {
+pub(crate) fn image_space(image_dir: &Path) -> Option<Observation> {
     disk(image_dir, Signal::ImageDisk, Signal::ImageInodes).into_iter().find(|found| found.signal == Signal::ImageDisk)
 }
 
@@ -53,7 +53,7 @@ fn disk(path: &Path, space: Signal, inodes: Signal) -> Vec<Observation> {
     known.map(|(signal, available, capacity)| Observation { signal, available, capacity }).collect()
 }
 
-pub fn process_ids() -> Option<Observation> {
+pub(crate) fn process_ids() -> Option<Observation> {
     let maxima = ["pid_max", "threads-max"].map(|name| machine::read(format!("/proc/sys/kernel/{name}")));
     pids(&machine::read("/proc/loadavg"), &maxima)
 }

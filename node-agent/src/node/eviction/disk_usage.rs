@@ -19,7 +19,7 @@ use crate::limits::MEASURED_DEPTH_MAX;
 const BLOCK_BYTES: u64 = 512;
 
 /// Adds what a pod and its running containers have on disk.
-pub fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
+pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let found = |parent: &Path, beneath: &Path| {
         measure(parent, beneath).unwrap_or_else(|error| {

@@ -28,16 +28,16 @@ use crate::pod::machine::Note;
 
 /// An order to stop a pod.
 #[derive(Debug)]
-pub struct Order {
+pub(crate) struct Order {
     pub uid: String,
     pub eviction: Eviction,
     pub stopped: Stopped,
 }
 
 /// Dropped when the pod has left the node, except for its logs.
-pub type Stopped = oneshot::Sender<()>;
+pub(crate) type Stopped = oneshot::Sender<()>;
 
-pub struct Evictor {
+pub(crate) struct Evictor {
     pub config: Arc<AgentConfig>,
     pub files: Files,
     pub images: Arc<dyn Images>,
@@ -51,7 +51,7 @@ pub struct Evictor {
 
 impl Evictor {
     /// Checks the node at regular intervals. Never returns.
-    pub async fn run(&self) {
+    pub(crate) async fn run(&self) {
         // Before, the images of running pods look unused.
         self.pod_table.wait_until_complete().await;
         let (mut observed, mut measure_at) = (Pressures::default(), Timestamp::now());
@@ -84,7 +84,7 @@ impl Evictor {
     }
 
     /// Stops all pods before the machine shuts down. Critical ones go last, and get a third of the time.
-    pub async fn stop_all(&self) {
+    pub(crate) async fn stop_all(&self) {
         let (critical, regular): (Vec<_>, _) = self.pod_table.all().into_iter().partition(is_critical);
         let last = if critical.is_empty() { Duration::ZERO } else { self.config.shutdown_grace / 3 };
         for (pods, grace) in [(regular, self.config.shutdown_grace.saturating_sub(last)), (critical, last)] {

@@ -10,7 +10,7 @@ use crate::pod::spec_of;
 
 /// The message for a pod that the node evicts because of a shortage. It names the containers that use more than they
 /// requested.
-pub fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
+pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
     let Shortage { resource, threshold, available } = *shortage;
     let (name, quantity) = (resource.name(), |amount| resource.quantity(amount));
     let (threshold, available) = (quantity(threshold), quantity(available));

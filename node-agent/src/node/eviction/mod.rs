@@ -4,15 +4,15 @@
 //! [`ranking`] chooses a pod, and [`storage`] finds pods that exceed their own limits. These are pure.
 //! [`driver`] measures with [`availability`] and [`disk_usage`], frees unused images and stops the pods.
 
-pub mod availability;
-pub mod disk_usage;
-pub mod driver;
+pub(crate) mod availability;
+mod disk_usage;
+pub(crate) mod driver;
 pub(crate) mod image_collection;
 pub mod images;
-pub mod message;
-pub mod pressure;
-pub mod ranking;
-pub mod storage;
+mod message;
+pub(crate) mod pressure;
+mod ranking;
+mod storage;
 pub mod threshold;
 
 use k8s_openapi::api::core::v1::Pod;

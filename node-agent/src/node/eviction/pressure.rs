@@ -65,13 +65,13 @@ impl Pressure {
 
 /// When each pressure was last observed.
 #[derive(Debug, Default)]
-pub struct Pressures {
+pub(crate) struct Pressures {
     last_observed: BTreeMap<Pressure, Timestamp>,
 }
 
 impl Pressures {
     /// Adds the pressures observed now, and returns all that hold.
-    pub fn observe(&mut self, found: impl IntoIterator<Item = Pressure>, now: Timestamp) -> Vec<Pressure> {
+    pub(crate) fn observe(&mut self, found: impl IntoIterator<Item = Pressure>, now: Timestamp) -> Vec<Pressure> {
         self.last_observed.extend(found.into_iter().map(|pressure| (pressure, now)));
         self.last_observed.retain(|_, at| now.duration_since(*at).unsigned_abs() < PRESSURE_TRANSITION);
         self.last_observed.keys().copied().collect()
@@ -79,7 +79,7 @@ impl Pressures {
 }
 
 /// Why a node under pressure refuses a new pod. `None` if it takes it.
-pub fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
+pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
     if pressures.is_empty() || is_critical(pod) {
         return None;
     }

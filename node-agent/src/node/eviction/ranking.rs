@@ -11,7 +11,7 @@ use crate::pod::resources::{ephemeral_storage, pod_amounts};
 use crate::pod::spec_of;
 
 /// The pod to evict so that the node regains the resource. `None` if every pod is critical.
-pub fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod, PodUse)> {
+pub(crate) fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod, PodUse)> {
     let candidates = pods.iter().filter(|(pod, _)| !is_critical(pod));
     candidates.min_by_key(|(pod, used)| rank(resource, pod, used))
 }

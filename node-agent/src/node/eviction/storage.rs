@@ -11,14 +11,14 @@ use crate::pod::restart::ContainerKind;
 use crate::pod::spec_of;
 
 /// Whether the pod has any limit to check.
-pub fn is_limited(pod: &Pod) -> bool {
+pub(crate) fn is_limited(pod: &Pod) -> bool {
     let spec = spec_of(pod);
     ephemeral_storage(spec).limit_bytes.is_some()
         || spec.volumes.iter().flatten().any(|volume| size_limit(volume).is_some())
 }
 
 /// The message for a pod that exceeds a limit.
-pub fn excess(pod: &Pod, used: &PodUse) -> Option<String> {
+pub(crate) fn excess(pod: &Pod, used: &PodUse) -> Option<String> {
     volume_excess(pod, used).or_else(|| pod_excess(pod, used)).or_else(|| container_excess(pod, used))
 }
 

@@ -16,7 +16,7 @@ use crate::pod::status::all_containers;
 use crate::runtime::{Runtime, Usage};
 
 /// Where usage is read from, implemented by [`Runtime`].
-pub trait Accounting: Send + Sync {
+pub(crate) trait Accounting: Send + Sync {
     fn node(&self) -> Usage;
     /// A pod, or one of its containers.
     fn pod(&self, uid: &str, container_id: Option<&str>) -> Option<Usage>;
@@ -46,7 +46,7 @@ impl Accounting for Runtime {
     }
 }
 
-pub struct UsageMonitor {
+pub(crate) struct UsageMonitor {
     pub node_name: String,
     accounting: Arc<dyn Accounting>,
     pod_table: Arc<PodTable>,
@@ -55,16 +55,16 @@ pub struct UsageMonitor {
 }
 
 impl UsageMonitor {
-    pub fn new(node_name: &str, accounting: Arc<dyn Accounting>, pod_table: Arc<PodTable>) -> Self {
+    pub(crate) fn new(node_name: &str, accounting: Arc<dyn Accounting>, pod_table: Arc<PodTable>) -> Self {
         Self { node_name: node_name.to_owned(), accounting, pod_table, samples: Mutex::default() }
     }
 
-    pub fn accounting(&self) -> &dyn Accounting {
+    pub(crate) fn accounting(&self) -> &dyn Accounting {
         &*self.accounting
     }
 
     /// Takes a sample at regular intervals, so that there is always a recent one to compare with.
-    pub async fn keep_sampling(&self) {
+    pub(crate) async fn keep_sampling(&self) {
         let mut tick = tokio::time::interval(USAGE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -79,13 +79,13 @@ impl UsageMonitor {
     }
 
     /// The usage now.
-    pub fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> Report {
         let current = self.sample();
         let base = base(self.samples.lock().make_contiguous(), current.at);
         Report { node_name: self.node_name.clone(), base, current }
     }
 
-    pub fn sample(&self) -> Sample {
+    pub(crate) fn sample(&self) -> Sample {
         let pods = self.pod_table.all();
         let pods = pods.iter().filter_map(|pod| self.pod(pod)).collect();
         Sample { at: Timestamp::now(), node: self.accounting.node(), pods }

@@ -32,7 +32,7 @@ const CADVISOR: [Metric; 8] = [
 ];
 
 /// `/metrics/resource`, for metrics-server.
-pub fn resource(sample: &Sample) -> String {
+pub(crate) fn resource(sample: &Sample) -> String {
     let mut page = Page::default();
     page.set_timestamp_ms(Some(sample.at.as_millisecond()));
     for (name, help, value) in [CPU, WORKING_SET, START] {
@@ -58,7 +58,7 @@ pub fn resource(sample: &Sample) -> String {
 }
 
 /// `/metrics/cadvisor`. `traffic` returns `/proc/net/dev` of a pod by its uid.
-pub fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>) -> String {
+pub(crate) fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>) -> String {
     let mut page = Page::default();
     for (name, help, value) in CADVISOR {
         page.family(&format!("container_{name}"), help);
@@ -83,7 +83,7 @@ pub fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>) -> St
 }
 
 /// `/metrics/probes`
-pub fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
+pub(crate) fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
     let mut page = Page::default();
     page.family("prober_probe_total", "Probes by their result");
     for (pod, counts) in pods {
@@ -107,7 +107,7 @@ pub fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
 }
 
 /// `/metrics`
-pub fn agent(sample: &Sample, node_name: &str) -> String {
+pub(crate) fn agent(sample: &Sample, node_name: &str) -> String {
     let mut page = Page::default();
     page.family("kubelet_node_name", "Always 1").add(&[("node", node_name)], 1.0);
     page.family("kubelet_running_pods", "Pods with a sandbox").add(&[], sample.pods.len() as f64);

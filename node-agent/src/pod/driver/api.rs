@@ -19,14 +19,14 @@ use crate::network::services::driver::Services;
 use crate::pod::machine::Note;
 use crate::pod::status::patch_body;
 
-pub struct KubeApi {
+pub(crate) struct KubeApi {
     client: Client,
     services: Arc<Services>,
     recorder: Recorder,
 }
 
 impl KubeApi {
-    pub fn new(client: Client, services: Arc<Services>, recorder: Recorder) -> Self {
+    pub(crate) fn new(client: Client, services: Arc<Services>, recorder: Recorder) -> Self {
         Self { client, services, recorder }
     }
 
@@ -156,7 +156,7 @@ impl PodApi for KubeApi {
 }
 
 /// Maps a client error to what a pod's worker can do about it.
-pub fn failure(error: kube::Error) -> ApiFailure {
+pub(crate) fn failure(error: kube::Error) -> ApiFailure {
     match error {
         kube::Error::Api(status) => match status.code {
             404 | 410 => ApiFailure::Gone(status.message.clone()),

@@ -42,7 +42,7 @@ const CODES: [&str; 17] = [
 ];
 
 /// Succeeds if the service is serving. The error is the message of the Event.
-pub async fn check(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Result<(), String> {
+pub(crate) async fn check(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Result<(), String> {
     let port = u16::try_from(action.port).map_err(|_| format!("invalid port: {}", action.port))?;
     let authority = authority(pod_ip, port);
     let seconds = timeout.as_secs();

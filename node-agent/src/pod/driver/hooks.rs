@@ -12,7 +12,7 @@ use super::context::Context;
 use super::http_probe;
 use crate::pod::machine::{Machine, Note};
 
-pub struct Hooks {
+pub(crate) struct Hooks {
     context: Arc<Context>,
     pod: Arc<Pod>,
     container: Container,
@@ -21,7 +21,7 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    pub fn new(context: Arc<Context>, machine: &Machine, container: usize) -> Self {
+    pub(crate) fn new(context: Arc<Context>, machine: &Machine, container: usize) -> Self {
         Self {
             context,
             pod: machine.pod.clone(),
@@ -32,7 +32,7 @@ impl Hooks {
     }
 
     /// Runs the `postStart` hook without a time limit, and returns whether it succeeded.
-    pub async fn post_start(self) -> bool {
+    pub(crate) async fn post_start(self) -> bool {
         let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook else { return true };
         let result = self.run(hook).await;
@@ -43,7 +43,7 @@ impl Hooks {
     }
 
     /// Runs the `preStop` hook within the grace period.
-    pub async fn pre_stop(self, grace: Duration) {
+    pub(crate) async fn pre_stop(self, grace: Duration) {
         let hook = self.container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.pre_stop.as_ref());
         let Some(hook) = hook else { return };
         if let Ok(Err(error)) = tokio::time::timeout(grace, self.run(hook)).await {

@@ -16,7 +16,11 @@ use crate::limits::PROBE_REDIRECTS_MAX;
 
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
 /// about a redirect that was not followed. The error is the message of the Event.
-pub async fn probe(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Option<String>, String> {
+pub(crate) async fn probe(
+    action: &HTTPGetAction,
+    pod_ip: &str,
+    container: &Container,
+) -> Result<Option<String>, String> {
     let mut target = Target::of(action, pod_ip, container)?;
     let first_host = target.host.clone();
     for _ in 0..PROBE_REDIRECTS_MAX {
@@ -35,7 +39,7 @@ pub async fn probe(action: &HTTPGetAction, pod_ip: &str, container: &Container) 
 
 /// Sends the request of a lifecycle hook, for which any response is a success. A hook with HTTPS whose server speaks HTTP
 /// is sent again.
-pub async fn call_hook(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<(), String> {
+pub(crate) async fn call_hook(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<(), String> {
     let target = Target::of(action, pod_ip, container)?;
     match get(action, &target, "lifecycle").await {
         Err(_) if target.is_https => {
@@ -84,7 +88,7 @@ impl Target {
     }
 }
 
-pub fn authority(host: &str, port: u16) -> String {
+pub(crate) fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -122,7 +126,7 @@ fn headers(action: &HTTPGetAction, target: &Target, purpose: &str) -> Result<Hea
 }
 
 /// Servers recognise probes by this prefix.
-pub fn user_agent(purpose: &str) -> String {
+pub(crate) fn user_agent(purpose: &str) -> String {
     format!("kube-{purpose}/kontiki")
 }
 
@@ -142,14 +146,14 @@ async fn exchange(
     response.map_err(|error| error.to_string())
 }
 
-pub async fn connect(action: &TCPSocketAction, pod_ip: &str, container: &Container) -> Result<(), String> {
+pub(crate) async fn connect(action: &TCPSocketAction, pod_ip: &str, container: &Container) -> Result<(), String> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
     let port = port(&action.port, container)?;
     TcpStream::connect((host, port)).await.map(drop).map_err(|error| dial_error(&authority(host, port), &error))
 }
 
 /// Words a failed connection as Go does.
-pub fn dial_error(authority: &str, error: &std::io::Error) -> String {
+pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
     format!("dial tcp {authority}: connect: {}", crate::runtime::errno_text(error))
 }
 

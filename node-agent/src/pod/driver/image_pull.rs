@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The reason and message of a container that waits for its image.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NoImage {
+pub(crate) struct NoImage {
     pub reason: &'static str,
     pub message: String,
 }
@@ -58,7 +58,7 @@ fn policy(container: &Container) -> &str {
 }
 
 /// Provides the image, which then stays until the pod ends.
-pub async fn ensure_image(
+pub(crate) async fn ensure_image(
     context: &Arc<Context>,
     pod: &Pod,
     container: &Container,
@@ -198,7 +198,7 @@ async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> 
 }
 
 /// The image as shown in the container's status.
-pub fn image_ref(container: &Container, image: &Image) -> ImageRef {
+pub(crate) fn image_ref(container: &Container, image: &Image) -> ImageRef {
     let name = image.repo_tags.first().cloned().or_else(|| container.image.clone()).unwrap_or_default();
     ImageRef { name, id: image.repo_digests.first().cloned().unwrap_or_else(|| image.id.clone()) }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio_util::task::AbortOnDropHandle;
 
 #[derive(Default)]
-pub struct LabelCheck {
+pub(crate) struct LabelCheck {
     /// By uid.
     pub waiting: HashMap<String, Arc<Pod>>,
     /// With the pods that were waiting when it began. For later ones, its answer may be too old.
@@ -21,7 +21,7 @@ pub struct LabelCheck {
 
 impl LabelCheck {
     /// The next pods, with a Node that was read after their arrival. Cancel-safe.
-    pub async fn next<F>(&mut self, read_node: impl FnOnce() -> F) -> (Vec<(String, Arc<Pod>)>, Option<Node>)
+    pub(crate) async fn next<F>(&mut self, read_node: impl FnOnce() -> F) -> (Vec<(String, Arc<Pod>)>, Option<Node>)
     where
         F: Future<Output = Option<Node>> + Send + 'static,
     {

@@ -3,11 +3,11 @@
 //! `pods` watches the pods of this node and runs a [`worker`] for each. A worker reaches the API, the images and the
 //! runtime through the traits of [`context`].
 
-pub mod api;
+pub(crate) mod api;
 pub mod context;
-pub mod grpc_probe;
+mod grpc_probe;
 pub(crate) mod hooks;
-pub mod http_probe;
+mod http_probe;
 pub(crate) mod image_pull;
 pub(crate) mod label_check;
 pub mod pod_table;

@@ -39,7 +39,7 @@ struct Handle {
     is_rejected: bool,
 }
 
-pub struct Pods {
+pub(crate) struct Pods {
     evictions: mpsc::Receiver<Order>,
     node: Arc<NodeReporter>,
     context: Arc<Context>,
@@ -55,7 +55,7 @@ pub struct Pods {
 }
 
 impl Pods {
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         restored: HashMap<String, Restored>,
         evictions: mpsc::Receiver<Order>,
@@ -76,7 +76,7 @@ impl Pods {
     }
 
     /// Processes events of the API and the runtime. Never returns.
-    pub async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
+    pub(crate) async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}")).timeout(WATCH_TIMEOUT_S);
         let mut watch = watcher(Api::<Pod>::all(client), config).backoff(ApiBackoff::default()).boxed();
         loop {

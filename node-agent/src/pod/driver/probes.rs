@@ -25,7 +25,7 @@ use crate::pod::probe::{Counter, ProbeSeries, initial_delay};
 /// Container, attempt and verdict.
 type Update = (usize, u32, Verdict);
 
-pub struct Probes {
+pub(crate) struct Probes {
     tasks: HashMap<(usize, u32), AbortOnDropHandle<()>>,
     sender: mpsc::Sender<Update>,
     verdicts: mpsc::Receiver<Update>,
@@ -41,7 +41,7 @@ impl Default for Probes {
 
 impl Probes {
     /// Probes exactly the `running` containers (index and attempt) from now on.
-    pub fn follow(&mut self, running: &[(usize, u32)], machine: &Machine, context: &Arc<Context>) {
+    pub(crate) fn follow(&mut self, running: &[(usize, u32)], machine: &Machine, context: &Arc<Context>) {
         if machine.ending.is_some() {
             self.ending.cancel();
         }
@@ -72,7 +72,7 @@ impl Probes {
     }
 
     /// The next verdict. Never `None`, since `self` holds a sender.
-    pub async fn next(&mut self) -> Option<Update> {
+    pub(crate) async fn next(&mut self) -> Option<Update> {
         self.verdicts.recv().await
     }
 }

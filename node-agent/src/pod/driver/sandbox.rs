@@ -18,7 +18,7 @@ const BUILT_IN: &str = "kontiki";
 const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
 /// Returns the pod's addresses.
-pub async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
+pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
     let (oci_runtime, lease_period) = (oci_runtime(context, pod).await?, lease_period(context, pod).await?);
     let plan = SandboxPlan { oci_runtime, lease_period, ..plan(context, pod) };
     let addresses = context.containers.create_sandbox(plan).await.map_err(|error| error.to_string())?.ips();
@@ -33,7 +33,7 @@ pub async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, St
     Ok(addresses.iter().map(ToString::to_string).collect())
 }
 
-pub async fn remove(context: &Context, uid: &str) {
+pub(crate) async fn remove(context: &Context, uid: &str) {
     retry("remove the sandbox", || context.containers.remove_sandbox(uid)).await;
     context.pod_rules.disconnect(uid).await;
 }
@@ -103,7 +103,7 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, St
 }
 
 /// The handlers that work on this node. The empty name is the default.
-pub fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
+pub(crate) fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
     let handler = |name: &str, user_namespaces| NodeRuntimeHandler {
         name: Some(name.to_owned()),
         features: Some(NodeRuntimeHandlerFeatures {

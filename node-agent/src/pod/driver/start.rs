@@ -33,10 +33,10 @@ use crate::volume::plan;
 
 const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
 /// Annotation of a plan: the image as the spec named it.
-pub const IMAGE: &str = "image";
+pub(crate) const IMAGE: &str = "image";
 
 /// A request to start a container.
-pub struct Start {
+pub(crate) struct Start {
     pub pod: Arc<Pod>,
     pub container: usize,
     pub spec: Container,
@@ -50,7 +50,7 @@ pub struct Start {
 }
 
 /// Starts the container and returns the result as the machine's next input.
-pub async fn start(context: Arc<Context>, start: Start) -> Input {
+pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
     let (container, attempt) = (start.container, start.attempt);
     let failed = |failure| Input::StartFailed { container, attempt, failure };
     let plan = match plan(&context, &start).await {

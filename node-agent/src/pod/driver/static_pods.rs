@@ -18,7 +18,7 @@ use crate::pod::mirror::{Mirror, origin};
 type Manifests = BTreeMap<String, Result<Mirror, String>>;
 
 /// Polls the directory. Never returns.
-pub async fn follow(client: Client, dir: &Path, node: &str, pod_table: &PodTable) {
+pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &PodTable) {
     pod_table.wait_until_complete().await;
     let mut logged = BTreeSet::new();
     loop {

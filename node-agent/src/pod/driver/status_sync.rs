@@ -15,7 +15,7 @@ use crate::pod::status;
 use crate::runtime::plan::ContainerKey;
 
 #[derive(Debug, Default)]
-pub struct StatusSync {
+pub(crate) struct StatusSync {
     computed: Option<PodStatus>,
     /// Patches as text, which is smaller than parsed JSON.
     latest: Option<String>,
@@ -33,13 +33,13 @@ pub struct StatusSync {
 }
 
 /// The result of a patch.
-pub struct Saved {
+pub(crate) struct Saved {
     pub patch: Value,
     pub result: Result<(), ApiFailure>,
 }
 
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The pod no longer exists in the API.
     pub is_gone: bool,
     pub acknowledge: Vec<ContainerKey>,
@@ -47,24 +47,24 @@ pub struct Outcome {
 
 impl StatusSync {
     /// Most pods run within moments. Reporting the steps before would only slow them down.
-    pub fn for_new_pod(now: Timestamp) -> Self {
+    pub(crate) fn for_new_pod(now: Timestamp) -> Self {
         Self { quiet_until: now.checked_add(PENDING_REPORT_DELAY).ok(), ..Self::default() }
     }
 
     /// Adds an exit, to be acknowledged once the API has it.
-    pub fn exit_received(&mut self, key: ContainerKey) {
+    pub(crate) fn exit_received(&mut self, key: ContainerKey) {
         self.received.push(key);
     }
 
     /// Marks an exit as processed by the machine, so that the next patch contains it.
-    pub fn exit_processed(&mut self, container_id: &str) {
+    pub(crate) fn exit_processed(&mut self, container_id: &str) {
         let (processed, received) =
             std::mem::take(&mut self.received).into_iter().partition(|key| key.id == container_id);
         self.processed.extend::<Vec<_>>(processed);
         self.received = received;
     }
 
-    pub fn compute(&mut self, machine: &Machine, host_ips: &[String], now: Timestamp) -> (PodStatus, Value) {
+    pub(crate) fn compute(&mut self, machine: &Machine, host_ips: &[String], now: Timestamp) -> (PodStatus, Value) {
         let status = status::of(machine, self.computed.as_ref(), host_ips, now);
         let patch = status::patch(&status);
         self.computed = Some(status.clone());
@@ -72,7 +72,7 @@ impl StatusSync {
     }
 
     /// Sets the latest patch, and returns it if it should be sent now.
-    pub fn begin(&mut self, patch: Value, now: Timestamp) -> Option<Value> {
+    pub(crate) fn begin(&mut self, patch: Value, now: Timestamp) -> Option<Value> {
         self.latest = Some(patch.to_string());
         self.quiet_until.take_if(|until| *until <= now || patch["phase"] != "Pending");
         self.retry_at = self.retry.until(now).or(self.quiet_until);
@@ -87,7 +87,7 @@ impl StatusSync {
         Some(patch)
     }
 
-    pub fn complete(&mut self, saved: Saved, now: Timestamp) -> Outcome {
+    pub(crate) fn complete(&mut self, saved: Saved, now: Timestamp) -> Outcome {
         self.is_in_flight = false;
         match saved.result {
             Ok(()) => {
@@ -111,16 +111,16 @@ impl StatusSync {
     }
 
     /// Returns all exits, since the pod is gone and the API needs no more updates.
-    pub fn abandon(&mut self) -> Vec<ContainerKey> {
+    pub(crate) fn abandon(&mut self) -> Vec<ContainerKey> {
         self.received.drain(..).chain(self.processed.drain(..)).chain(self.sent.drain(..)).collect()
     }
 
     /// When to retry a failed patch.
-    pub fn retry_at(&self) -> Option<Timestamp> {
+    pub(crate) fn retry_at(&self) -> Option<Timestamp> {
         self.retry_at.filter(|_| !self.is_in_flight)
     }
 
-    pub fn is_up_to_date(&self) -> bool {
+    pub(crate) fn is_up_to_date(&self) -> bool {
         !self.is_in_flight
             && self.latest == self.accepted
             && self.received.is_empty()

@@ -11,17 +11,17 @@ pub struct TooLarge;
 
 /// Counts the bytes that references insert. Without a limit, forty lines of `A=$(A)$(A)` would take a terabyte.
 #[derive(Debug, Default)]
-pub struct Budget(usize);
+pub(crate) struct Budget(usize);
 
 impl Budget {
-    pub fn charge(&mut self, bytes: usize) -> Result<(), TooLarge> {
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), TooLarge> {
         self.0 += bytes;
         if self.0 > EXPANDED_BYTES_MAX { Err(TooLarge) } else { Ok(()) }
     }
 }
 
 /// Replaces every `$(NAME)` for which `lookup` has a value.
-pub fn expand<'a>(
+pub(crate) fn expand<'a>(
     text: &str,
     lookup: impl Fn(&str) -> Option<&'a str>,
     budget: &mut Budget,

@@ -3,10 +3,10 @@
 /// The error does not quote the file, which may hold secrets.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("couldn't parse env file: expected lines of NAME='value'")]
-pub struct Malformed;
+pub(crate) struct Malformed;
 
 /// The first value of `key`. Values are literal, and may span lines.
-pub fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Malformed> {
+pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Malformed> {
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         if !rest.starts_with('#') {

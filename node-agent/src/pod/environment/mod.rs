@@ -5,20 +5,20 @@
 
 mod expansion;
 mod file;
-pub mod services;
+pub(crate) mod services;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelector, Pod};
 
 use super::downward_api::{self, Facts, FieldError};
 use super::references::{Objects, References};
 
-pub use expansion::{Budget, TooLarge, expand};
+pub(crate) use expansion::{Budget, TooLarge, expand};
 
 /// PATH, unless the image or the pod sets it.
-pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub enum EnvironmentError {
+pub(crate) enum EnvironmentError {
     #[error("configmap \"{0}\" not found")]
     NoConfigMap(String),
     #[error("secret \"{0}\" not found")]
@@ -36,7 +36,7 @@ pub enum EnvironmentError {
 }
 
 /// The objects that a container's environment refers to.
-pub fn references(container: &Container) -> References {
+pub(crate) fn references(container: &Container) -> References {
     let mut references = References::default();
     for source in container.env_from.iter().flatten() {
         references.config_maps.extend(source.config_map_ref.as_ref().map(|reference| reference.name.clone()));
@@ -49,7 +49,7 @@ pub fn references(container: &Container) -> References {
     references
 }
 
-pub struct Inputs<'a> {
+pub(crate) struct Inputs<'a> {
     pub pod: &'a Pod,
     pub container: &'a Container,
     pub image: &'a [String],
@@ -62,7 +62,7 @@ pub struct Inputs<'a> {
 }
 
 /// The variables in a stable order, each name once.
-pub fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, EnvironmentError> {
+pub(crate) fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, EnvironmentError> {
     let own = own_variables(inputs)?;
     let mut out = Variables::default();
     for (key, value) in inputs.image.iter().filter_map(|entry| entry.split_once('=')) {

@@ -6,7 +6,7 @@
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 /// The variables for a pod in `namespace`, ordered by Service name.
-pub fn variables<'a>(
+pub(crate) fn variables<'a>(
     services: impl IntoIterator<Item = &'a Service>,
     namespace: &str,
     links: bool,

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-pub type Texts = BTreeMap<String, String>;
+pub(crate) type Texts = BTreeMap<String, String>;
 
 /// `NodeServiceCapability.RPC.Type`.
 #[derive(Clone, Copy)]
-pub enum Feature {
+pub(crate) enum Feature {
     Staging = 1,
     SingleNodeMultiWriter = 5,
     MountGroup = 6,
@@ -16,7 +16,7 @@ pub enum Feature {
 
 /// `VolumeCapability.AccessMode.Mode`.
 #[derive(Clone, Copy)]
-pub enum AccessMode {
+pub(crate) enum AccessMode {
     SingleNodeWriter = 1,
     MultiNodeReaderOnly = 3,
     MultiNodeMultiWriter = 5,
@@ -25,7 +25,7 @@ pub enum AccessMode {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct PluginInfo {
+pub(crate) struct PluginInfo {
     #[prost(string, tag = "1")]
     pub kind: String,
     #[prost(string, tag = "2")]
@@ -37,7 +37,7 @@ pub struct PluginInfo {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct RegistrationStatus {
+pub(crate) struct RegistrationStatus {
     #[prost(bool, tag = "1")]
     pub plugin_registered: bool,
     #[prost(string, tag = "2")]
@@ -45,7 +45,7 @@ pub struct RegistrationStatus {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct NodeInfo {
+pub(crate) struct NodeInfo {
     #[prost(string, tag = "1")]
     pub node_id: String,
     #[prost(int64, tag = "2")]
@@ -55,32 +55,32 @@ pub struct NodeInfo {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Topology {
+pub(crate) struct Topology {
     #[prost(btree_map = "string, string", tag = "1")]
     pub segments: Texts,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Capabilities {
+pub(crate) struct Capabilities {
     #[prost(message, repeated, tag = "1")]
     pub capabilities: Vec<Capability>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Capability {
+pub(crate) struct Capability {
     #[prost(message, optional, tag = "1")]
     pub rpc: Option<Choice>,
 }
 
 /// Wraps a [`Feature`] or an [`AccessMode`].
 #[derive(Clone, PartialEq, Message)]
-pub struct Choice {
+pub(crate) struct Choice {
     #[prost(int32, tag = "1")]
     pub value: i32,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct VolumeCapability {
+pub(crate) struct VolumeCapability {
     #[prost(message, optional, tag = "2")]
     pub mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]
@@ -88,7 +88,7 @@ pub struct VolumeCapability {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct MountVolume {
+pub(crate) struct MountVolume {
     #[prost(string, tag = "1")]
     pub fs_type: String,
     #[prost(string, repeated, tag = "2")]
@@ -98,7 +98,7 @@ pub struct MountVolume {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct StageRequest {
+pub(crate) struct StageRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -114,7 +114,7 @@ pub struct StageRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct PublishRequest {
+pub(crate) struct PublishRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -135,7 +135,7 @@ pub struct PublishRequest {
 
 /// For both `NodeUnpublishVolume` and `NodeUnstageVolume`.
 #[derive(Clone, PartialEq, Message)]
-pub struct UnmountRequest {
+pub(crate) struct UnmountRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,
     #[prost(string, tag = "2")]

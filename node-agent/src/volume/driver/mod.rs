@@ -22,7 +22,7 @@ use crate::io::blocking;
 use crate::io::files::Files;
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
-pub use persistent::has_local;
+pub(crate) use persistent::has_local;
 use persistent::linked;
 
 /// The directory of links to persistent and CSI volumes.
@@ -31,21 +31,21 @@ const CLAIMS: &str = "kontiki~claim";
 const IMAGES: &str = "kontiki~image";
 
 /// The states of a pod's volumes, in the order of its spec, which never changes.
-pub type States = Arc<[Mutex<State>]>;
+pub(crate) type States = Arc<[Mutex<State>]>;
 
 #[derive(Debug, Default)]
-pub struct State {
+pub(crate) struct State {
     is_ready: bool,
     /// Issued tokens with their renewal time, by path.
     tokens: BTreeMap<String, (String, Timestamp)>,
 }
 
-pub fn states(pod: &Pod) -> States {
+pub(crate) fn states(pod: &Pod) -> States {
     volumes_of(pod).iter().map(|_| Mutex::default()).collect()
 }
 
 /// Prepares the volumes that are not ready yet, several at a time. The error is the message of the `FailedMount` Event.
-pub async fn prepare(context: Arc<Context>, pod: Arc<Pod>, states: States) -> Result<(), String> {
+pub(crate) async fn prepare(context: Arc<Context>, pod: Arc<Pod>, states: States) -> Result<(), String> {
     for (volumes, states) in volumes_of(&pod).chunks(VOLUMES_AT_ONCE).zip(states.chunks(VOLUMES_AT_ONCE)) {
         let each = volumes.iter().zip(states).map(|(volume, state)| make_ready(&context, &pod, volume, state));
         let failures = Vec::from_iter(join_all(each).await.into_iter().filter_map(Result::err));
@@ -77,7 +77,7 @@ fn volumes_of(pod: &Pod) -> &[Volume] {
 }
 
 /// Updates the volumes whose API objects have changed.
-pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
+pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
     let republished = context.csi.republished(&pod);
     let is_republished = |volume: &Volume| {
         let place = place(&context.files, &pod, &volume.name);
@@ -92,12 +92,12 @@ pub async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
 }
 
 /// Waits until the drivers have unmounted the pod's CSI volumes.
-pub async fn unmount(context: &Context, uid: &str) {
+pub(crate) async fn unmount(context: &Context, uid: &str) {
     retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
 }
 
 /// Locates a volume of the pod on the node.
-pub fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
+pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == name)?;
     if let Some(source) = &volume.empty_dir {
@@ -152,7 +152,7 @@ async fn prepare_volume(
     projected::prepare(context, pod, volume, path, state).await
 }
 
-pub fn fs_group(pod: &Pod) -> Option<u32> {
+pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
     let group = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group);
     group.and_then(|group| u32::try_from(group).ok())
 }

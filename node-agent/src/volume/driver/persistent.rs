@@ -10,7 +10,7 @@ use crate::volume::csi::{CsiVolume, Mounted};
 use crate::volume::disk;
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
-pub async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
+pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         if let Some((name, _)) = claim::claim_of(pod, volume)
             && let Source::Local(_) = claim_source(context, pod, volume, &name).await?

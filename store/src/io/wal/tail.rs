@@ -25,13 +25,13 @@ struct Run {
 
 /// A range of entries: first the ones to read from files, then the cached ones.
 #[derive(Debug, Default)]
-pub struct Slice {
+pub(crate) struct Slice {
     pub stored: Vec<(EntryId, Position)>,
     pub cached: Vec<Entry>,
 }
 
 #[derive(Debug)]
-pub struct Tail {
+pub(crate) struct Tail {
     purged: Option<EntryId>,
     /// The index of `positions[0]`.
     first: u64,
@@ -49,7 +49,7 @@ pub struct Tail {
 
 impl Tail {
     #[must_use]
-    pub fn new(purged: Option<EntryId>, vote: Bytes, cache_bytes_max: usize) -> Self {
+    pub(crate) fn new(purged: Option<EntryId>, vote: Bytes, cache_bytes_max: usize) -> Self {
         Self {
             purged,
             first: purged.map_or(0, |id| id.index + 1),
@@ -65,32 +65,32 @@ impl Tail {
     }
 
     #[must_use]
-    pub fn vote(&self) -> Bytes {
+    pub(crate) fn vote(&self) -> Bytes {
         self.vote.clone()
     }
 
-    pub fn set_vote(&mut self, vote: Bytes) {
+    pub(crate) fn set_vote(&mut self, vote: Bytes) {
         self.vote = vote;
     }
 
     /// The last entry known to be committed.
     #[must_use]
-    pub fn committed(&self) -> Option<EntryId> {
+    pub(crate) fn committed(&self) -> Option<EntryId> {
         self.committed
     }
 
-    pub fn set_committed(&mut self, id: EntryId) {
+    pub(crate) fn set_committed(&mut self, id: EntryId) {
         self.committed = Some(id);
     }
 
     #[must_use]
-    pub fn purged(&self) -> Option<EntryId> {
+    pub(crate) fn purged(&self) -> Option<EntryId> {
         self.purged
     }
 
     /// The last entry, or the last purged one if the log is empty.
     #[must_use]
-    pub fn last(&self) -> Option<EntryId> {
+    pub(crate) fn last(&self) -> Option<EntryId> {
         match self.positions.is_empty() {
             true => self.purged,
             false => self.id_at(self.next() - 1),
@@ -99,13 +99,13 @@ impl Tail {
 
     /// The index after the last entry.
     #[must_use]
-    pub fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.first + self.positions.len() as u64
     }
 
     /// The id of the entry at `index`, if the log holds it.
     #[must_use]
-    pub fn id_at(&self, index: u64) -> Option<EntryId> {
+    pub(crate) fn id_at(&self, index: u64) -> Option<EntryId> {
         if index < self.first || index >= self.next() {
             return None;
         }
@@ -118,14 +118,14 @@ impl Tail {
     ///
     /// # Panics
     /// When the entry is not the next one; Raft never does that.
-    pub fn append(&mut self, entry: Entry) {
+    pub(crate) fn append(&mut self, entry: Entry) {
         assert!(self.extend(entry.id), "entry {} appended after {:?}", entry.id.index, self.last());
         self.cache_bytes += entry.payload.len() + ENTRY_OVERHEAD;
         self.cache.push_back(entry);
     }
 
     /// Removes the entries from `from` on.
-    pub fn truncate(&mut self, from: u64) {
+    pub(crate) fn truncate(&mut self, from: u64) {
         let keep = from.saturating_sub(self.first) as usize;
         if keep >= self.positions.len() {
             return;
@@ -141,7 +141,7 @@ impl Tail {
     }
 
     /// Removes the entries up to and including `id`. The log continues after it even if it was shorter.
-    pub fn purge(&mut self, id: EntryId) {
+    pub(crate) fn purge(&mut self, id: EntryId) {
         if self.purged.is_some_and(|purged| purged.index >= id.index) {
             return;
         }
@@ -165,7 +165,7 @@ impl Tail {
     }
 
     /// Records where an entry was written, which allows the cache to evict it.
-    pub fn written(&mut self, id: EntryId, position: Position) {
+    pub(crate) fn written(&mut self, id: EntryId, position: Position) {
         // The entry may have been truncated meanwhile, or replaced by another leader's, whose own write follows.
         if self.id_at(id.index) == Some(id) {
             let place = (id.index - self.first) as usize;
@@ -174,7 +174,7 @@ impl Tail {
     }
 
     /// Evicts the oldest written entries while the cache is over budget.
-    pub fn evict(&mut self) {
+    pub(crate) fn evict(&mut self) {
         while self.cache_bytes > self.cache_bytes_max {
             let Some(entry) = self.cache.front() else { return };
             if self.positions[(entry.id.index - self.first) as usize] == UNWRITTEN {
@@ -186,7 +186,7 @@ impl Tail {
 
     /// The existing entries of `start..end`, at least one if there is any; ends early once `bytes_max` is exceeded.
     #[must_use]
-    pub fn slice(&self, start: u64, end: u64, bytes_max: usize) -> Slice {
+    pub(crate) fn slice(&self, start: u64, end: u64, bytes_max: usize) -> Slice {
         let start = start.max(self.first);
         let end = end.min(self.next());
         let cached_from = self.next() - self.cache.len() as u64;
@@ -211,7 +211,7 @@ impl Tail {
 
     /// The last entry in the segments before `segment`.
     #[must_use]
-    pub fn last_before_segment(&self, segment: u32) -> Option<u64> {
+    pub(crate) fn last_before_segment(&self, segment: u32) -> Option<u64> {
         let before = self.positions.partition_point(|position| *position != UNWRITTEN && position.segment < segment);
         before.checked_sub(1).map(|last| self.first + last as u64)
     }
@@ -220,7 +220,7 @@ impl Tail {
     ///
     /// # Errors
     /// [`Damage::Gap`] when an entry is missing.
-    pub fn replay(&mut self, record: Record, position: Position) -> Result<(), Damage> {
+    pub(crate) fn replay(&mut self, record: Record, position: Position) -> Result<(), Damage> {
         match record {
             Record::Entry(entry) => {
                 if !self.extend(entry.id) {
@@ -246,7 +246,7 @@ impl Tail {
 
     /// Accepts the last commit record if the log holds exactly that entry, and therefore all before it. If a crash lost
     /// the entry, one of an older leader may be in its place.
-    pub fn confirm_commit(&mut self) {
+    pub(crate) fn confirm_commit(&mut self) {
         if let Some(id) = self.unconfirmed.take()
             && self.id_at(id.index) == Some(id)
         {

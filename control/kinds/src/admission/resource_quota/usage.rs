@@ -49,7 +49,7 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
 
 /// What one object uses.
 #[must_use]
-pub fn of_object(group: &str, resource: &str, object: &Value) -> Amounts {
+pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts {
     let mut usage = Amounts::from([(format!("count/{}", qualified_resource(group, resource)), count(1))]);
     match (group, resource) {
         ("", "pods") if !matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => {

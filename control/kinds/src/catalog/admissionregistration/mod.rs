@@ -1,6 +1,6 @@
 //! Kinds of `admissionregistration.k8s.io`: what checks and changes writes besides the built-in admission plugins.
 
-pub mod policy;
-pub mod policy_binding;
+pub(crate) mod policy;
+pub(crate) mod policy_binding;
 mod rules;
-pub mod webhook_configuration;
+pub(crate) mod webhook_configuration;

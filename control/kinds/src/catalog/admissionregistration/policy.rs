@@ -40,7 +40,7 @@ const RESERVED_WORDS: [&str; 21] = [
 ];
 
 #[derive(Debug)]
-pub struct Policy {
+pub(crate) struct Policy {
     pub is_mutating: bool,
 }
 

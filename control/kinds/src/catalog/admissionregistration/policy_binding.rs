@@ -13,7 +13,7 @@ use crate::catalog::{Column, Strategy, age_cell, checks, label_selector, name_ce
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
 
 #[derive(Debug)]
-pub struct PolicyBinding {
+pub(crate) struct PolicyBinding {
     pub is_mutating: bool,
 }
 

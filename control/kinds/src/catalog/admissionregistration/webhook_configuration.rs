@@ -16,7 +16,7 @@ const SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
 #[derive(Debug)]
-pub struct WebhookConfiguration {
+pub(crate) struct WebhookConfiguration {
     pub is_mutating: bool,
 }
 

@@ -10,7 +10,7 @@ use crate::catalog::{Context, Strategy};
 use crate::verbs::{Target, set_meta};
 
 #[derive(Debug)]
-pub struct CustomResourceDefinition;
+pub(crate) struct CustomResourceDefinition;
 
 impl Strategy for CustomResourceDefinition {
     fn default(&self, object: &mut Value) {

@@ -1,3 +1,3 @@
 //! `apiextensions.k8s.io`. The kinds that it defines are in [`super::custom`].
 
-pub mod custom_resource_definition;
+pub(crate) mod custom_resource_definition;

@@ -15,7 +15,7 @@ static COLUMNS: [Column; 4] = [
 ];
 
 #[derive(Debug)]
-pub struct ControllerRevision;
+pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
     fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}

@@ -28,7 +28,7 @@ static COLUMNS: [Column; 11] = [
 ];
 
 #[derive(Debug)]
-pub struct DaemonSet;
+pub(crate) struct DaemonSet;
 
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {

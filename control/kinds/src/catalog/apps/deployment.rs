@@ -22,7 +22,7 @@ static COLUMNS: [Column; 8] = [
 ];
 
 #[derive(Debug)]
-pub struct Deployment;
+pub(crate) struct Deployment;
 
 impl Strategy for Deployment {
     fn default(&self, object: &mut Value) {

@@ -1,8 +1,8 @@
 //! `apps`: controllers that keep pods running.
 
-pub mod controller_revision;
-pub mod daemon_set;
-pub mod deployment;
-pub mod replica_set;
-pub mod stateful_set;
+pub(crate) mod controller_revision;
+pub(crate) mod daemon_set;
+pub(crate) mod deployment;
+pub(crate) mod replica_set;
+pub(crate) mod stateful_set;
 pub(super) mod workload;

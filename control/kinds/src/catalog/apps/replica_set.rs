@@ -22,7 +22,7 @@ static COLUMNS: [Column; 8] = [
 ];
 
 #[derive(Debug)]
-pub struct ReplicaSet;
+pub(crate) struct ReplicaSet;
 
 impl Strategy for ReplicaSet {
     fn default(&self, object: &mut Value) {

@@ -20,7 +20,7 @@ static COLUMNS: [Column; 5] = [
 ];
 
 #[derive(Debug)]
-pub struct StatefulSet;
+pub(crate) struct StatefulSet;
 
 impl Strategy for StatefulSet {
     fn default(&self, object: &mut Value) {

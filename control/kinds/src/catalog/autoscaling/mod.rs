@@ -1,3 +1,3 @@
 //! `autoscaling`: controllers that adapt workloads to their load.
 
-pub mod horizontal_pod_autoscaler;
+pub(crate) mod horizontal_pod_autoscaler;

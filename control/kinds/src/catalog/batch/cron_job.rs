@@ -35,7 +35,7 @@ static COLUMNS: [Column; 10] = [
 ];
 
 #[derive(Debug)]
-pub struct CronJob;
+pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {

@@ -32,7 +32,7 @@ static COLUMNS: [Column; 8] = [
 ];
 
 #[derive(Debug)]
-pub struct Job;
+pub(crate) struct Job;
 
 impl Strategy for Job {
     fn default(&self, object: &mut Value) {

@@ -1,7 +1,7 @@
 //! `batch`: pods that run to completion.
 
-pub mod cron_job;
-pub mod job;
+pub(crate) mod cron_job;
+pub(crate) mod job;
 mod job_policies;
 mod job_spec;
 pub mod schedule;

@@ -13,7 +13,7 @@ use crate::catalog::{Column, Strategy, checks, name_cell, published};
 const BUNDLE_SIZE_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
-pub struct ClusterTrustBundle;
+pub(crate) struct ClusterTrustBundle;
 
 impl Strategy for ClusterTrustBundle {
     fn has_generation(&self) -> bool {

@@ -5,8 +5,8 @@ use kontiki_schema::status::FieldError;
 use serde_json::json;
 
 pub mod certificate_signing_request;
-pub mod cluster_trust_bundle;
-pub mod pod_certificate_request;
+pub(crate) mod cluster_trust_bundle;
+pub(crate) mod pod_certificate_request;
 
 /// The name of a signer: a domain and a path, such as `kubernetes.io/kubelet-serving`.
 fn signer_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {

@@ -11,7 +11,7 @@ use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
 const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
 
 #[derive(Debug)]
-pub struct PodCertificateRequest;
+pub(crate) struct PodCertificateRequest;
 
 impl Strategy for PodCertificateRequest {
     fn default(&self, object: &mut Value) {

@@ -12,7 +12,7 @@ use crate::catalog::{Column, Context, Strategy, age_cell, json_fields, name_cell
 const DISABLED_FIELDS: [&str; 2] = ["strategy", "preferredHolder"];
 
 #[derive(Debug)]
-pub struct Lease;
+pub(crate) struct Lease;
 
 impl Strategy for Lease {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

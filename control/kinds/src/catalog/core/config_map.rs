@@ -12,7 +12,7 @@ pub(super) const CONFIG_SIZE_MAX: usize = 1024 * 1024;
 static COLUMNS: [Column; 3] = [NAME_COLUMN, Column::text("Data", "Number of keys in data and binaryData."), AGE_COLUMN];
 
 #[derive(Debug)]
-pub struct ConfigMap;
+pub(crate) struct ConfigMap;
 
 impl Strategy for ConfigMap {
     fn has_generation(&self) -> bool {

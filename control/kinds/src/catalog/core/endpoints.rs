@@ -14,7 +14,7 @@ static COLUMNS: [Column; 3] =
     [NAME_COLUMN, Column::text("Endpoints", "The addresses and ports of ready endpoints."), AGE_COLUMN];
 
 #[derive(Debug)]
-pub struct Endpoints;
+pub(crate) struct Endpoints;
 
 impl Strategy for Endpoints {
     fn default(&self, object: &mut Value) {

@@ -27,7 +27,7 @@ static COLUMNS: [Column; 10] = [
 ];
 
 #[derive(Debug)]
-pub struct EventObject;
+pub(crate) struct EventObject;
 
 impl Strategy for EventObject {
     fn has_generation(&self) -> bool {

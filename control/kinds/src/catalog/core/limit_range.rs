@@ -14,7 +14,7 @@ const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRe
 const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
 
 #[derive(Debug)]
-pub struct LimitRange;
+pub(crate) struct LimitRange;
 
 impl Strategy for LimitRange {
     fn default(&self, object: &mut Value) {

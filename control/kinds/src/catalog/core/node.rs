@@ -31,7 +31,7 @@ static COLUMNS: [Column; 10] = [
 ];
 
 #[derive(Debug)]
-pub struct Node;
+pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {

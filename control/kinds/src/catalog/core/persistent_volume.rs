@@ -45,7 +45,7 @@ static COLUMNS: [Column; 11] = [
 ];
 
 #[derive(Debug)]
-pub struct PersistentVolume;
+pub(crate) struct PersistentVolume;
 
 impl Strategy for PersistentVolume {
     fn default(&self, object: &mut Value) {

@@ -31,10 +31,10 @@ static COLUMNS: [Column; 9] = [
 ];
 
 #[derive(Debug)]
-pub struct PersistentVolumeClaim;
+pub(crate) struct PersistentVolumeClaim;
 
 /// Defaults of claims, including those in templates.
-pub fn default(claim: &mut Value) {
+pub(crate) fn default(claim: &mut Value) {
     if let Some(spec) = object_mut(claim, "spec") {
         default_spec(spec);
     }
@@ -43,7 +43,7 @@ pub fn default(claim: &mut Value) {
     }
 }
 
-pub fn default_spec(spec: &mut Value) {
+pub(crate) fn default_spec(spec: &mut Value) {
     set_default(spec, "volumeMode", "Filesystem");
     for list in ["limits", "requests"] {
         quantity::canonicalise_list(spec.get_mut("resources").and_then(|resources| resources.get_mut(list)));
@@ -151,7 +151,7 @@ pub(super) fn or_unset(object: &Value, pointer: &str) -> Value {
 }
 
 /// Validates the claim spec at `path`, which may be in a template.
-pub fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !is_set(spec, "/accessModes") {
         errors.push(FieldError::required(format!("{path}.accessModes"), "at least 1 access mode is required"));
     }

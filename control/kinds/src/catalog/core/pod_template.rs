@@ -8,18 +8,18 @@ use crate::catalog::core::pod;
 use crate::catalog::json_fields::{entries, is_set, items, object_mut, text};
 use crate::catalog::{Column, field_rules};
 
-pub const CONTAINERS_COLUMN: Column = Column::wide("Containers", "Names of each container in the template.");
-pub const IMAGES_COLUMN: Column = Column::wide("Images", "Images referenced by each container in the template.");
+pub(crate) const CONTAINERS_COLUMN: Column = Column::wide("Containers", "Names of each container in the template.");
+pub(crate) const IMAGES_COLUMN: Column = Column::wide("Images", "Images referenced by each container in the template.");
 
 /// Defaults the pod spec of `owner.template`.
-pub fn default(owner: &mut Value) {
+pub(crate) fn default(owner: &mut Value) {
     if let Some(spec) = object_mut(owner, "template").and_then(|template| object_mut(template, "spec")) {
         pod::defaults::pod_spec(spec);
     }
 }
 
 /// Copies the labels of the template to an object without labels.
-pub fn default_labels(object: &mut Value) {
+pub(crate) fn default_labels(object: &mut Value) {
     let labels = object.pointer("/spec/template/metadata/labels").cloned().unwrap_or(Value::Null);
     if labels.is_object()
         && !is_set(object, "/metadata/labels")
@@ -30,7 +30,7 @@ pub fn default_labels(object: &mut Value) {
 }
 
 /// Validates the template at `path`.
-pub fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
     field_rules::labels(template.pointer("/metadata/labels"), &format!("{path}.labels"), errors);
     for (key, _) in entries(template, "/metadata/annotations") {
         if let Some(message) = names::qualified_name(&key.to_lowercase()) {
@@ -45,7 +45,7 @@ pub fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Controllers keep their pods running, so the pods must restart and must not have a deadline.
-pub fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldError>) {
     let policy = text(template, "/spec/restartPolicy");
     if policy != "Always" {
         errors.push(FieldError::not_supported("spec.template.spec.restartPolicy", policy, &["Always"]));
@@ -58,7 +58,7 @@ pub fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldEr
 
 /// The error of a selector that does not select the pods of the template.
 #[must_use]
-pub fn not_selected(template: &Value) -> FieldError {
+pub(crate) fn not_selected(template: &Value) -> FieldError {
     let mut labels = template.pointer("/metadata/labels").cloned().unwrap_or(Value::Null);
     if let Value::Object(labels) = &mut labels {
         labels.sort_keys();
@@ -69,13 +69,13 @@ pub fn not_selected(template: &Value) -> FieldError {
 
 /// Returns the warnings about the template at `path`.
 #[must_use]
-pub fn warnings(template: &Value, path: &str) -> Vec<String> {
+pub(crate) fn warnings(template: &Value, path: &str) -> Vec<String> {
     pod::warnings::pod_spec(&template["spec"], &format!("{path}.spec"))
 }
 
 /// Pods are named after the object, and their names are also host names.
 #[must_use]
-pub fn name_warning(object: &Value) -> Option<String> {
+pub(crate) fn name_warning(object: &Value) -> Option<String> {
     let message = names::dns1123_label(text(object, "/metadata/name"))?;
     Some(format!(
         "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
@@ -85,13 +85,13 @@ pub fn name_warning(object: &Value) -> Option<String> {
 
 /// Names of the containers: `a,b`.
 #[must_use]
-pub fn containers_cell(template: &Value) -> Value {
+pub(crate) fn containers_cell(template: &Value) -> Value {
     joined(template, "/name")
 }
 
 /// Images of the containers: `debian,busybox`.
 #[must_use]
-pub fn images_cell(template: &Value) -> Value {
+pub(crate) fn images_cell(template: &Value) -> Value {
     joined(template, "/image")
 }
 

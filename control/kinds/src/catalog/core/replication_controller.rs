@@ -23,7 +23,7 @@ static COLUMNS: [Column; 8] = [
 ];
 
 #[derive(Debug)]
-pub struct ReplicationController;
+pub(crate) struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn default(&self, object: &mut Value) {

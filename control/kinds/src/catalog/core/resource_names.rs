@@ -32,7 +32,7 @@ const MEASURED: [&str; 10] = [
 
 /// Whether the name without a domain is one that quotas know.
 #[must_use]
-pub fn is_quota(name: &str) -> bool {
+pub(crate) fn is_quota(name: &str) -> bool {
     COUNTED.contains(&name)
         || MEASURED.contains(&name)
         || name.starts_with("hugepages-")
@@ -40,7 +40,7 @@ pub fn is_quota(name: &str) -> bool {
 }
 
 /// Validates the name of a resource in a quota.
-pub fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     any(name, path, errors);
     if !name.contains('/') && !is_quota(name) {
         errors.push(FieldError::invalid(path, &name.into(), "must be a standard resource for quota"));
@@ -48,7 +48,7 @@ pub fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the name of any resource.
-pub fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(message) = names::qualified_name(name) {
         errors.push(FieldError::invalid(path, &name.into(), &message));
     } else if !name.contains('/') && !is_quota(name) && name != "storage" {
@@ -58,7 +58,7 @@ pub fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the name of a resource of containers.
-pub fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     any(name, path, errors);
     let standard = matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-");
     if !name.contains('/') && !standard {
@@ -67,7 +67,7 @@ pub fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the amount of a resource.
-pub fn amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let detail = match Quantity::from_json(value) {
         Err(error) => error.to_string(),
         Ok(quantity) if quantity.nanos < 0 => "must be greater than or equal to 0".to_owned(),

@@ -27,7 +27,7 @@ const SCOPES: [&str; 7] = [
 ];
 
 #[derive(Debug)]
-pub struct ResourceQuota;
+pub(crate) struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn default(&self, object: &mut Value) {

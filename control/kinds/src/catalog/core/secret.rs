@@ -21,7 +21,7 @@ static COLUMNS: [Column; 4] = [
 ];
 
 #[derive(Debug)]
-pub struct Secret;
+pub(crate) struct Secret;
 
 impl Strategy for Secret {
     /// `stringData` is write-only and overrides `data`.

@@ -8,7 +8,7 @@ use crate::catalog::{Context, Strategy};
 const MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 
 #[derive(Debug)]
-pub struct ServiceAccount;
+pub(crate) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

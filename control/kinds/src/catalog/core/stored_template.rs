@@ -15,7 +15,7 @@ static COLUMNS: [Column; 4] = [
 ];
 
 #[derive(Debug)]
-pub struct PodTemplate;
+pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
     fn default(&self, object: &mut Value) {

@@ -18,7 +18,7 @@ const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 
 #[derive(Debug)]
-pub struct EndpointSlice;
+pub(crate) struct EndpointSlice;
 
 impl Strategy for EndpointSlice {
     fn default(&self, object: &mut Value) {

@@ -37,7 +37,7 @@ const IMMUTABLE: [(&str, &str); 13] = [
 ];
 
 #[derive(Debug)]
-pub struct EventObject;
+pub(crate) struct EventObject;
 
 impl EventObject {
     fn stored(object: &Value) -> Value {

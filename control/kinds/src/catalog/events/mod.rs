@@ -1,3 +1,3 @@
 //! Kinds of `events.k8s.io`.
 
-pub mod event_object;
+pub(crate) mod event_object;

@@ -14,7 +14,7 @@ const VERBS: [&str; 9] = ["create", "delete", "deletecollection", "get", "list",
 const SUBJECTS: [(&str, &str); 3] = [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")];
 
 #[derive(Debug)]
-pub struct FlowSchema;
+pub(crate) struct FlowSchema;
 
 impl Strategy for FlowSchema {
     fn default(&self, object: &mut Value) {

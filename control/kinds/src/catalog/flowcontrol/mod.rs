@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::json_fields::{items, text};
 
-pub mod flow_schema;
-pub mod priority_level_configuration;
+pub(crate) mod flow_schema;
+pub(crate) mod priority_level_configuration;
 
 /// The types of conditions must be unique.
 fn conditions(object: &Value, errors: &mut Vec<FieldError>) {

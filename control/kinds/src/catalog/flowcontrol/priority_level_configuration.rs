@@ -10,7 +10,7 @@ use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, pub
 const QUEUES_MAX: i64 = 10_000_000;
 
 #[derive(Debug)]
-pub struct PriorityLevelConfiguration;
+pub(crate) struct PriorityLevelConfiguration;
 
 impl Strategy for PriorityLevelConfiguration {
     fn default(&self, object: &mut Value) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kontiki_rules::ingress::CLASS;
-pub use kontiki_rules::ingress::CLASS_ANNOTATION;
+pub(crate) use kontiki_rules::ingress::CLASS_ANNOTATION;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 const HOSTS_SHOWN_MAX: usize = 3;
 
 #[derive(Debug)]
-pub struct Ingress;
+pub(crate) struct Ingress;
 
 impl Strategy for Ingress {
     fn validate(&self, object: &Value) -> Vec<FieldError> {

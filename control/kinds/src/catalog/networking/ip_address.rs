@@ -8,7 +8,7 @@ use crate::catalog::json_fields::text;
 use crate::catalog::{Column, Strategy, addresses, checks, name_cell, published};
 
 #[derive(Debug)]
-pub struct IpAddress;
+pub(crate) struct IpAddress;
 
 impl Strategy for IpAddress {
     fn has_generation(&self) -> bool {

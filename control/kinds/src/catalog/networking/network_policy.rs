@@ -12,7 +12,7 @@ const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
 
 #[derive(Debug)]
-pub struct NetworkPolicy;
+pub(crate) struct NetworkPolicy;
 
 impl Strategy for NetworkPolicy {
     fn default(&self, object: &mut Value) {

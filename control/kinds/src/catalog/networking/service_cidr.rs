@@ -11,7 +11,7 @@ use crate::catalog::{Column, Context, Strategy, addresses, age_cell, checks, nam
 const PATH: &str = "spec.cidrs";
 
 #[derive(Debug)]
-pub struct ServiceCidr;
+pub(crate) struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {

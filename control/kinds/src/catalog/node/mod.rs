@@ -1,3 +1,3 @@
 //! Kinds of `node.k8s.io`.
 
-pub mod runtime_class;
+pub(crate) mod runtime_class;

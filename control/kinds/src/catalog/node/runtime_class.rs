@@ -12,7 +12,7 @@ use crate::catalog::json_fields::{entries, items, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, name_cell, published};
 
 #[derive(Debug)]
-pub struct RuntimeClass;
+pub(crate) struct RuntimeClass;
 
 impl Strategy for RuntimeClass {
     fn default(&self, object: &mut Value) {

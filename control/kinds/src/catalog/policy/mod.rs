@@ -1,4 +1,4 @@
 //! `policy`: limits on voluntary disruptions.
 
 pub mod eviction;
-pub mod pod_disruption_budget;
+pub(crate) mod pod_disruption_budget;

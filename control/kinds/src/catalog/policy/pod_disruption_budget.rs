@@ -20,7 +20,7 @@ static COLUMNS: [Column; 5] = [
 const COUNTERS: [&str; 4] = ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"];
 
 #[derive(Debug)]
-pub struct PodDisruptionBudget;
+pub(crate) struct PodDisruptionBudget;
 
 impl Strategy for PodDisruptionBudget {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {

@@ -1,6 +1,6 @@
 //! Kinds of `rbac.authorization.k8s.io`.
 
-pub mod role;
-pub mod role_binding;
+pub(crate) mod role;
+pub(crate) mod role_binding;
 
 const GROUP: &str = "rbac.authorization.k8s.io";

@@ -8,7 +8,7 @@ use crate::catalog::json_fields::{is_set, items};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Strategy, created_at_cells, label_selector};
 
 #[derive(Debug)]
-pub struct Role {
+pub(crate) struct Role {
     pub is_cluster_role: bool,
 }
 

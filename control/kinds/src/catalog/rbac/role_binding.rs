@@ -9,7 +9,7 @@ use crate::catalog::json_fields::{items, items_mut, object_mut, set_default_zero
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 #[derive(Debug)]
-pub struct RoleBinding {
+pub(crate) struct RoleBinding {
     pub is_cluster_role_binding: bool,
 }
 

@@ -9,7 +9,7 @@ use crate::catalog::json_fields::items;
 use crate::catalog::{Strategy, checks};
 
 #[derive(Debug)]
-pub struct DeviceClass;
+pub(crate) struct DeviceClass;
 
 impl Strategy for DeviceClass {
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -11,7 +11,7 @@ use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
 #[derive(Debug)]
-pub struct DeviceTaintRule;
+pub(crate) struct DeviceTaintRule;
 
 impl Strategy for DeviceTaintRule {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {

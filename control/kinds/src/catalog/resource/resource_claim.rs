@@ -18,7 +18,7 @@ const SELECTORS_MAX: usize = 32;
 const EXPRESSION_SIZE_MAX: usize = 10 << 10;
 
 #[derive(Debug)]
-pub struct ResourceClaim {
+pub(crate) struct ResourceClaim {
     pub is_template: bool,
 }
 

@@ -14,7 +14,7 @@ use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, pub
 const DEVICES_MAX: usize = 128;
 
 #[derive(Debug)]
-pub struct ResourceSlice;
+pub(crate) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {

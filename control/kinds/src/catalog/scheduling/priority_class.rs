@@ -7,12 +7,12 @@ use crate::catalog::json_fields::{flag, integer, set_default, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 /// The classes that every cluster has, and that only the system creates.
-pub const SYSTEM_CLASSES: [(&str, i64); 2] =
+pub(crate) const SYSTEM_CLASSES: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 const VALUE_MAX: i64 = 1_000_000_000;
 
 #[derive(Debug)]
-pub struct PriorityClass;
+pub(crate) struct PriorityClass;
 
 impl Strategy for PriorityClass {
     fn default(&self, object: &mut Value) {

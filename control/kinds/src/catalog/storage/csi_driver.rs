@@ -11,7 +11,7 @@ const TOKEN_LIFETIME_MIN_S: i64 = 600;
 const TOKEN_LIFETIME_MAX_S: i64 = 1 << 32;
 
 #[derive(Debug)]
-pub struct CsiDriver;
+pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn default(&self, object: &mut Value) {

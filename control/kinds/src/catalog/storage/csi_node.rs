@@ -12,7 +12,7 @@ use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, pub
 const NODE_ID_LENGTH_MAX: usize = 256;
 
 #[derive(Debug)]
-pub struct CsiNode;
+pub(crate) struct CsiNode;
 
 impl Strategy for CsiNode {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {

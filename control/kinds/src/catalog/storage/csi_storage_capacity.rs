@@ -9,7 +9,7 @@ use crate::catalog::json_fields::text;
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Strategy, checks, created_at_cells, field_rules, label_selector};
 
 #[derive(Debug)]
-pub struct CsiStorageCapacity;
+pub(crate) struct CsiStorageCapacity;
 
 impl Strategy for CsiStorageCapacity {
     fn default(&self, object: &mut Value) {

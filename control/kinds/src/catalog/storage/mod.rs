@@ -9,12 +9,12 @@ use serde_json::Value;
 use super::checks;
 use super::json_fields::entries;
 
-pub mod csi_driver;
-pub mod csi_node;
-pub mod csi_storage_capacity;
+pub(crate) mod csi_driver;
+pub(crate) mod csi_node;
+pub(crate) mod csi_storage_capacity;
 pub mod storage_class;
-pub mod volume_attachment;
-pub mod volume_attributes_class;
+pub(crate) mod volume_attachment;
+pub(crate) mod volume_attributes_class;
 
 const PARAMETERS_SIZE_MAX: usize = 256 << 10;
 const PARAMETERS_MAX: usize = 512;

@@ -11,7 +11,7 @@ use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, pub
 const ERROR_LENGTH_MAX: usize = 1024;
 
 #[derive(Debug)]
-pub struct VolumeAttachment;
+pub(crate) struct VolumeAttachment;
 
 impl Strategy for VolumeAttachment {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {

@@ -7,7 +7,7 @@ use crate::catalog::json_fields::{is_set, text};
 use crate::catalog::{Column, Strategy, age_cell, name_cell, published};
 
 #[derive(Debug)]
-pub struct VolumeAttributesClass;
+pub(crate) struct VolumeAttributesClass;
 
 impl Strategy for VolumeAttributesClass {
     fn has_generation(&self) -> bool {

@@ -1,3 +1,3 @@
 //! Kinds of `storagemigration.k8s.io`.
 
-pub mod storage_version_migration;
+pub(crate) mod storage_version_migration;

@@ -9,7 +9,7 @@ use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
 
 #[derive(Debug)]
-pub struct StorageVersionMigration;
+pub(crate) struct StorageVersionMigration;
 
 impl Strategy for StorageVersionMigration {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {

@@ -35,7 +35,7 @@ fn api_service_kind() -> &'static Arc<Kind> {
 
 impl HttpServer {
     /// Runs until the server shuts down.
-    pub async fn watch_availability(self) {
+    pub(crate) async fn watch_availability(self) {
         self.inner.shutdown.run_until_cancelled(self.follow_api_services()).await;
     }
 

@@ -30,7 +30,7 @@ const LINKS: [(&str, &[&str]); 25] = [
 ];
 
 /// Applies `rewrite` to each link. Everything else stays as it is, byte by byte.
-pub fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
+pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
     let mut out = String::with_capacity(page.len());
     let mut rest = page;
     while let Some(at) = rest.find('<') {

@@ -4,14 +4,14 @@ use http::Uri;
 
 /// `name`, `name:port` or `scheme:name:port`. Port and scheme may be empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Target<'a> {
+pub(crate) struct Target<'a> {
     pub is_https: bool,
     pub name: &'a str,
     pub port: &'a str,
 }
 
 impl<'a> Target<'a> {
-    pub fn parse(id: &'a str) -> Option<Self> {
+    pub(crate) fn parse(id: &'a str) -> Option<Self> {
         let parts: Vec<&str> = id.split(':').collect();
         let (scheme, name, port) = match parts.as_slice() {
             [name] => ("", *name, ""),
@@ -25,7 +25,7 @@ impl<'a> Target<'a> {
 }
 
 /// Splits a path after its segment `proxy`: what the proxy is called, and what it is asked for.
-pub fn split(path: &str, is_namespaced: bool) -> (&str, &str) {
+pub(crate) fn split(path: &str, is_namespaced: bool) -> (&str, &str) {
     // `/api/v1/namespaces/n/pods/p/proxy` or `/api/v1/nodes/n/proxy`.
     let segments = if is_namespaced { 7 } else { 5 };
     let end = path.match_indices('/').nth(segments).map_or(path.len(), |(at, _)| at);
@@ -34,7 +34,7 @@ pub fn split(path: &str, is_namespaced: bool) -> (&str, &str) {
 
 /// Links of a response that refer to its own server.
 #[derive(Clone, Debug)]
-pub struct Links {
+pub(crate) struct Links {
     /// The path that the proxy is called by, without a slash at the end.
     pub prefix: String,
     /// Names of the server: its address, and the host that the client asked for.
@@ -43,7 +43,7 @@ pub struct Links {
 
 impl Links {
     /// An absolute path on the same server gets the proxy's prefix. Others stay as they are.
-    pub fn rewrite(&self, link: &str) -> String {
+    pub(crate) fn rewrite(&self, link: &str) -> String {
         let path = match link.parse::<Uri>() {
             Ok(uri) if uri.host().is_some() => {
                 let is_own = uri.authority().is_some_and(|host| self.hosts.iter().any(|own| own == host.as_str()));

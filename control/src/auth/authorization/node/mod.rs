@@ -5,7 +5,7 @@
 
 mod pods;
 
-pub use pods::{BoundPods, Referent, first_reference};
+pub(crate) use pods::{BoundPods, Referent, first_reference};
 
 use kontiki_rules::gateway;
 
@@ -13,11 +13,11 @@ use super::roles::{BUILT_IN, NODE_ROLE};
 use super::{Attributes, Decision, ResourceRequest, rbac};
 
 /// Namespace of the node leases.
-pub const LEASES: &str = "kube-node-lease";
+pub(crate) const LEASES: &str = "kube-node-lease";
 
 /// Authorizes a request from the agent of `node`.
 #[must_use]
-pub fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Decision {
+pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Decision {
     let Attributes::Resource(resource) = request else { return denied("") };
     match (resource.group, resource.resource, resource.subresource) {
         ("", "secrets", "") if lists_gateways(resource) => Decision::Allowed,

@@ -80,7 +80,7 @@ fn references(json: &[u8]) -> Vec<(Referent, String)> {
 /// The first kind of object that the pod's spec refers to, in NodeRestriction's words. Issued tokens and certificates
 /// count.
 #[must_use]
-pub fn first_reference(pod: &Value) -> Option<&'static str> {
+pub(crate) fn first_reference(pod: &Value) -> Option<&'static str> {
     let named = named_by(pod);
     let kinds = [
         (Referent::ServiceAccount, "a service account"),

@@ -76,7 +76,7 @@ const TEXT: &str = "100101201202205206300302303304305306307402405406407408409410
     chunked,text/html,image/png,image/jpg,image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,\
     publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
-pub fn dictionary() -> Vec<u8> {
+pub(crate) fn dictionary() -> Vec<u8> {
     let mut out = Vec::with_capacity(1423);
     for word in WORDS {
         out.extend(u32::try_from(word.len()).expect("words are short").to_be_bytes());

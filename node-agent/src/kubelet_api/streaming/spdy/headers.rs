@@ -6,14 +6,14 @@ use super::SpdyError;
 use super::dictionary::dictionary;
 use crate::limits::SPDY_HEADERS_BYTES_MAX;
 
-pub type Headers = Vec<(String, String)>;
+pub(crate) type Headers = Vec<(String, String)>;
 
 /// Decompresses the header blocks of one connection.
 ///
 /// flate2 has no dictionaries without C, so the dictionary is fed as an uncompressed block, which has the same effect:
 /// later blocks can refer to it.
 #[derive(Debug)]
-pub struct HeaderReader {
+pub(crate) struct HeaderReader {
     inflate: Decompress,
     started: bool,
 }
@@ -33,7 +33,7 @@ impl Default for HeaderReader {
 }
 
 impl HeaderReader {
-    pub fn read(&mut self, block: &[u8]) -> Result<Headers, SpdyError> {
+    pub(crate) fn read(&mut self, block: &[u8]) -> Result<Headers, SpdyError> {
         let block = if self.started { block } else { without_zlib_header(block)? };
         self.started = true;
         parse(&self.decompress(block)?).ok_or(SpdyError::Headers)
@@ -102,7 +102,7 @@ fn stored(data: &[u8]) -> Vec<u8> {
 }
 
 /// A block without headers. `is_first`: whether it starts the connection's zlib stream.
-pub fn empty_block(is_first: bool) -> Vec<u8> {
+pub(crate) fn empty_block(is_first: bool) -> Vec<u8> {
     const ZLIB_HEADER: [u8; 2] = [0x78, 0x01];
     let start: &[u8] = if is_first { &ZLIB_HEADER } else { &[] };
     // Go's decoder returns data only after the empty block that ends each flush.

@@ -9,14 +9,14 @@ mod headers;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
-pub use headers::Headers;
+pub(crate) use headers::Headers;
 use headers::{HeaderReader, empty_block};
 
 use crate::limits::SPDY_HEADERS_BYTES_MAX;
 
 /// A frame from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Received {
+pub(crate) enum Received {
     /// The client opens a stream. `ends`: it will not send data on it.
     Opened {
         stream: u32,
@@ -40,7 +40,7 @@ pub enum Received {
 
 /// A frame to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub(crate) enum Sent {
     Accept { stream: u32 },
     Refuse { stream: u32 },
     Data { stream: u32, data: Bytes, ends: bool },
@@ -49,7 +49,7 @@ pub enum Sent {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum SpdyError {
+pub(crate) enum SpdyError {
     #[error("a SPDY frame has an invalid header block")]
     Headers,
     #[error("a SPDY frame is too large")]
@@ -77,7 +77,7 @@ const GOAWAY: u16 = 7;
 const REFUSED_STREAM: u32 = 3;
 
 #[derive(Debug, Default)]
-pub struct Codec {
+pub(crate) struct Codec {
     headers: HeaderReader,
     /// The data frame that is being received.
     data: Option<Partial>,

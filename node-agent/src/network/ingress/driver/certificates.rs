@@ -19,7 +19,7 @@ use super::Served;
 use crate::limits::{INGRESS_SECRET_REFRESH, INGRESS_SECRET_RETRY, INGRESS_SECRETS_AT_ONCE};
 use crate::network::ingress::certificates::{Certificates, SecretName, parse, secret_names};
 
-pub struct Keeper {
+pub(crate) struct Keeper {
     client: Client,
     fallback: Arc<CertifiedKey>,
     published: watch::Sender<Arc<Certificates>>,
@@ -29,12 +29,16 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    pub fn new(client: Client, fallback: Arc<CertifiedKey>, published: watch::Sender<Arc<Certificates>>) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        fallback: Arc<CertifiedKey>,
+        published: watch::Sender<Arc<Certificates>>,
+    ) -> Self {
         Self { client, fallback, published, known: BTreeMap::new(), problems: BTreeMap::new() }
     }
 
     /// Never returns.
-    pub async fn keep(mut self, mut served: watch::Receiver<Served>) {
+    pub(crate) async fn keep(mut self, mut served: watch::Receiver<Served>) {
         let mut refresh_at = Instant::now() + INGRESS_SECRET_REFRESH;
         loop {
             let ingresses = served.borrow_and_update().clone();

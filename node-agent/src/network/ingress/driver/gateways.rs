@@ -31,7 +31,7 @@ struct Open {
 }
 
 /// Never returns. `address` is that of the bridge.
-pub async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
+pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
     services.complete().await;
     let (secrets, changes) =
         mirror(Api::<Secret>::namespaced(client, SECRET_NAMESPACE), &format!("type={SECRET_TYPE}"));

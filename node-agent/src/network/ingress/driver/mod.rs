@@ -3,7 +3,7 @@
 //! The proxy listens only while there is an Ingress for it. So a cluster with another Ingress controller keeps its ports.
 
 mod certificates;
-pub mod gateways;
+pub(crate) mod gateways;
 mod sockets;
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use sockets::Sockets;
 type Served = Arc<Vec<Arc<Ingress>>>;
 
 /// Returns only if the proxy is switched off or cannot work.
-pub async fn serve(client: Client, config: &AgentConfig, services: Arc<Services>) {
+pub(crate) async fn serve(client: Client, config: &AgentConfig, services: Arc<Services>) {
     if config.ingress_http.is_none() && config.ingress_https.is_none() {
         return;
     }

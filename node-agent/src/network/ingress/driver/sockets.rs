@@ -22,7 +22,7 @@ use crate::agent::AgentConfig;
 use crate::limits::{INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::ingress::server::{self, Proxy};
 
-pub struct Sockets {
+pub(crate) struct Sockets {
     client: Client,
     node_name: String,
     node_address: IpAddr,
@@ -45,7 +45,7 @@ struct Open {
 }
 
 impl Sockets {
-    pub fn new(client: Client, config: &AgentConfig, proxy: Arc<Proxy>, tls: TlsAcceptor) -> Self {
+    pub(crate) fn new(client: Client, config: &AgentConfig, proxy: Arc<Proxy>, tls: TlsAcceptor) -> Self {
         let port =
             |address: Option<SocketAddr>, tls| address.map(|address| Port { address, tls, open: None, failure: None });
         let ports = [port(config.ingress_http, None), port(config.ingress_https, Some(tls))];
@@ -54,7 +54,7 @@ impl Sockets {
     }
 
     /// Never returns.
-    pub async fn keep_open(mut self, mut served: watch::Receiver<Served>) {
+    pub(crate) async fn keep_open(mut self, mut served: watch::Receiver<Served>) {
         // Until then, the Node says what an earlier agent has served.
         let _ = served.changed().await;
         loop {

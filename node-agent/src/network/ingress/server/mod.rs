@@ -36,13 +36,13 @@ use crate::limits::{
     API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE,
     TLS_HANDSHAKE_TIMEOUT,
 };
-pub use proxy::{Proxy, Rules};
+pub(crate) use proxy::{Proxy, Rules};
 
 const TIMEOUTS: Timeouts =
     Timeouts { first_request: INGRESS_FIRST_REQUEST_TIMEOUT, idle: Some(INGRESS_IDLE_TIMEOUT), unread: None };
 
 /// A certificate for hosts without one.
-pub fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
+pub(crate) fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
     let made = rcgen::generate_simple_self_signed(["ingress.kontiki.invalid".to_owned()]).map_err(io::Error::other)?;
     let key = made.signing_key.serialize_der().try_into().map_err(io::Error::other)?;
     let certified = CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider());
@@ -69,12 +69,12 @@ impl ResolvesServerCert for GatewayResolver {
 
 /// Accepts HTTPS with the current certificates.
 #[must_use]
-pub fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
+pub(crate) fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
     acceptor(Arc::new(Resolver(certificates)))
 }
 
 #[must_use]
-pub fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
+pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
     acceptor(Arc::new(GatewayResolver(port)))
 }
 
@@ -85,7 +85,7 @@ fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
 }
 
 /// Accepts connections, with TLS if there is an acceptor. Never returns. When dropped, open connections go on.
-pub async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
+pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {

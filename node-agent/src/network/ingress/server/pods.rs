@@ -29,10 +29,10 @@ use crate::limits::{
 };
 use crate::network::ingress::endpoints::{Endpoints, Protocol};
 
-pub type RequestBody = Either<Incoming, Empty<Bytes>>;
+pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     #[error("no pod accepts a connection: {0}")]
     Unreachable(io::Error),
     #[error("the pod has not answered: {0}")]
@@ -41,7 +41,7 @@ pub enum Failure {
 
 impl Failure {
     #[must_use]
-    pub fn is_timeout(&self) -> bool {
+    pub(crate) fn is_timeout(&self) -> bool {
         let kind = match self {
             Self::Unreachable(error) => Some(error.kind()),
             Self::Broken(error) => io_kind(error),
@@ -57,7 +57,7 @@ type Attempt = Result<Response<Incoming>, (Failure, Option<Request<RequestBody>>
 type Sent = Result<Response<Incoming>, (hyper::Error, Option<Request<RequestBody>>)>;
 
 #[derive(Default)]
-pub struct Pods(Mutex<Kept>);
+pub(crate) struct Pods(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
@@ -73,7 +73,7 @@ enum Connection {
 
 impl Pods {
     /// Sends a request to the first pod that can be reached.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         endpoints: &Endpoints,
         mut request: Request<RequestBody>,

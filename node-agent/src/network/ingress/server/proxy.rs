@@ -32,7 +32,7 @@ type Body = Either<Incoming, Full<Bytes>>;
 
 /// What a port serves.
 #[derive(Clone)]
-pub enum Rules {
+pub(crate) enum Rules {
     Ingresses(watch::Receiver<Arc<Table>>),
     Gateway(watch::Receiver<GatewayPort>),
 }
@@ -49,7 +49,7 @@ impl Rules {
     }
 }
 
-pub struct Proxy {
+pub(crate) struct Proxy {
     rules: Rules,
     services: Arc<Services>,
     pods: Pods,
@@ -59,7 +59,7 @@ pub struct Proxy {
 
 impl Proxy {
     #[must_use]
-    pub fn new(rules: Rules, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(rules: Rules, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
         // The limits are those of the process, however many ports it serves.
         static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
         Arc::new(Self { rules, services, pods: Pods::default(), gate: GATE.clone(), shutdown })

@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// One limit for all that can stall: a pod that does not answer, a client that does not read or send, an abandoned WebSocket.
 #[derive(Debug)]
-pub struct Watched<I> {
+pub(crate) struct Watched<I> {
     io: I,
     silence_max: Duration,
     last: Instant,
@@ -21,7 +21,7 @@ pub struct Watched<I> {
 }
 
 impl<I> Watched<I> {
-    pub fn new(io: I, silence_max: Duration) -> Self {
+    pub(crate) fn new(io: I, silence_max: Duration) -> Self {
         Self { io, silence_max, last: Instant::now(), timer: Box::pin(sleep(silence_max)) }
     }
 

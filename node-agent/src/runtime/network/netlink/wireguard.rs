@@ -42,7 +42,7 @@ pub(crate) struct WireGuard {
 
 impl WireGuard {
     /// Creates the interface with a new key, or keeps that of an earlier agent.
-    pub fn open(name: &str, port: u16) -> io::Result<Self> {
+    pub(crate) fn open(name: &str, port: u16) -> io::Result<Self> {
         let mut netlink = Netlink::open()?;
         if netlink.index(name)?.is_none() {
             let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
@@ -69,7 +69,7 @@ impl WireGuard {
     }
 
     /// Sends packets for `range` to the peer, and accepts packets from `range` only from it. `endpoint` is IPv4.
-    pub fn add_range(&mut self, key: &PublicKey, endpoint: SocketAddr, range: Network) -> io::Result<()> {
+    pub(crate) fn add_range(&mut self, key: &PublicKey, endpoint: SocketAddr, range: Network) -> io::Result<()> {
         let kind = u16::from(family(endpoint.ip())).to_ne_bytes();
         let socket_address = [&kind[..], &endpoint.port().to_be_bytes(), &octets(endpoint.ip()), &[0; 8]].concat();
         self.change_peer(key, |peer| {
@@ -84,7 +84,7 @@ impl WireGuard {
         })
     }
 
-    pub fn remove_peer(&mut self, key: &PublicKey) -> io::Result<()> {
+    pub(crate) fn remove_peer(&mut self, key: &PublicKey) -> io::Result<()> {
         self.change_peer(key, |peer| peer.attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes()))
     }
 

@@ -28,13 +28,13 @@ static COLUMNS: [Column; 7] = [
 
 /// The strategy of one API version.
 #[derive(Debug)]
-pub struct HorizontalPodAutoscaler {
+pub(crate) struct HorizontalPodAutoscaler {
     is_v1: bool,
 }
 
 impl HorizontalPodAutoscaler {
     #[must_use]
-    pub fn new(version: &str) -> Self {
+    pub(crate) fn new(version: &str) -> Self {
         Self { is_v1: version == "v1" }
     }
 

@@ -9,7 +9,7 @@ use crate::catalog::json_fields;
 use crate::catalog::json_fields::{items_mut, object_mut, set_default, set_default_zero};
 
 /// Defaults of every pod spec, including those in templates.
-pub fn pod_spec(spec: &mut Value) {
+pub(crate) fn pod_spec(spec: &mut Value) {
     set_default_zero(spec, "restartPolicy", "Always");
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default_zero(spec, "dnsPolicy", "ClusterFirst");
@@ -30,7 +30,7 @@ pub fn pod_spec(spec: &mut Value) {
 }
 
 /// Defaults that only apply to pods, not to templates.
-pub fn pod_only(spec: &mut Value) {
+pub(crate) fn pod_only(spec: &mut Value) {
     set_default(spec, "enableServiceLinks", true);
     if json_fields::integer(spec, "/terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
         spec["terminationGracePeriodSeconds"] = 1.into();

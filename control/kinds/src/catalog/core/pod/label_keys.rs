@@ -6,7 +6,7 @@ use crate::catalog::json_fields::{items, items_mut, object_mut, text};
 
 /// Adds what the keys mean to the label selectors, so that schedulers need not know them. The labels of a pod may change
 /// later; its rules do not.
-pub fn resolve(pod: &mut Value) {
+pub(crate) fn resolve(pod: &mut Value) {
     let labels = pod.pointer("/metadata/labels").cloned().unwrap_or_default();
     if let Some(spec) = object_mut(pod, "spec") {
         for kind in ["podAffinity", "podAntiAffinity"] {

@@ -11,15 +11,15 @@ use crate::catalog::json_fields::keep_field;
 use crate::catalog::{Column, Context, Strategy, json_fields};
 
 pub mod binding;
-pub mod defaults;
+pub(crate) mod defaults;
 mod ephemeral;
-pub mod label_keys;
-pub mod qos;
+mod label_keys;
+pub(crate) mod qos;
 mod resize;
-pub mod table;
+mod table;
 mod unserved;
-pub mod validate;
-pub mod warnings;
+pub(crate) mod validate;
+pub(crate) mod warnings;
 
 /// Marks mirror pods, the API's copies of static pods that an agent runs from files.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";

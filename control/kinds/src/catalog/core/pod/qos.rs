@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::catalog::json_fields;
 
 #[must_use]
-pub fn class(spec: &Value) -> &'static str {
+pub(crate) fn class(spec: &Value) -> &'static str {
     let containers = ["/containers", "/initContainers"].into_iter().flat_map(|list| json_fields::items(spec, list));
     QosClass::of(demand(spec), containers.map(demand)).name()
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::catalog::json_fields::{first_set, flag, integer, is_set, items, or_none, text};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, age, age_cell, name_cell};
 
-pub static COLUMNS: [Column; 9] = [
+pub(crate) static COLUMNS: [Column; 9] = [
     NAME_COLUMN,
     Column::text("Ready", "The aggregate readiness state of this pod for accepting traffic."),
     Column::text("Status", "The aggregate status of the containers in this pod."),
@@ -25,7 +25,7 @@ pub static COLUMNS: [Column; 9] = [
 
 /// Container states, condensed for the row.
 #[derive(Debug)]
-pub struct Summary {
+pub(crate) struct Summary {
     reason: String,
     ready: usize,
     restarts: i64,
@@ -33,7 +33,7 @@ pub struct Summary {
     last_restart: String,
 }
 
-pub fn cells(pod: &Value, now: &str) -> Vec<Value> {
+pub(crate) fn cells(pod: &Value, now: &str) -> Vec<Value> {
     let summary = summarise(pod);
     let total = items(pod, "/spec/containers").len()
         + items(pod, "/spec/initContainers").iter().filter(|c| restarts(c)).count();

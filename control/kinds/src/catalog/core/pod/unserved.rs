@@ -58,7 +58,7 @@ const UNSERVED: &[(&str, &str, &str)] = &[
 ];
 
 /// Adds a warning for each of these fields that is set in the pod spec at `path`.
-pub fn warn(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+pub(crate) fn warn(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     let message = Table::get().named("core.v1.PodSpec").expect("invariant: the schema has pods");
     in_message(message, spec, path, warnings);
 }

@@ -10,7 +10,7 @@ use crate::limits;
 
 /// Returns the warnings about the pod spec at `path`, in upstream's words.
 #[must_use]
-pub fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
+pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     selectors(spec, path, &mut warnings);
     let aliases = items(spec, "/hostAliases");

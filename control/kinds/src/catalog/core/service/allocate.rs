@@ -15,7 +15,12 @@ use crate::catalog::json_fields::{self, integer, is_set, items, text};
 use crate::catalog::{Context, Ranges, checks};
 
 /// Allocates missing addresses and ports, and rejects requested ones that are taken or out of range.
-pub fn allocate(service: &mut Value, existing: &[&Value], ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
+pub(crate) fn allocate(
+    service: &mut Value,
+    existing: &[&Value],
+    ranges: &Ranges,
+    ctx: &Context,
+) -> Result<(), ApiError> {
     let uid = text(service, "/metadata/uid").to_owned();
     let others: Vec<&Value> =
         existing.iter().copied().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid).collect();

@@ -10,8 +10,8 @@ use crate::catalog::json_fields::{integer, is_set, items, keep_field, or_none, t
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Ranges, Strategy};
 use crate::catalog::{age_cell, json_fields, name_cell};
 
-pub mod allocate;
-pub mod validate;
+mod allocate;
+mod validate;
 
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
@@ -24,7 +24,7 @@ static COLUMNS: [Column; 7] = [
 ];
 
 #[derive(Debug)]
-pub struct Service;
+pub(crate) struct Service;
 
 impl Strategy for Service {
     fn default(&self, object: &mut Value) {

@@ -19,8 +19,8 @@ mod resources;
 mod security;
 mod volumes;
 
-pub use placement::{node_selector, tolerations};
-pub use volumes::volume_source;
+pub(crate) use placement::{node_selector, tolerations};
+pub(crate) use volumes::volume_source;
 
 const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
     `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),\
@@ -28,7 +28,7 @@ const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.co
 
 /// Validates a new pod.
 #[must_use]
-pub fn pod(pod: &Value) -> Vec<FieldError> {
+pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = &pod["spec"];
     pod_spec(spec, "spec", &mut errors);
@@ -47,7 +47,7 @@ pub fn pod(pod: &Value) -> Vec<FieldError> {
 }
 
 /// Validates the pod spec at `path`, such as `spec.template.spec`.
-pub fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let volume_names = volumes::volumes(json_fields::items(spec, "/volumes"), &format!("{path}.volumes"), errors);
     containers::containers(spec, path, &volume_names, errors);
     enumerated(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
@@ -86,7 +86,7 @@ pub fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates what only has to hold for new pods.
 #[must_use]
-pub fn pod_create(pod: &Value) -> Vec<FieldError> {
+pub(crate) fn pod_create(pod: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if json_fields::is_set(pod, "/spec/ephemeralContainers") {
         errors.push(FieldError::forbidden("spec.ephemeralContainers", "cannot be set on create"));
@@ -106,7 +106,7 @@ pub fn pod_create(pod: &Value) -> Vec<FieldError> {
 
 /// Validates the status of a pod.
 #[must_use]
-pub fn pod_status(status: &Value) -> Vec<FieldError> {
+pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, condition) in json_fields::items(status, "/conditions").iter().enumerate() {
         let kind = json_fields::text(condition, "/type");
@@ -132,7 +132,7 @@ pub fn pod_status(status: &Value) -> Vec<FieldError> {
 
 /// Validates an update of a pod.
 #[must_use]
-pub fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
     for list in ["containers", "initContainers"] {
@@ -218,7 +218,7 @@ fn gate_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 
 /// One line for each removed and each added value. Absent and empty values are equal, as in Go.
 #[must_use]
-pub fn difference(old: &Value, new: &Value, path: &str) -> String {
+pub(crate) fn difference(old: &Value, new: &Value, path: &str) -> String {
     let blank = |value: &Value| !json_fields::is_set(value, "");
     match (old, new) {
         _ if old == new || (blank(old) && blank(new)) => String::new(),

@@ -10,7 +10,7 @@ use crate::catalog::{checks, json_fields};
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 /// Validates the tolerations at `path`.
-pub fn tolerations(tolerations: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn tolerations(tolerations: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     for (index, item) in tolerations.iter().enumerate() {
         toleration(item, &format!("{path}[{index}]"), errors);
     }
@@ -66,7 +66,7 @@ pub(super) fn affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError
 }
 
 /// Validates the NodeSelector at `path`.
-pub fn node_selector(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.nodeSelectorTerms");
     let terms = json_fields::items(selector, "/nodeSelectorTerms");
     if terms.is_empty() {

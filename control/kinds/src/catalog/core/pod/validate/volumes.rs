@@ -45,7 +45,7 @@ fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the source of a volume, which is at `path`.
-pub fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match kind {
         "hostPath" => host_path(source, path, errors),
         "secret" => {
