@@ -35,7 +35,8 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    pub(crate) const ALL: [Self; 7] = [
+    #[cfg(test)]
+    const ALL: [Self; 7] = [
         Self::LeaderElection,
         Self::NodeHigh,
         Self::System,

@@ -107,6 +107,7 @@ macro_rules! define_messages {
 
         /// A change caused by a watch event or a write.
         #[derive(Clone, Debug)]
+        #[expect(dead_code, reason = "every cache reports its change; for some, controllers look only at the variant")]
         pub(crate) enum Changed {
             $($variant(Change<$type>),)*
             Custom(Change<Custom>),

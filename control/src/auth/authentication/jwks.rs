@@ -118,14 +118,14 @@ mod tests {
         let (ours, theirs) = (key(), key());
         let (token, _) = ours.mint(&TokenRequest::default(), 1_000, "id").unwrap();
         assert_eq!(claimed_issuer(&token).as_deref(), Some(ISSUER));
-        assert_eq!(Keys::new(&ours.jwks()).verify(&token).unwrap()["iss"], ISSUER);
-        assert!(Keys::new(&theirs.jwks()).verify(&token).is_none());
+        assert_eq!(Keys::new(&ours.key_set()).verify(&token).unwrap()["iss"], ISSUER);
+        assert!(Keys::new(&theirs.key_set()).verify(&token).is_none());
         let (signed, signature) = token.rsplit_once('.').unwrap();
         let payload = URL_SAFE_NO_PAD.encode(json!({"iss": ISSUER}).to_string());
         let header = signed.split('.').next().unwrap();
         let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none"}).to_string());
         for forged in [format!("{header}.{payload}.{signature}"), format!("{none}.{payload}."), String::new()] {
-            assert!(Keys::new(&ours.jwks()).verify(&forged).is_none(), "{forged}");
+            assert!(Keys::new(&ours.key_set()).verify(&forged).is_none(), "{forged}");
         }
     }
 

@@ -208,12 +208,6 @@ impl SigningKey {
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
         jwt::verify(token, |proof| proof.algorithm == "ES256" && key.verify(proof.message, proof.signature).is_ok())
     }
-
-    /// Body of `/openid/v1/jwks`.
-    #[must_use]
-    pub fn jwks(&self) -> Value {
-        self.key_set()
-    }
 }
 
 #[cfg(test)]

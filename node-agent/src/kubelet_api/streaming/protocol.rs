@@ -8,7 +8,6 @@ use super::status::Form;
 
 pub(crate) const SPDY: &str = "SPDY/3.1";
 pub(crate) static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-pub(crate) static ACCEPTED_PROTOCOLS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
 
 /// How an exec or attach works over WebSocket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
