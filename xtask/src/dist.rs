@@ -84,7 +84,7 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
             place(&tree.join(to).join(file.file_name().unwrap_or_default()), &read(&file)?, mode)?;
         }
     }
-    for file in ["LICENSE-APACHE", "LICENSE-MIT", "README.md"] {
+    for file in ["LICENSE-APACHE", "LICENSE-MIT", "NOTICE", "README.md"] {
         place(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
     }
     place(&tree.join("install.sh"), &read(&workspace().join("install.sh"))?, 0o755)
@@ -124,6 +124,9 @@ fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
     let copyright =
         format!("Kontiki is licensed under either of Apache-2.0 or MIT.\n\n{}", read(&tree.join("LICENSE-MIT"))?);
     place(&root.join("usr/share/doc/kontiki/copyright"), &copyright, 0o644)?;
+    for file in ["LICENSE-APACHE", "NOTICE"] {
+        place(&root.join("usr/share/doc/kontiki").join(file), &read(&tree.join(file))?, 0o644)?;
+    }
 
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
     let depends = LIBRARIES.iter().map(|name| depend(name)).collect::<Result<Vec<String>, Failure>>()?.join(", ");
