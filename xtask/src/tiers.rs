@@ -32,11 +32,13 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::streaming::",
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",
-    // Floods and large amounts of data.
+    // Floods, large amounts of data, and long runs under load.
     "e2e program::bench::",
     "e2e program::hostile_clients::",
     "e2e store::large_store::",
+    "e2e store::membership::no_acknowledged_write_",
     "e2e store::rolling_restart::",
+    "e2e store::snapshots::",
 ];
 
 /// Tests that measure time, or check that the whole machine is as it was.
