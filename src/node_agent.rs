@@ -203,7 +203,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(path) = &arguments.resolv_conf {
         std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
-    open_data_dir(&arguments.data_dir)?;
+    format::check(&arguments.data_dir)?;
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -222,6 +222,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             // Joining may wait for the cluster.
             () = shutdown.cancelled() => return Ok(()),
         };
+        // Only now, so that a refused join leaves nothing behind.
+        open_data_dir(&arguments.data_dir)?;
         if arguments.only_remove_pods {
             return agent::remove_pods(&config).await.context("node agent");
         }

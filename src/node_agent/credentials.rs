@@ -53,6 +53,7 @@ server, or --kubeconfig",
 
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
         let joined = retry(async || join_agent(&target.url, &target.token, node_name).await).await?;
+        file.parent().map(super::open_data_dir).transpose()?;
         write(&file, node_name, &joined)?;
         tracing::info!(node = node_name, "joined the cluster");
         Self::read(&file).await
