@@ -363,7 +363,10 @@ pub fn adopt(dir: &Path, checkpoint_dir: &Path) -> io::Result<()> {
 /// # Errors
 /// When an I/O error occurs.
 pub fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
-    durable::write(&dir.join(DAMAGED), reason.as_bytes())
+    // In place: only its existence matters, and another reader may abort the process at any moment.
+    fs::write(dir.join(DAMAGED), reason)?;
+    fs::File::open(dir.join(DAMAGED))?.sync_all()?;
+    fs::File::open(dir)?.sync_all()
 }
 
 /// The reason why the database must not be used again, if it is marked as damaged.
