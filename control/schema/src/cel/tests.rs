@@ -28,7 +28,9 @@ fn is_equal(ours: &Json, theirs: &Json) -> bool {
 fn expressions_have_the_results_of_kubernetes() {
     let answers: Json = serde_json::from_str(ANSWERS).unwrap();
     let mut differences = String::new();
-    for answer in answers["expressions"].as_array().unwrap() {
+    let answers = answers["expressions"].as_array().unwrap();
+    assert!(!answers.is_empty(), "no answers are recorded");
+    for answer in answers {
         let text = answer["name"].as_str().unwrap();
         let ours = run(text);
         let is_same = match (&ours, answer["errors"][0].as_str()) {

@@ -54,11 +54,17 @@ impl Differences {
     }
 }
 
+fn answered<'a>(cases: &'a Value, section: &str) -> impl Iterator<Item = (&'a Value, Answer)> {
+    let (cases, answers) = (cases[section].as_array().unwrap(), answers(section));
+    assert!(!cases.is_empty() && cases.len() == answers.len(), "record the answers of {section} again");
+    cases.iter().zip(answers)
+}
+
 #[test]
 fn objects_are_treated_as_in_kubernetes() {
     let cases = cases();
     let mut differences = Differences::default();
-    for (case, answer) in cases["objects"].as_array().unwrap().iter().zip(answers("objects")) {
+    for (case, answer) in answered(&cases, "objects") {
         let name = &answer.name;
         assert_eq!(case["name"], **name);
         let schema = Schema::parse(&cases["schemas"][case["schema"].as_str().unwrap()]).unwrap();
@@ -134,7 +140,7 @@ fn definition(change: &Value) -> Value {
 fn definitions_are_treated_as_in_kubernetes() {
     let cases = cases();
     let mut differences = Differences::default();
-    for (case, answer) in cases["definitions"].as_array().unwrap().iter().zip(answers("definitions")) {
+    for (case, answer) in answered(&cases, "definitions") {
         assert_eq!(case["name"], *answer.name);
         let old = case.get("old").map(definition);
         let errors = validate_definition(&definition(&case["change"]), old.as_ref());
