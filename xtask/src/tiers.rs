@@ -39,6 +39,21 @@ const SLOW: &[&str] = &[
     "e2e store::membership::no_acknowledged_write_",
     "e2e store::rolling_restart::",
     "e2e store::snapshots::",
+    // Suites that start many members or servers.
+    "control/server controllers::",
+    "control/server credentials::",
+    "control/server custom_resources::",
+    "control/server kubectl::",
+    "control/server webhooks::",
+    "e2e compatibility::old_data::a_development_cluster_",
+    "e2e store::etcd_process::",
+    "e2e store::etcdctl_auth::",
+    "e2e store::kube_pattern::",
+    "e2e store::restart::",
+    "e2e store::tls::",
+    "store/kontiki_store bolt::tests::",
+    "store/kontiki_store member::tests::maintenance::",
+    "store/kontiki_store member::tests::membership::",
 ];
 
 /// Tests that measure time, or check that the whole machine is as it was.
@@ -53,8 +68,7 @@ const ALONE: &[&str] = &[
 ];
 
 pub fn is_slow(title: &str) -> bool {
-    let is_upgrade = title.starts_with("e2e compatibility::") && title.contains("upgrade");
-    is_upgrade || SLOW.iter().any(|pattern| title.starts_with(pattern))
+    SLOW.iter().any(|pattern| title.starts_with(pattern))
 }
 
 pub fn runs_alone(title: &str) -> bool {
