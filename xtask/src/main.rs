@@ -86,7 +86,7 @@ fn demo(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::DEMO)?;
     // Mostly waits for the network.
     let image = std::thread::spawn(rootfs::debian);
-    process::step("building kontiki (eight minutes on two cores the first time)");
+    process::step("building kontiki (nine minutes on two cores the first time)");
     run(cargo("build").args(["--package", "kontiki", "--bin", "kontiki", "--example", "demo"]))?;
     let image = image.join().expect("building the image does not panic")?;
     run(cargo("run")
