@@ -64,6 +64,21 @@ impl LogStore {
     }
 }
 
+/// Makes the log continue after `applied`, the state's last entry, if it does not hold that entry.
+///
+/// The state can be ahead of the log on disk: entries are applied before this member has synced them, and a snapshot
+/// comes from elsewhere. The log may then still have the entries of a deposed leader at the same indexes, which Raft
+/// takes for corruption. None of them was committed, or they would agree with the state.
+pub(crate) fn drop_superseded(wal: &Wal, applied: LogId) {
+    let (reader, applied) = (wal.reader(), entry_id(&applied));
+    let (purged, last) = reader.bounds();
+    let is_purged = purged.is_some_and(|purged| purged.index >= applied.index);
+    if last.is_some() && !is_purged && reader.id_at(applied.index) != Some(applied) {
+        wal.truncate(applied.index);
+        wal.purge(applied);
+    }
+}
+
 /// Converts an entry to the WAL's format.
 #[must_use]
 pub fn to_wal(entry: Entry) -> wal::Entry {

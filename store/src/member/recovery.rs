@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use super::member_list::fetch_peers;
 use super::{MemberConfig, Peer, StartError};
+use crate::consensus::log_store::drop_superseded;
+use crate::consensus::state_machine::Mark;
 use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::io::checkpoint::Checkpoints;
@@ -161,6 +163,9 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
             let reason =
                 format!("the state ends at entry {}, but the log begins after {}", state.applied().index, purged.index);
             return damaged(reason);
+        }
+        if let Some(applied) = Mark::decode(state.applied()).map_err(|e| at(&state_dir, &e))?.last {
+            drop_superseded(&wal, applied);
         }
         let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
         Ok(Opened::Whole(Box::new(Recovered { wal, state, checkpoints })))

@@ -1,13 +1,19 @@
 //! Crashes: each member has its own runtime, which is dropped to simulate a kill.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
-use super::{Cluster, get, put, until, within};
+use super::{Cluster, get, put, run, until, within};
 use crate::ids::MemberId;
+use crate::io::disk::LocalDisk;
+use crate::io::random::SystemRandom;
+use crate::io::wal::{Wal, WalOptions};
 use crate::member::{Member, Timing};
+use crate::wal_format::segment::Owner;
+use crate::wal_format::{Entry, EntryId};
 
 struct Process {
     /// `None` while it is being dropped.
@@ -176,5 +182,50 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
         for member in cluster.members.values() {
             member.shutdown().await;
         }
+    });
+}
+
+/// A deposed leader applies its successor's entries before its own disk has replaced the ones that it appended alone.
+#[test]
+fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
+    run(async {
+        let mut cluster = Cluster::start(3).await;
+        let old = cluster.leader().await;
+        let others: Vec<MemberId> = cluster.peers.keys().copied().filter(|id| *id != old).collect();
+        within(cluster.members[&old].propose(put("k", "old"))).await.unwrap();
+        cluster.stop_member(old).await;
+        // Its log as a crash leaves it: with many entries that reached nobody else.
+        let config = cluster.config(old);
+        let (log, saved) = (config.log_dir(), cluster.dir.path().join("superseded"));
+        std::fs::create_dir(&saved).unwrap();
+        for file in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {
+            std::fs::copy(file.path(), saved.join(file.file_name())).unwrap();
+        }
+        let owner = Owner { cluster: config.cluster_id.0, member: old.0 };
+        let segment_bytes = crate::limits::LOG_SEGMENT_BYTES;
+        let options = WalOptions { dir: saved.clone(), owner, segment_bytes, cache_bytes: 0, fsync: false };
+        let wal = Wal::open(Arc::new(LocalDisk), &SystemRandom, options).unwrap();
+        let last = wal.reader().bounds().1.unwrap();
+        let blank = |index| Entry { id: EntryId { index, ..last }, kind: 0, payload: Default::default() };
+        let (done, written) = tokio::sync::oneshot::channel();
+        wal.append((last.index + 1..last.index + 100).map(blank).collect(), Box::new(|| done.send(()).unwrap()));
+        written.await.unwrap();
+        drop(wal);
+
+        // A change of leader, so that the state ends in a later term than that log.
+        for id in &others {
+            cluster.stop_member(*id).await;
+        }
+        for id in others.iter().chain([&old]) {
+            cluster.start_member(*id).await;
+        }
+        within(cluster.members[&old].propose(put("k", "new"))).await.unwrap();
+        cluster.stop_member(old).await;
+        std::fs::remove_dir_all(&log).unwrap();
+        std::fs::rename(saved, log).unwrap();
+
+        cluster.start_member(old).await;
+        assert_eq!(get(&cluster.members[&old], "k").as_deref(), Some("new"));
+        within(cluster.members[&old].propose(put("k", "newer"))).await.unwrap();
     });
 }
