@@ -9,8 +9,10 @@ use std::path::Path;
 
 use self::types::Membership;
 use crate::command::{Command, Reply};
+use crate::mvcc::cost::{Budget, Heavy};
 use crate::state::{self, Applied, Context, State};
 
+mod batch;
 pub mod codec;
 pub mod log_store;
 mod network;
@@ -18,6 +20,7 @@ pub mod raft;
 pub mod rebuild;
 pub mod requests;
 mod responder;
+mod runtime;
 pub mod state_machine;
 #[cfg(test)]
 mod tests;
@@ -32,6 +35,10 @@ pub trait StateMachine: Send + 'static {
     fn applied(&self) -> &Applied;
     /// Applies a command deterministically. Later applies see the result immediately, readers after `commit`.
     fn apply(&mut self, context: &Context, command: &Command) -> Reply;
+    /// Charges the work of applying a command next.
+    fn charge(&self, _context: &Context, _command: &Command, budget: &mut Budget) -> Result<(), Heavy> {
+        budget.spend(1, 0)
+    }
     /// Adds the members of the initial cluster, which no command has added.
     fn adopt_members(&mut self, _members: &Membership) {}
     fn commit(&mut self, applied: Applied);
@@ -58,6 +65,10 @@ impl StateMachine for State {
 
     fn apply(&mut self, context: &Context, command: &Command) -> Reply {
         State::apply_as(self, context, command)
+    }
+
+    fn charge(&self, context: &Context, command: &Command, budget: &mut Budget) -> Result<(), Heavy> {
+        State::charge(self, context, command, budget)
     }
 
     fn adopt_members(&mut self, members: &Membership) {

@@ -28,6 +28,21 @@ pub const APPLY_BATCH_ENTRIES: usize = 512;
 /// Command bytes applied per batch.
 pub const APPLY_BATCH_BYTES: usize = 2 << 20;
 
+/// Keys that one read may visit on the store's thread; a larger read is offloaded to another thread.
+pub const INLINE_READ_KEYS: usize = 256;
+/// The same for the bytes that it copies.
+pub const INLINE_READ_BYTES: usize = 256 << 10;
+/// Keys that a batch of log entries may visit on the store's thread; the rest of the batch is offloaded.
+pub const INLINE_BATCH_KEYS: usize = 2048;
+/// The same for the bytes that it reads.
+pub const INLINE_BATCH_BYTES: usize = 2 << 20;
+/// Largest transaction, log entry or JSON message that is decoded on the store's thread.
+pub const INLINE_MESSAGE_BYTES: usize = 64 << 10;
+/// Offloaded requests that use a thread at the same time; more wait.
+pub const OFFLOADED_RUNNING: usize = 4;
+/// Bytes written to RocksDB between two checks whether it is about to throttle writes.
+pub const STALL_CHECK_BYTES: usize = 256 << 10;
+
 /// Keys visited by a reader per acquisition of the index lock.
 pub const INDEX_SLICE_KEYS: usize = 1000;
 /// Largest record cached in the index; larger ones are read from RocksDB.
@@ -102,6 +117,14 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 pub const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 /// Election timeouts without contact to the leader (or, on the leader, to a quorum) after which there is no leader.
 pub const SILENT_ELECTIONS: u32 = 2;
+/// Least time for the answer to a heartbeat or a vote; a later one is discarded.
+pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Bound up to which hiccups widen the election timeout. One that is configured longer stays as it is.
+pub const ELECTION_TIMEOUT_WIDEST: Duration = Duration::from_millis(2600);
+/// Election timeouts up to which a silence is a hiccup. A longer one is an outage, and widens nothing.
+pub const HICCUP_TIMEOUTS: u32 = 4;
+/// Time without a hiccup after which a widened election timeout is halved.
+pub const ELECTION_CALM: Duration = Duration::from_secs(60);
 /// Election timeouts that a request with `hasleader` waits for a leader before it fails.
 pub const AWAITED_ELECTIONS: u32 = 6;
 /// Pause between attempts at the same leader.

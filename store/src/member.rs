@@ -36,6 +36,8 @@ mod autocompact;
 mod cluster_version;
 mod corruption_check;
 mod defragment;
+mod election_timer;
+mod elections;
 mod failover;
 mod force_new_cluster;
 mod format;

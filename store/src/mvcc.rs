@@ -5,6 +5,7 @@
 //! clients.
 
 pub mod compare;
+pub mod cost;
 pub mod entry;
 pub mod hash;
 mod heads;

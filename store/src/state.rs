@@ -14,6 +14,7 @@ pub(crate) mod auth_records;
 pub mod check;
 mod compactor;
 pub(crate) mod core;
+mod cost;
 pub(crate) mod load;
 mod members;
 mod reader;
@@ -253,11 +254,9 @@ impl State {
         self.core.metrics.add(&counts);
         // Published before the data, so that whoever sees a change also sees the permissions that preceded it.
         self.core.publish_auth(auth, &token_changes);
-        let compacted = {
+        let (compacted, _published) = {
             let mut index = self.core.index.write();
-            let compacted = floor > index.floor();
-            index.publish(revision, floor);
-            compacted
+            (floor > index.floor(), index.publish(revision, floor))
         };
         self.applied = watermark.applied;
         self.core.set_applied(self.applied.clone());

@@ -31,7 +31,7 @@ async fn request(url: &str, path: &str, body: &str) -> hyper::Response<Incoming>
     tokio::time::timeout(DEADLINE, sender.send_request(request)).await.unwrap().unwrap()
 }
 
-async fn text(url: &str, path: &str, body: &str) -> (u16, String) {
+pub(super) async fn text(url: &str, path: &str, body: &str) -> (u16, String) {
     let response = request(url, path, body).await;
     let status = response.status().as_u16();
     let body = tokio::time::timeout(DEADLINE, response.into_body().collect()).await.unwrap().unwrap().to_bytes();

@@ -35,10 +35,12 @@ const SLOW: &[&str] = &[
     // Floods, large amounts of data, and long runs under load.
     "e2e program::bench::",
     "e2e program::hostile_clients::",
+    "e2e store::heavy_requests::",
     "e2e store::large_store::",
     "e2e store::membership::no_acknowledged_write_",
     "e2e store::rolling_restart::",
     "e2e store::snapshots::",
+    "e2e store::stalls::",
     // Suites that start many members or servers.
     "control/server controllers::",
     "control/server credentials::",
@@ -64,6 +66,8 @@ const ALONE: &[&str] = &[
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
     "e2e store::rolling_restart::",
+    "e2e store::stalls::a_stall_",
+    "e2e store::stalls::timeouts_",
     "node-agent/runtime services::one_change_among_thousands_",
 ];
 

@@ -137,12 +137,16 @@ impl AuthState {
     /// # Errors
     /// As [`AuthState::may_read`].
     pub fn may_use_lease(&self, caller: &Caller, lease: LeaseId, leases: &LeaseTable) -> Permitted {
+        self.may_write_keys(caller, || leases.keys(lease).unwrap_or_default().1)
+    }
+
+    /// Whether `caller` may write each of these keys, which are not listed for an administrator.
+    pub(crate) fn may_write_keys(&self, caller: &Caller, keys: impl FnOnce() -> Vec<bytes::Bytes>) -> Permitted {
         self.require_user(caller)?;
         if self.require_root(caller).is_ok() {
             return Ok(());
         }
-        let (_, keys) = leases.keys(lease).unwrap_or_default();
-        keys.iter().try_for_each(|key| self.may_write(caller, key, &[]))
+        keys().iter().try_for_each(|key| self.may_write(caller, key, &[]))
     }
 
     /// Whether `caller` may read each of these keys.

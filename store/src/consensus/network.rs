@@ -29,7 +29,7 @@ use crate::io::clock::Stopwatch;
 use crate::io::peer::client::{Client, Clients};
 use crate::io::peer::snapshot::{SendError, send};
 use crate::io::peer::{Kind, Lane, PeerError};
-use crate::limits::{PEER_APPEND_TIMEOUT, PEER_APPENDS_IN_FLIGHT};
+use crate::limits::{PEER_APPEND_TIMEOUT, PEER_APPENDS_IN_FLIGHT, RAFT_CALL_TIMEOUT_MIN};
 
 /// Creates a [`Peer`] per follower and purpose.
 pub(crate) struct Network<S> {
@@ -88,7 +88,7 @@ impl<S: Storage> Peer<S> {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
-        let body = Bytes::from(codec::encode(request));
+        let (body, timeout) = (Bytes::from(codec::encode(request)), timeout.max(RAFT_CALL_TIMEOUT_MIN));
         let answer = match tokio::time::timeout(timeout, self.control.call(kind, body, timeout)).await {
             Ok(answer) => answer.map_err(|error| rpc_error(&error))?,
             Err(_) => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -123,6 +123,9 @@ impl ServerChanges {
 pub struct Raft {
     core: openraft::Raft<Types, Machine<State>>,
     server: ServerMetrics,
+    /// Set before a shutdown: no election starts any more.
+    is_retired: AtomicBool,
+    sends_heartbeats: AtomicBool,
 }
 
 impl Raft {
@@ -140,7 +143,8 @@ impl Raft {
         let core = openraft::Raft::new(options.member, config, Network::new(clients), log, machine).await;
         let core = core.map_err(RaftError::new)?;
         running.store(true, Ordering::Relaxed);
-        Ok(Self { server: core.server_metrics(), core })
+        let (is_retired, sends_heartbeats) = (AtomicBool::new(false), AtomicBool::new(true));
+        Ok(Self { server: core.server_metrics(), core, is_retired, sends_heartbeats })
     }
 
     /// Writes the first configuration of a new cluster, unless another member's has arrived already.
@@ -249,6 +253,10 @@ impl Raft {
 
     /// Confirms with a quorum that this member leads, and returns the last entry that a linearizable read must see.
     pub async fn read_index(&self) -> Option<LogId> {
+        // The confirmation is a heartbeat too.
+        if !self.sends_heartbeats.load(Ordering::Relaxed) {
+            return None;
+        }
         let linearizer = self.core.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         let read = linearizer.read_log_id();
         Some(LogId::new(*read.committed_leader_id(), read.index()))
@@ -264,7 +272,18 @@ impl Raft {
 
     /// Never starts an election again.
     pub fn disable_elections(&self) {
-        self.core.runtime_config().elect(false);
+        self.is_retired.store(true, Ordering::Relaxed);
+        self.allow_elections(false);
+    }
+
+    /// Whether Raft campaigns when its own timer has expired. It does not at first.
+    pub(crate) fn allow_elections(&self, allowed: bool) {
+        self.core.runtime_config().elect(allowed && !self.is_retired.load(Ordering::Relaxed));
+    }
+
+    pub(crate) fn allow_heartbeats(&self, allowed: bool) {
+        self.sends_heartbeats.store(allowed, Ordering::Relaxed);
+        self.core.runtime_config().heartbeat(allowed);
     }
 
     /// # Errors
@@ -395,8 +414,9 @@ fn config(options: &RaftOptions) -> openraft::Config {
         enable_leader_restore: Some(false),
         // Replicate in parallel with the leader's own disk write.
         broadcast_submitted_on_append: Some(true),
-        // A leader without a quorum pauses its heartbeats now and then, so that the others can elect.
-        quorum_loss_probe_interval: Some(2 * millis(options.election_max)),
+        // The member's election timer decides both, because it knows when this process did not run.
+        enable_elect: false,
+        quorum_loss_probe_interval: None,
         backoff: "10ms 20ms 40ms 80ms 160ms 200ms".to_owned(),
         max_payload_entries: limits::APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,

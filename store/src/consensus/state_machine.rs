@@ -4,29 +4,31 @@
 //! last log id and the membership, so a restart resumes exactly there. A "snapshot" is a flush, because the state is on
 //! disk already except for its newest part. A copy is made only for a follower that needs one.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::batch::{Applier, Reached};
 use super::rebuild::{ApplyLock, Rebuilder};
-use super::requests::{self, Origin, Requests};
-use super::types::{Answer, CommandBytes, Entry, LeaderId, LogId, SnapshotMeta, StoredMembership, Types};
+use super::requests::Requests;
+use super::types::{LeaderId, LogId, SnapshotMeta, StoredMembership, Types};
 use super::{StateMachine, Storage, codec};
-use crate::command::Reply;
 use crate::ids::LogIndex;
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::clock::Stopwatch;
+use crate::io::offload::blocking;
 use crate::limits::{APPLY_BATCH_BYTES, APPLY_BATCH_ENTRIES, WARN_APPLY};
 use crate::metrics::{ApplyMetrics, SnapshotMetrics};
-use crate::state::{Applied, Context};
+use crate::state::Applied;
 
 /// Raft's part of [`Applied`]: the last applied log id and the membership.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,27 +70,22 @@ pub struct Progress {
 }
 
 impl Progress {
-    fn of(mark: &Mark) -> Self {
-        Self { next: mark.last.map_or(0, |id| id.index + 1), leader: mark.last.map(|id| id.leader_id) }
+    pub(super) fn at(last: Option<LogId>) -> Self {
+        Self { next: last.map_or(0, |id| id.index + 1), leader: last.map(|id| id.leader_id) }
     }
 }
 
 /// The state machine, owned by openraft's worker task.
 pub struct Machine<M: StateMachine> {
-    state: Arc<Mutex<M>>,
+    applier: Applier<M>,
     storage: M::Storage,
     checkpoints: Checkpoints,
     mark: Mark,
     /// Encoded `mark.membership`, cached because every batch writes it and it rarely changes.
     membership: Bytes,
-    progress: watch::Sender<Progress>,
-    requests: Arc<Requests>,
     /// Before Raft runs, it requests a snapshot only for the metadata, so no copy is made.
     running: Arc<AtomicBool>,
-    metrics: ApplyMetrics,
     snapshots: SnapshotMetrics,
-    /// Apply time above which a command is logged.
-    warn_apply: Duration,
     apply_lock: ApplyLock,
 }
 
@@ -100,20 +97,17 @@ impl<M: StateMachine> Machine<M> {
         // A state from before the member table existed gets its members here.
         state.adopt_members(mark.membership.membership());
         let storage = state.storage();
-        let (progress, _) = watch::channel(Progress::of(&mark));
+        let (progress, _) = watch::channel(Progress::at(mark.last));
         let membership = encode_membership(&mark.membership);
+        let state = Arc::new(Mutex::new(state));
         Ok(Self {
-            state: Arc::new(Mutex::new(state)),
+            applier: Applier { state, progress, requests, metrics: Arc::default(), warn_apply: WARN_APPLY },
             storage,
             checkpoints,
             mark,
             membership,
-            progress,
-            requests,
             running: Arc::new(AtomicBool::new(false)),
-            metrics: ApplyMetrics::default(),
             snapshots: SnapshotMetrics::default(),
-            warn_apply: WARN_APPLY,
             apply_lock: ApplyLock::default(),
         })
     }
@@ -121,19 +115,20 @@ impl<M: StateMachine> Machine<M> {
     /// Records metrics from here on.
     #[must_use]
     pub fn measured(self, metrics: ApplyMetrics, snapshots: SnapshotMetrics, warn_apply: Duration) -> Self {
-        Self { metrics, snapshots, warn_apply, ..self }
+        let applier = Applier { metrics: Arc::new(metrics), warn_apply, ..self.applier };
+        Self { applier, snapshots, ..self }
     }
 
     /// A handle that replaces the state while Raft runs.
     #[must_use]
     pub fn rebuilder(&self) -> Rebuilder<M> {
-        Rebuilder { state: self.state.clone(), apply_lock: self.apply_lock.clone() }
+        Rebuilder { state: self.applier.state.clone(), apply_lock: self.apply_lock.clone() }
     }
 
     /// Updated after the applied data is visible and its requests are completed.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
-        self.progress.subscribe()
+        self.applier.progress.subscribe()
     }
 
     /// The flag to set once Raft runs.
@@ -141,59 +136,6 @@ impl<M: StateMachine> Machine<M> {
     pub fn running(&self) -> Arc<AtomicBool> {
         self.running.clone()
     }
-
-    fn applied(&self) -> Applied {
-        let mut consensus = BytesMut::from(&codec::encode(&self.mark.last)[..]);
-        consensus.extend_from_slice(&self.membership);
-        Applied { index: LogIndex(self.mark.last.map_or(0, |id| id.index)), consensus: consensus.freeze() }
-    }
-
-    /// Applies and writes a batch, then sends the replies.
-    fn apply_batch(&mut self, batch: Vec<EntryResponder<Types>>) -> io::Result<()> {
-        let state = self.state.clone();
-        let mut state = state.lock();
-        let mut answers: Vec<(ApplyResponder<Types>, Answer)> = Vec::with_capacity(batch.len());
-        let mut completed: Vec<(Origin, Reply)> = Vec::new();
-        let mut watch = Stopwatch::start();
-        for (Entry { log_id, payload }, responder) in batch {
-            let mut answer = Answer(None);
-            match payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(CommandBytes(bytes)) => {
-                    let (origin, caller, command) =
-                        requests::decode(bytes).map_err(|error| unreadable(&log_id, &error))?;
-                    let reply = state.apply(&Context { index: LogIndex(log_id.index), caller }, &command);
-                    self.metrics.note(&command, reply.is_ok(), watch.lap(), self.warn_apply);
-                    if responder.is_none() && self.requests.is_mine(origin) {
-                        completed.push((origin, reply));
-                    } else {
-                        answer = Answer(Some(reply));
-                    }
-                }
-                EntryPayload::Membership(membership) => {
-                    state.adopt_members(&membership);
-                    self.mark.membership = StoredMembership::new(Some(log_id), membership);
-                    self.membership = encode_membership(&self.mark.membership);
-                }
-            }
-            self.mark.last = Some(log_id);
-            answers.extend(responder.map(|responder| (responder, answer)));
-        }
-        state.commit(self.applied());
-        drop(state);
-        for (origin, reply) in completed {
-            self.requests.complete(origin, reply);
-        }
-        self.progress.send_replace(Progress::of(&self.mark));
-        for (responder, answer) in answers {
-            responder.send(answer);
-        }
-        Ok(())
-    }
-}
-
-fn unreadable(id: &LogId, error: &dyn std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("log entry {id}: {error}"))
 }
 
 pub(super) fn encode_membership(membership: &StoredMembership) -> Bytes {
@@ -206,10 +148,6 @@ pub enum SnapshotData<S> {
     Live(S),
     /// A copy, deleted on drop.
     Copy(CheckpointDir),
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 async fn copy<S: Storage>(storage: S, checkpoints: &Checkpoints) -> io::Result<(Mark, CheckpointDir)> {
@@ -260,7 +198,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         loop {
-            let mut batch = Vec::new();
+            let mut batch = VecDeque::new();
             let mut bytes = 0;
             while batch.len() < APPLY_BATCH_ENTRIES && bytes < APPLY_BATCH_BYTES {
                 let Some(item) = entries.next().await else { break };
@@ -268,14 +206,19 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
                 if let EntryPayload::Normal(command) = &entry.payload {
                     bytes += command.0.len();
                 }
-                batch.push((entry, responder));
+                batch.push_back((entry, responder));
             }
             if batch.is_empty() {
                 return Ok(());
             }
             let shared = self.apply_lock.clone().read_owned().await;
-            self.apply_batch(batch)?;
+            let before = Reached { last: self.mark.last, membership: self.membership.clone(), changed: None };
+            let Reached { last, membership, changed } = self.applier.apply(batch, before).await?;
             drop(shared);
+            (self.mark.last, self.membership) = (last, membership);
+            if let Some(changed) = changed {
+                self.mark.membership = changed;
+            }
             // The Raft core and heartbeats run on the same thread.
             tokio::task::yield_now().await;
         }
@@ -295,11 +238,11 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             SnapshotData::Live(storage) => copy(storage, &self.checkpoints).await?.1,
         };
         let _shared = self.apply_lock.clone().read_owned().await;
-        let state = self.state.clone();
+        let state = self.applier.state.clone();
         let applied = blocking(move || {
             let mut state = state.lock();
             state.install(dir.path())?;
-            Ok(state.applied().clone())
+            io::Result::Ok(state.applied().clone())
         })
         .await?;
         let mark = Mark::decode(&applied)?;
@@ -311,8 +254,8 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         tracing::info!("snapshot-index" = index, "applied snapshot");
         self.membership = encode_membership(&mark.membership);
         self.mark = mark;
-        self.requests.fail_all();
-        self.progress.send_replace(Progress::of(&self.mark));
+        self.applier.requests.fail_all();
+        self.applier.progress.send_replace(Progress::at(self.mark.last));
         Ok(())
     }
 

@@ -153,20 +153,20 @@ impl Edge {
         &self,
         sender: &Sender,
         check: impl FnOnce(&AuthState, &Caller) -> Result<(), AuthError>,
-        read: impl FnOnce() -> Result<T, StoreError>,
+        read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let caller = self.caller(sender).await?;
         let reader = self.member.reader();
         if caller == Caller::Internal {
-            return read();
+            return read.await;
         }
         if !reader.auth_enabled() {
-            let answer = read()?;
+            let answer = read.await?;
             // Authentication is published before the data that was written under it.
             return if reader.auth_enabled() { Err(AuthError::UserEmpty.into()) } else { Ok(answer) };
         }
         check(&reader.auth(), &caller)?;
-        let answer = read()?;
+        let answer = read.await?;
         if reader.auth().is_stale(&caller) { Err(AuthError::OldRevision.into()) } else { Ok(answer) }
     }
 

@@ -21,15 +21,17 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use axum::routing::any;
+use bytes::Bytes;
 use http_body_util::BodyExt;
-use prost_reflect::DynamicMessage;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataKey, MetadataMap, MetadataValue};
 
-use self::json::{Dynamic, Splitter};
+use self::json::{Encoded, Splitter};
 use self::table::Call;
+use crate::io::offload::offload_if;
+use crate::mvcc::cost::Heavy;
 
 /// Base64 adds a third; names and quotes add a little more.
 const JSON_OVERHEAD: usize = 2;
@@ -85,16 +87,23 @@ impl Gateway {
         let mut client = self.client();
         client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
         let request = self.request(headers, message);
-        let reply = client.unary(request, call.path.clone(), Dynamic(call.output.clone())).await?;
-        Ok(answer::unary(reply.get_ref()))
+        // As a stream of one, because receiving the message copies it.
+        let (_, mut reply, extensions) =
+            client.server_streaming(request, call.path.clone(), Encoded).await?.into_parts();
+        let receive = async move {
+            let message = reply.message().await?;
+            reply.trailers().await?;
+            message.ok_or_else(|| Status::internal("the response has no message"))
+        };
+        answer::unary(&call.output, offload_if(extensions.get::<Heavy>().is_some(), receive).await?).await
     }
 
     /// Parses the first value in a body and ignores the rest. An empty body is an empty request.
-    async fn read_one(&self, call: &Call, mut body: Body) -> Result<DynamicMessage, Status> {
+    async fn read_one(&self, call: &Call, mut body: Body) -> Result<Bytes, Status> {
         let mut values = Splitter::new(self.request_bytes_max);
         loop {
             if let Some(value) = values.next()? {
-                return json::parse(&call.input, &value);
+                return json::to_protobuf(&call.input, value).await;
             }
             match body.frame().await {
                 Some(Ok(frame)) => {
@@ -105,7 +114,7 @@ impl Gateway {
                 Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
                 None => {
                     values.end()?;
-                    return Ok(DynamicMessage::new(call.input.clone()));
+                    return Ok(Bytes::new());
                 }
             }
         }

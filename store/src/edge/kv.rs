@@ -1,11 +1,13 @@
 //! The KV service.
 
+use futures::FutureExt;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_server::Kv;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::access::split;
+use super::offloading::respond;
 use super::range_stream;
 use super::{Edge, response};
 use crate::auth::{AuthState, Caller};
@@ -13,6 +15,7 @@ use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::Revision;
 use crate::io::clock::Stopwatch;
+use crate::io::offload::offload;
 use crate::metrics::RequestKind;
 use crate::state::check;
 
@@ -22,6 +25,24 @@ impl Edge {
             return Err(StoreError::RequestTooLarge);
         }
         Ok(())
+    }
+
+    pub(super) async fn read_range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
+        let reader = self.member.reader();
+        if !reader.is_heavy_range(request) {
+            return reader.range(request);
+        }
+        let (reader, request) = (reader.clone(), request.clone());
+        offload(async move { reader.range(&request) }).boxed().await
+    }
+
+    async fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
+        let reader = self.member.reader();
+        if !reader.is_heavy_txn(request) {
+            return reader.txn(request);
+        }
+        let (reader, request) = (reader.clone(), request.clone());
+        offload(async move { reader.txn(&request) }).boxed().await
     }
 
     /// Reads after the read barrier, unless the read is serializable, and records the latency.
@@ -51,12 +72,12 @@ impl Kv for Edge {
         self.refuse_quarantined()?;
         let (sender, request) = split(request);
         check::range(&request)?;
-        let read = || self.member.reader().range(&request);
+        let read = self.read_range(&request);
         let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &request.key, &request.range_end);
         let read = self.read_settled(RequestKind::Range, request.serializable, self.read_as(&sender, may, read));
         let mut answer = read.await?;
         answer.header = self.complete(answer.header);
-        Ok(Response::new(answer))
+        Ok(respond(answer))
     }
 
     type RangeStreamStream = range_stream::Parts;
@@ -89,7 +110,7 @@ impl Kv for Edge {
         let command = Command::DeleteRange(request);
         let mut answer = response!(self.member.propose_as(&caller, command).await, DeleteRange);
         answer.header = self.complete(answer.header);
-        Ok(Response::new(answer))
+        Ok(respond(answer))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
@@ -100,14 +121,14 @@ impl Kv for Edge {
         let mut answer = if check::is_read_only(&request) {
             let (reader, serializable) = (self.member.reader(), check::is_serializable(&request));
             let may = |auth: &AuthState, caller: &Caller| reader.may_txn(auth, caller, &request);
-            let read = self.read_as(&sender, may, || reader.txn(&request));
+            let read = self.read_as(&sender, may, self.read_txn(&request));
             self.read_settled(RequestKind::ReadonlyTxn, serializable, read).await?
         } else {
             let caller = self.caller(&sender).await?;
             response!(self.member.propose_as(&caller, Command::Txn(request)).await, Txn)
         };
         answer.header = self.complete(answer.header);
-        Ok(Response::new(answer))
+        Ok(respond(answer))
     }
 
     async fn compact(

@@ -10,19 +10,24 @@ use kontiki_api::etcdserverpb::lease_server::Lease;
 use tonic::{Request, Response, Status};
 
 use super::access::{Sender, split};
+use super::offloading::respond;
 use super::{Edge, response};
+use crate::auth::Caller;
 use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::LeaseId;
+use crate::io::offload::offload_if;
 use crate::io::random::{Random, SystemRandom};
 use crate::limits;
+use crate::state::Reader;
 
 impl Edge {
     /// Renews a lease if the sender may write all of its keys.
     async fn keep_alive(&self, sender: &Sender, lease: LeaseId) -> Result<i64, StoreError> {
         let caller = self.caller(sender).await?;
-        if self.member.reader().auth_enabled() {
-            self.member.reader().may_use_lease(&caller, lease)?;
+        if self.member.reader().auth_enabled() && self.require_root(&caller).is_err() {
+            let reader = self.member.reader().clone();
+            offload_if(reader.is_heavy_lease(lease), async move { reader.may_use_lease(&caller, lease) }).await?;
         }
         self.member.keep_alive(lease).await
     }
@@ -31,34 +36,26 @@ impl Edge {
         let caller = self.caller(sender).await?;
         Ok(self.member.reader().auth().require_user(&caller)?)
     }
+}
 
-    /// The keys attached to a lease, if the sender may read all of them.
-    async fn lease_keys(&self, sender: &Sender, lease: LeaseId) -> Result<Vec<Bytes>, StoreError> {
-        let caller = self.caller(sender).await?;
-        let reader = self.member.reader();
-        let Some((_, keys)) = reader.lease_keys(lease) else { return Ok(Vec::new()) };
-        if reader.auth_enabled() {
-            // Load the permissions after the keys: a key attached after access was revoked stays hidden.
-            reader.auth().may_read_keys(&caller, keys.iter().map(|key| &**key))?;
-        }
-        Ok(keys)
+/// The keys attached to a lease, if the caller may read all of them.
+fn keys(reader: &Reader, caller: &Caller, lease: LeaseId) -> Result<Vec<Bytes>, StoreError> {
+    let Some((_, keys)) = reader.lease_keys(lease) else { return Ok(Vec::new()) };
+    if reader.auth_enabled() {
+        // Load the permissions after the keys: a key attached after access was revoked stays hidden.
+        reader.auth().may_read_keys(caller, keys.iter().map(|key| &**key))?;
     }
+    Ok(keys)
+}
 
-    /// All leases, if the sender may read every key attached to them.
-    async fn leases(&self, sender: &Sender) -> Result<Vec<(LeaseId, i64)>, StoreError> {
-        let caller = self.caller(sender).await?;
-        let reader = self.member.reader();
-        let leases = reader.leases();
-        if reader.auth_enabled() {
-            let keys = |lease: &(LeaseId, i64)| reader.lease_keys(lease.0).map_or_else(Vec::new, |(_, keys)| keys);
-            let auth = reader.auth();
-            auth.require_user(&caller)?;
-            for lease in &leases {
-                auth.may_read_keys(&caller, keys(lease).iter().map(|key| &**key))?;
-            }
-        }
-        Ok(leases)
+/// All leases, if the caller may read every key attached to them.
+fn leases(reader: &Reader, caller: &Caller) -> Result<Vec<pb::LeaseStatus>, StoreError> {
+    let leases = reader.leases();
+    if reader.auth_enabled() {
+        reader.auth().require_user(caller)?;
+        leases.iter().try_for_each(|(lease, _)| keys(reader, caller, *lease).map(drop))?;
     }
+    Ok(leases.into_iter().map(|(id, _)| pb::LeaseStatus { id: id.0 }).collect())
 }
 
 type KeepAlives = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
@@ -151,9 +148,12 @@ impl Lease for Edge {
         };
         if request.keys && times.is_some() {
             self.member.read_barrier().await?;
-            answer.keys = self.lease_keys(&sender, LeaseId(request.id)).await?;
+            let (caller, reader, lease) =
+                (self.caller(&sender).await?, self.member.reader().clone(), LeaseId(request.id));
+            answer.keys =
+                offload_if(reader.is_heavy_lease(lease), async move { keys(&reader, &caller, lease) }).await?;
         }
-        Ok(Response::new(answer))
+        Ok(respond(answer))
     }
 
     async fn lease_leases(
@@ -162,8 +162,9 @@ impl Lease for Edge {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         self.refuse_limited()?;
         let (sender, _) = split(request);
-        let leases = self.leases(&sender).await?;
-        let leases = leases.into_iter().map(|(id, _)| pb::LeaseStatus { id: id.0 }).collect();
-        Ok(Response::new(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases }))
+        let (caller, reader) = (self.caller(&sender).await?, self.member.reader().clone());
+        let is_heavy = reader.has_many_leases() || reader.auth_enabled();
+        let leases = offload_if(is_heavy, async move { leases(&reader, &caller) }).await?;
+        Ok(respond(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases }))
     }
 }

@@ -18,6 +18,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod metrics;
+mod offloading;
 mod range_stream;
 mod serving;
 mod snapshot;
@@ -47,6 +48,7 @@ use tower::Layer;
 
 use self::access::{Authorized, authorized};
 use self::metrics::layer::Counting;
+use self::offloading::Offloading;
 use self::watch::WatchServer;
 use crate::error::StoreError;
 use crate::limits;
@@ -128,9 +130,11 @@ macro_rules! service {
     ($edge:expr, $server:ident) => {
         authorized(
             $edge,
-            $server::new($edge.clone())
-                .max_decoding_message_size($edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES)
-                .accept_compressed(CompressionEncoding::Gzip),
+            Offloading(
+                $server::new($edge.clone())
+                    .max_decoding_message_size($edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES)
+                    .accept_compressed(CompressionEncoding::Gzip),
+            ),
         )
     };
 }
@@ -140,7 +144,7 @@ impl Edge {
         Self { member, config: Arc::new(config) }
     }
 
-    fn kv(&self) -> Authorized<KvServer<Self>> {
+    fn kv(&self) -> Authorized<Offloading<KvServer<Self>>> {
         service!(self, KvServer)
     }
 

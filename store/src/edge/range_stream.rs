@@ -140,6 +140,6 @@ impl Edge {
         page: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, StoreError> {
         let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &whole.key, &whole.range_end);
-        self.read_as(sender, may, || self.member.reader().range(page)).await
+        self.read_as(sender, may, self.read_range(page)).await
     }
 }

@@ -18,9 +18,10 @@ use super::access::Authorized;
 use super::browser::is_from_web_page;
 use super::metrics::body::Metered;
 use super::metrics::layer::{Call, Counted};
+use super::offloading::Offloading;
 use crate::io::serve::Received;
 
-type Kv = Counted<Authorized<KvServer<Edge>>>;
+type Kv = Counted<Authorized<Offloading<KvServer<Edge>>>>;
 
 /// Everything that a client port serves.
 #[derive(Clone)]

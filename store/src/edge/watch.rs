@@ -28,8 +28,10 @@ use super::access::{Sender, split};
 use super::{Edge, wants_leader};
 use crate::auth::AuthError;
 use crate::error::StoreError;
+use crate::io::offload::offload;
 use crate::limits;
 use crate::member::{Leadership, Member};
+use crate::mvcc::cost::{Budget, Heavy};
 use crate::watch::{HeaderCache, Outgoing, WatchStream, WatchStreamOptions};
 
 /// The watch service as a tower service. Generated code would send messages one at a time.
@@ -166,23 +168,34 @@ struct Session {
 
 impl Session {
     /// Streams chunks until the client disconnects or must move to another member.
-    fn responses(mut self) -> impl Stream<Item = Result<Bytes, Status>> {
+    fn responses(self) -> impl Stream<Item = Result<Bytes, Status>> {
+        let mut session = self;
         stream! {
             loop {
-                let first = match self.next().await {
-                    Ok(answer) => answer,
+                let chunk = match session.next().await {
+                    Ok(Ok(first)) => session.chunk(first, Some(Budget::BATCH)),
+                    Ok(Err(Heavy)) => {
+                        let (returned, chunk) = offload(async move {
+                            let chunk = session.watch.ready().map(|first| session.chunk(first, None));
+                            (session, chunk)
+                        })
+                        .await;
+                        session = returned;
+                        let Some(chunk) = chunk else { continue };
+                        chunk
+                    }
                     Err(status) => {
                         yield Err(status);
                         return;
                     }
                 };
-                yield Ok(self.chunk(first));
+                yield Ok(chunk);
             }
         }
     }
 
-    /// Encodes a response together with the others that are ready.
-    fn chunk(&mut self, first: Outgoing) -> Bytes {
+    /// Encodes a response together with the others that are ready and within `budget`.
+    fn chunk(&mut self, first: Outgoing, budget: Option<Budget>) -> Bytes {
         let mut header = HeaderCache::new(self.edge.header(0));
         // Waiting watchers mostly get the same events, and growing a chunk would copy it.
         let alike = first.shared_bytes();
@@ -191,14 +204,15 @@ impl Session {
         let mut ready = Some(first);
         while let Some(answer) = ready {
             answer.put_frame(&mut header, &mut chunk);
-            ready = if chunk.len() < limits::WATCH_CHUNK_BYTES { self.watch.ready() } else { None };
+            let has_room = chunk.len() < limits::WATCH_CHUNK_BYTES;
+            ready = if has_room { self.watch.ready_within(budget).unwrap_or(None) } else { None };
         }
         self.watch.sent();
         chunk.freeze()
     }
 
-    /// The next response, or the status that ends the stream.
-    async fn next(&mut self) -> Result<Outgoing, Status> {
+    /// The next response, unless it must be built on another thread; or the status that ends the stream.
+    async fn next(&mut self) -> Result<Result<Outgoing, Heavy>, Status> {
         loop {
             let accepts = !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
             tokio::select! {
@@ -206,7 +220,7 @@ impl Session {
                     Some(request) => self.handle(request).await,
                     None => self.half_closed = true,
                 },
-                answer = self.watch.next() => return Ok(answer),
+                answer = self.watch.next_within(Some(Budget::BATCH)) => return Ok(answer),
                 status = &mut self.ended => return Err(status),
             }
         }

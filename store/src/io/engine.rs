@@ -7,7 +7,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kontiki_data_dir::durable;
@@ -17,6 +17,7 @@ use rocksdb::{
     FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 
+use crate::limits::STALL_CHECK_BYTES;
 use crate::mvcc::range::Records;
 use crate::mvcc::record::Stamp;
 
@@ -58,7 +59,12 @@ pub struct Engine {
     db: DB,
     /// Declared after `db`, so that the files are closed before they are removed.
     files: Files,
+    /// Bytes written since [`Engine::may_stall`] last asked RocksDB and was told no.
+    unchecked_bytes: AtomicUsize,
 }
+
+/// Memtables per family. Writes stop while all of them are full.
+const MEMTABLES: u8 = 3;
 
 /// Slices of a full manual compaction.
 const COMPACT_SLICES: i64 = 32;
@@ -92,7 +98,7 @@ impl Engine {
             ColumnFamilyDescriptor::new(family.name(), family_options(&cache, buffer))
         });
         let db = DB::open_cf_descriptors(&database_options(options), path, families).map_err(failure)?;
-        Ok(Self { db, files: Files { path: path.to_owned(), remove_on_drop: AtomicBool::new(false) } })
+        Ok(Self::new(db, path))
     }
 
     /// Opens a database without modifying its files.
@@ -102,7 +108,12 @@ impl Engine {
     pub fn open_read_only(path: &Path) -> io::Result<Self> {
         let names = FAMILIES.map(Family::name);
         let db = DB::open_cf_for_read_only(&Options::default(), path, names, false).map_err(failure)?;
-        Ok(Self { db, files: Files { path: path.to_owned(), remove_on_drop: AtomicBool::new(false) } })
+        Ok(Self::new(db, path))
+    }
+
+    fn new(db: DB, path: &Path) -> Self {
+        let files = Files { path: path.to_owned(), remove_on_drop: AtomicBool::new(false) };
+        Self { db, files, unchecked_bytes: AtomicUsize::new(0) }
     }
 
     /// Passes on the error of a write or flush, but exits the process if the disk is full, since RocksDB accepts no
@@ -136,7 +147,22 @@ impl Engine {
     pub fn write(&self, batch: WriteBatch) -> io::Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
+        self.unchecked_bytes.fetch_add(batch.size_in_bytes(), Ordering::Relaxed);
         self.db.write_opt(batch, &options).map_err(failure)
+    }
+
+    /// Whether the next write may wait for the disk, because flushes or compactions lag behind.
+    pub(crate) fn may_stall(&self) -> bool {
+        if self.unchecked_bytes.load(Ordering::Relaxed) < STALL_CHECK_BYTES {
+            return false;
+        }
+        let property = |name: &str| self.db.property_int_value_cf(self.family(Family::Records), name).ok().flatten();
+        let is_last_memtable = property("rocksdb.num-immutable-mem-table") >= Some(u64::from(MEMTABLES - 1));
+        let may_stall = is_last_memtable || property("rocksdb.actual-delayed-write-rate") > Some(0);
+        if !may_stall {
+            self.unchecked_bytes.store(0, Ordering::Relaxed);
+        }
+        may_stall
     }
 
     /// Makes everything written so far durable, atomically for all families.
@@ -287,7 +313,7 @@ fn family_options(cache: &Cache, write_buffer_bytes: usize) -> Options {
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
     family.set_write_buffer_size(write_buffer_bytes);
-    family.set_max_write_buffer_number(3);
+    family.set_max_write_buffer_number(MEMTABLES.into());
     family.set_arena_block_size((write_buffer_bytes / 16).clamp(64 << 10, 1 << 20));
     // Young data is soon rewritten or removed, so compressing it is wasted effort.
     let (plain, lz4) = (DBCompressionType::None, DBCompressionType::Lz4);

@@ -1,6 +1,7 @@
 //! The replicated lease table: granted leases and their attached keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -50,7 +51,7 @@ impl LeaseTable {
     /// Every lease with its TTL in seconds, ordered by id.
     #[must_use]
     pub fn list(&self) -> Vec<(LeaseId, i64)> {
-        self.leases.iter().map(|(id, lease)| (*id, lease.ttl_s)).collect()
+        self.list_after(None).collect()
     }
 
     /// TTL in seconds, and the attached keys in order.
@@ -58,6 +59,30 @@ impl LeaseTable {
     pub fn keys(&self, id: LeaseId) -> Option<(i64, Vec<Bytes>)> {
         let lease = self.leases.get(&id)?;
         Some((lease.ttl_s, lease.keys.iter().cloned().collect()))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.leases.len()
+    }
+
+    pub(crate) fn ttl_s(&self, id: LeaseId) -> Option<i64> {
+        self.leases.get(&id).map(|lease| lease.ttl_s)
+    }
+
+    pub(crate) fn key_count(&self, id: LeaseId) -> usize {
+        self.leases.get(&id).map_or(0, |lease| lease.keys.len())
+    }
+
+    /// The rest of [`LeaseTable::list`] after the lease `last`.
+    pub(crate) fn list_after(&self, last: Option<LeaseId>) -> impl Iterator<Item = (LeaseId, i64)> {
+        let rest = self.leases.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        rest.map(|(id, lease)| (*id, lease.ttl_s))
+    }
+
+    /// The keys of a lease after the key `last`, in order.
+    pub(crate) fn keys_after(&self, id: LeaseId, last: Option<Bytes>) -> impl Iterator<Item = &Bytes> {
+        let rest = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.leases.get(&id).map(|lease| lease.keys.range(rest)).into_iter().flatten()
     }
 }
 

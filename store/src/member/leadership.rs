@@ -5,7 +5,7 @@
 //! from it, or the leader from a quorum, within two election timeouts.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -25,6 +25,24 @@ pub(super) struct Contact {
     /// Milliseconds from the member's start to the message.
     heard: AtomicU64,
     resumed: Notify,
+    /// The election timer's silence, in milliseconds, and its width.
+    silence: AtomicU64,
+    width: AtomicU32,
+}
+
+impl Contact {
+    pub(super) fn note(&self, silence: Duration, width: u32) {
+        self.silence.store(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.width.store(width, Ordering::Relaxed);
+    }
+
+    fn silence(&self) -> Duration {
+        Duration::from_millis(self.silence.load(Ordering::Relaxed))
+    }
+
+    fn width(&self) -> u32 {
+        self.width.load(Ordering::Relaxed).max(1)
+    }
 }
 
 impl Shared {
@@ -40,12 +58,12 @@ impl Shared {
         }
     }
 
-    fn last_heard(&self) -> Instant {
+    pub(super) fn last_heard(&self) -> Instant {
         self.started + Duration::from_millis(self.contact.heard.load(Ordering::Relaxed))
     }
 
     /// When a quorum last acknowledged this leader; `None` if it is the only voter.
-    fn last_acknowledged(&self, raft: &ServerState) -> Option<Instant> {
+    pub(super) fn last_acknowledged(&self, raft: &ServerState) -> Option<Instant> {
         if raft.membership.voter_ids().eq([self.config.id]) {
             return None;
         }
@@ -53,15 +71,21 @@ impl Shared {
         Some(ago.and_then(|ago| Instant::now().checked_sub(ago)).unwrap_or(self.started))
     }
 
+    /// The longest election timeout, as widened by recent hiccups.
+    fn election_timeout(&self) -> Duration {
+        self.contact.width() * self.config.timing.election_max
+    }
+
     /// Raft's leader, unless contact to it is lost; `since` is when it was elected.
     fn current_leadership(&self, raft: &ServerState, since: Instant) -> Leadership {
         let term = Term(raft.vote.leader_id.term);
         let is_self = raft.leader == Some(self.config.id);
-        let heard = match is_self {
-            true => self.last_acknowledged(raft).unwrap_or_else(Instant::now),
-            false => self.last_heard(),
+        let silence = match is_self {
+            // Time in which a leader did not run counts: it may have been replaced meanwhile.
+            true => self.last_acknowledged(raft).map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
+            false => self.last_heard().max(since).elapsed().min(self.contact.silence()),
         };
-        let is_silent = heard.max(since).elapsed() > SILENT_ELECTIONS * self.config.timing.election_max;
+        let is_silent = silence > SILENT_ELECTIONS * self.election_timeout();
         match raft.leader {
             Some(_) if is_silent => Leadership { leader: None, term, is_self: false },
             leader => Leadership { leader, term, is_self },
@@ -77,7 +101,7 @@ impl Member {
     pub async fn await_leader(&self) -> Result<(), StoreError> {
         let mut leadership = self.leadership();
         let known = leadership.wait_for(|now| now.leader.is_some());
-        match timeout(AWAITED_ELECTIONS * self.shared.config.timing.election_max, known).await {
+        match timeout(AWAITED_ELECTIONS * self.shared.election_timeout(), known).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StoreError::Stopped),
             Err(_) => Err(StoreError::NoLeader),

@@ -18,6 +18,7 @@ use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::{LeaseId, Term};
 use crate::io::clock::Clock;
+use crate::io::offload::{discard, offload_if};
 use crate::io::peer::{Kind, Lane};
 use crate::lease::Lessor;
 use crate::limits::READ_INDEX_TIMEOUT;
@@ -51,19 +52,23 @@ impl Leases {
         Self { timed: Mutex::new(Timed::default()), reader, clock, renewed }
     }
 
-    fn promote(&self, term: Term, extend: std::time::Duration) {
-        let mut timed = self.timed.lock();
-        let (_, version) = self.reader.lease_changes(0);
-        timed.version = version;
-        let now = self.clock.now();
-        timed.lessor.promote(now, self.reader.leases(), extend);
-        timed.primary = Some(term);
+    async fn promote(&self, term: Term, extend: std::time::Duration) {
+        let (reader, clock) = (self.reader.clone(), self.clock.clone());
+        let load = async move {
+            let (_, version) = reader.lease_changes(0);
+            let (leases, mut lessor) = (reader.leases(), Lessor::default());
+            lessor.promote(clock.now(), leases, extend);
+            Timed { lessor, version, primary: Some(term) }
+        };
+        let timed = offload_if(self.reader.has_many_leases(), load).await;
+        *self.timed.lock() = timed;
     }
 
     fn demote(&self) {
-        let mut timed = self.timed.lock();
-        timed.lessor.demote();
-        timed.primary = None;
+        let timed = std::mem::take(&mut *self.timed.lock());
+        if self.reader.has_many_leases() {
+            discard(timed);
+        }
     }
 
     fn renew(&self, term: Term, lease: LeaseId) -> Lease<i64> {
@@ -201,11 +206,11 @@ impl Shared {
         if *leadership.borrow_and_update() != mine {
             return;
         }
-        self.leases.promote(mine.term, self.config.timing.election_max);
+        self.leases.promote(mine.term, self.config.timing.election_max).await;
         loop {
             let (expired, next) = self.leases.expired();
             if !expired.is_empty() {
-                self.revoke(expired).await;
+                self.revoke(mine.term, expired).await;
                 continue;
             }
             let sleep = async {
@@ -223,10 +228,12 @@ impl Shared {
         }
     }
 
-    async fn revoke(&self, leases: Vec<LeaseId>) {
+    /// Only in `term`: the holders of these leases may have renewed them with a successor while this member stalled.
+    async fn revoke(&self, term: Term, leases: Vec<LeaseId>) {
         let commands: Vec<Command> =
             leases.iter().map(|lease| Command::LeaseRevoke(pb::LeaseRevokeRequest { id: lease.0 })).collect();
-        let outcomes = futures::future::join_all(commands.iter().map(|command| self.propose(command))).await;
+        let proposals = commands.iter().map(|command| self.propose_in(term, command));
+        let outcomes = futures::future::join_all(proposals).await;
         for (lease, outcome) in leases.iter().zip(outcomes) {
             match outcome {
                 // `LeaseNotFound`: a client has just revoked it.
@@ -234,6 +241,7 @@ impl Shared {
                     self.metrics.server.leases_expired.inc();
                     tracing::debug!(%lease, "revoked an expired lease");
                 }
+                Err(StoreError::NotLeader) => {}
                 Err(error) => tracing::warn!(%lease, %error, "cannot revoke an expired lease, retrying"),
             }
         }

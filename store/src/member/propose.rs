@@ -16,7 +16,7 @@ use crate::consensus::raft::Outcome;
 use crate::consensus::requests::Request;
 use crate::consensus::types::{CommandBytes, LeaderId};
 use crate::error::StoreError;
-use crate::ids::MemberId;
+use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
 use crate::io::peer::{Answer, Deferred, Kind, Lane, PeerError};
 use crate::limits::PROPOSALS_MAX;
@@ -68,6 +68,21 @@ impl Shared {
     pub(super) async fn propose_as(&self, caller: &Caller, command: &Command) -> Reply {
         let since = Stopwatch::start();
         let reply = self.propose_until_known(caller, command).await;
+        self.metrics.requests.note(command.into(), reply.is_ok(), since.elapsed());
+        reply
+    }
+
+    /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried, because it may be wrong
+    /// under a successor.
+    pub(super) async fn propose_in(&self, term: Term, command: &Command) -> Reply {
+        let since = Stopwatch::start();
+        let request = self.requests.register(&Caller::Internal, command);
+        let leader = LeaderId { term: term.0, node_id: self.config.id };
+        let reply = match self.propose_here(leader, request.bytes(), self.deadline()).await {
+            Attempt::Answered(reply) => reply,
+            Attempt::Rejected => Err(StoreError::NotLeader),
+            Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
+        };
         self.metrics.requests.note(command.into(), reply.is_ok(), since.elapsed());
         reply
     }

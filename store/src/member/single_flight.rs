@@ -35,7 +35,7 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
             !std::mem::replace(&mut state.running, true)
         };
         if start {
-            tasks.spawn(self.clone().serve(work));
+            tasks.spawn(crate::io::essential::task("read index", self.clone().serve(work)));
         }
         result.await.ok()
     }

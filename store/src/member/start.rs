@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -38,6 +39,7 @@ use crate::consensus::types::Address;
 use crate::consensus::{StateMachine, codec};
 use crate::ids::MemberId;
 use crate::io::clock::SystemClock;
+use crate::io::essential;
 use crate::io::network::{Listener, Network as PeerNetwork, Tcp};
 use crate::io::peer::admission::Admission;
 use crate::io::peer::client::Clients;
@@ -63,7 +65,7 @@ pub(super) async fn start(mut config: MemberConfig) -> Result<Arc<Shared>, Start
     let (admission, stop, tasks) = (Admission::new(dialer.clone()), CancellationToken::new(), TaskTracker::new());
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
-        tasks.spawn(server::serve(listener, admission.clone(), stop.clone()));
+        tasks.spawn(essential::task("peer port", server::serve(listener, admission.clone(), stop.clone())));
     }
     let mode = identify(&mut config, &dialer).await?;
     let metrics = Arc::new(Metrics::new());
@@ -248,23 +250,28 @@ fn raft_options(config: &MemberConfig) -> RaftOptions {
 }
 
 fn run_tasks(shared: &Arc<Shared>, leadership: watch::Sender<Leadership>, disconnects: mpsc::Receiver<MemberId>) {
-    let tasks = &shared.tasks;
-    tasks.spawn(leadership::follow(shared.clone(), leadership));
-    tasks.spawn(shared.clone().watch_connections(disconnects));
-    tasks.spawn(shared.clone().run_leases());
-    tasks.spawn(shared.clone().run_log_compaction());
-    tasks.spawn(shared.clone().begin_serving());
-    tasks.spawn(shared.clone().publish());
-    tasks.spawn(shared.clone().run_reconfiguration());
-    tasks.spawn(shared.clone().watch_removal());
-    tasks.spawn(shared.clone().save_member_list());
-    tasks.spawn(shared.clone().follow_agreed());
-    tasks.spawn(shared.clone().run_rebuilds());
-    tasks.spawn(shared.clone().watch_quota());
-    tasks.spawn(shared.clone().run_corruption_checks());
-    tasks.spawn(shared.clone().update_cluster_version());
-    tasks.spawn(shared.clone().raise_format());
-    tasks.spawn(shared.clone().run_auto_compaction());
+    let tasks = [
+        ("leadership", leadership::follow(shared.clone(), leadership).boxed()),
+        ("election timer", shared.clone().run_election_timer().boxed()),
+        ("failover", shared.clone().watch_connections(disconnects).boxed()),
+        ("leases", shared.clone().run_leases().boxed()),
+        ("log compaction", shared.clone().run_log_compaction().boxed()),
+        ("serving", shared.clone().begin_serving().boxed()),
+        ("publication", shared.clone().publish().boxed()),
+        ("reconfiguration", shared.clone().run_reconfiguration().boxed()),
+        ("removal", shared.clone().watch_removal().boxed()),
+        ("member list", shared.clone().save_member_list().boxed()),
+        ("alarms", shared.clone().follow_agreed().boxed()),
+        ("rebuild", shared.clone().run_rebuilds().boxed()),
+        ("quota", shared.clone().watch_quota().boxed()),
+        ("corruption check", shared.clone().run_corruption_checks().boxed()),
+        ("cluster version", shared.clone().update_cluster_version().boxed()),
+        ("format", shared.clone().raise_format().boxed()),
+        ("auto-compaction", shared.clone().run_auto_compaction().boxed()),
+    ];
+    for (name, task) in tasks {
+        shared.tasks.spawn(essential::task(name, task));
+    }
 }
 
 async fn bootstrap(shared: &Shared, is_log_empty: bool, mode: StartMode) -> Result<(), StartError> {

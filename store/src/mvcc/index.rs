@@ -10,6 +10,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use kontiki_api::mvccpb::KeyValue;
 
+use super::cost::{Budget, Heavy};
 use super::entry::{Entry, Past, Version};
 use super::interval::Interval;
 use super::record::{Kind, STAMP_BYTES, Stamp};
@@ -130,22 +131,28 @@ impl Index {
         self.tree.record(&kv.key, version, None)
     }
 
-    /// Makes all recorded changes visible to readers.
-    pub fn publish(&mut self, revision: i64, floor: i64) {
+    /// Makes all recorded changes visible to readers. Returns their keys, to be freed once the lock is released.
+    pub fn publish(&mut self, revision: i64, floor: i64) -> Vec<Bytes> {
         assert!(revision >= self.revision && floor >= self.floor, "revision and floor never decrease");
         self.revision = revision;
         self.floor = floor;
-        self.staged.clear();
+        std::mem::take(&mut self.staged)
     }
 
-    /// The number of live keys in a range, if it can be determined without a walk: at the newest and at the published
-    /// revision.
+    /// Whether [`Index::count`] has an answer: at the newest revision, and at the published one unless very many
+    /// changes are unpublished.
+    #[must_use]
+    pub fn knows_count(&self, at: At) -> bool {
+        at == At::Newest || (at == At::Revision(self.revision) && self.staged.len() <= limits::INDEX_SLICE_KEYS)
+    }
+
+    /// The number of live keys in a range, if it can be determined without a walk.
     #[must_use]
     pub fn count(&self, interval: &Interval, at: At) -> Option<usize> {
         let Some((start, end)) = interval.bounds() else { return Some(0) };
         match at {
             At::Newest => Some(self.tree.count(start, end)),
-            At::Revision(revision) if revision == self.revision => {
+            At::Revision(revision) if self.knows_count(at) => {
                 let staged: BTreeSet<&Bytes> = self.staged.iter().filter(|key| interval.contains(key)).collect();
                 let entries = staged.into_iter().filter_map(|key| self.tree.get(key));
                 let (mut now, mut then) = (0, 0);
@@ -182,6 +189,32 @@ impl Index {
             ControlFlow::Continue(())
         });
         next
+    }
+
+    /// Charges a walk that ends after `keys_max` live keys, and reads no values if `bare`. Tombstones count as keys.
+    ///
+    /// # Errors
+    /// As soon as `budget` is spent.
+    pub fn charge(
+        &self,
+        interval: &Interval,
+        at: At,
+        (keys_max, bare): (usize, bool),
+        budget: &mut Budget,
+    ) -> Result<(), Heavy> {
+        let mut charged = budget.spend(1, 0);
+        let Some((start, end)) = interval.bounds().filter(|_| charged.is_ok()) else { return charged };
+        let revision = if let At::Revision(revision) = at { revision } else { i64::MAX };
+        let mut live = 0;
+        let _ = self.tree.scan(start, end, &mut |entry| {
+            let version = entry.at(revision).filter(Past::live);
+            // The index describes only the newest version; of others, even a bare read loads the record.
+            let loaded = version.filter(|version| !bare || version.stamp != entry.newest().stamp);
+            charged = budget.spend(1, loaded.map_or(entry.key.len(), |version| version.size() as usize));
+            live += usize::from(version.is_some());
+            if charged.is_err() || live >= keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        charged
     }
 
     /// The changes of a range's keys at the revisions `from` to `newest`, in order; `None` if the range holds more than

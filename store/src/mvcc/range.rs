@@ -48,8 +48,6 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     let Some((start, end)) = interval.bounds() else { return Ok(Ranged::default()) };
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let shape = Shape::of(request);
-    // One more than the limit, to determine `more`. Filters and sorting need all keys first.
-    let fetched_max = if limit == 0 || shape.wants_all { usize::MAX } else { limit + 1 };
     let counted = view.index.read().count(&interval, at);
     if request.count_only
         && let Some(count) = counted
@@ -60,7 +58,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
         end,
         at,
         bare: request.keys_only && shape.target != SortTarget::Value,
-        limit: if request.count_only { 0 } else { fetched_max },
+        limit: if request.count_only { 0 } else { fetched_max(request) },
         count_all: counted.is_none(),
     };
     let found = walk_all(view, start, walk);
@@ -80,6 +78,14 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
         }
     }
     Ok(Ranged { kvs, more, count })
+}
+
+/// The keys that a range reads: one more than its limit, to determine `more`. Filters and sorting need all keys first.
+pub(super) fn fetched_max(request: &RangeRequest) -> usize {
+    match usize::try_from(request.limit) {
+        Ok(limit) if limit > 0 && !Shape::of(request).wants_all => limit + 1,
+        _ => usize::MAX,
+    }
 }
 
 /// All live keys of an interval, without values if `bare`.

@@ -86,6 +86,7 @@ impl Compactor {
                 }
             }
         };
+        let run = crate::io::essential::thread("compactor", run);
         thread::Builder::new().name("compactor".to_owned()).spawn(run).expect("the compaction thread must start")
     }
 

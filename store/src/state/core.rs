@@ -1,6 +1,7 @@
 //! The in-memory state that the writer and the readers share.
 
 use std::io;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -138,14 +139,15 @@ impl Core {
     /// Replaces the contents atomically for all readers.
     pub(crate) fn replace(&self, engine: Arc<Engine>, contents: Contents) {
         let mut index = self.index.write();
-        *self.engine.write() = engine;
-        *self.leases.write() = contents.leases;
+        // The old contents are freed last, when readers no longer wait.
+        let _old_engine = mem::replace(&mut *self.engine.write(), engine);
+        let _old_leases = mem::replace(&mut *self.leases.write(), contents.leases);
         *self.members.write() = contents.members;
         // Entries that this member skips may have assigned or revoked tokens.
         self.publish_auth(contents.auth, &[TokenChange::ForgetAll]);
         self.alarm_flags.follow(&contents.agreed.alarms);
         *self.agreed.write() = contents.agreed;
-        *index = contents.index;
+        let _old_index = mem::replace(&mut *index, contents.index);
         drop(index);
         self.set_applied(contents.applied);
         let version = {

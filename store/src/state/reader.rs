@@ -158,7 +158,8 @@ impl Reader {
     pub fn keys(&self) -> usize {
         let index = self.core.index.read();
         let everything = Interval::of(&Bytes::from_static(&[0]), &Bytes::from_static(&[0]));
-        index.count(&everything, At::Revision(index.revision())).unwrap_or(0)
+        let published = index.count(&everything, At::Revision(index.revision()));
+        published.or_else(|| index.count(&everything, At::Newest)).unwrap_or(0)
     }
 
     fn count_ranges(&self, ranges: u64) {
@@ -204,13 +205,21 @@ impl Reader {
     /// All leases with their granted TTL in seconds, by id.
     #[must_use]
     pub fn leases(&self) -> Vec<(LeaseId, i64)> {
-        self.core.leases.read().list()
+        in_slices(|found: &mut Vec<(LeaseId, i64)>| {
+            let last = found.last().map(|(id, _)| *id);
+            found.extend(self.core.leases.read().list_after(last).take(limits::INDEX_SLICE_KEYS));
+        })
     }
 
     /// The granted TTL in seconds and the attached keys in key order.
     #[must_use]
     pub fn lease_keys(&self, lease: LeaseId) -> Option<(i64, Vec<Bytes>)> {
-        self.core.leases.read().keys(lease)
+        let ttl_s = self.core.leases.read().ttl_s(lease)?;
+        let keys = in_slices(|found: &mut Vec<Bytes>| {
+            let last = found.last().cloned();
+            found.extend(self.core.leases.read().keys_after(lease, last).take(limits::INDEX_SLICE_KEYS).cloned());
+        });
+        Some((ttl_s, keys))
     }
 
     /// The changes of the lease table after `version`, and the version to pass next time. 0 requests the whole table.
@@ -269,7 +278,7 @@ impl Reader {
     /// # Errors
     /// As [`AuthState::may_use_lease`].
     pub fn may_use_lease(&self, caller: &Caller, lease: LeaseId) -> Result<(), AuthError> {
-        self.auth().may_use_lease(caller, lease, &self.core.leases.read())
+        self.auth().may_write_keys(caller, || self.lease_keys(lease).unwrap_or_default().1)
     }
 
     /// Checks that `caller` may run a read-only transaction.
@@ -339,6 +348,21 @@ impl From<StoreError> for Failure {
 impl From<Gone> for Failure {
     fn from(_: Gone) -> Self {
         Self::Overtaken
+    }
+}
+
+/// Collects from the lease table, whose lock is released between two calls of `extend`. The result has everything that
+/// was there throughout.
+fn in_slices<T>(mut extend: impl FnMut(&mut Vec<T>)) -> Vec<T> {
+    let mut found = Vec::new();
+    loop {
+        // Grown here, so that the copy happens outside the lock.
+        found.reserve(found.len().min(limits::INDEX_SLICE_KEYS));
+        let before = found.len();
+        extend(&mut found);
+        if found.len() - before < limits::INDEX_SLICE_KEYS {
+            return found;
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 mod auth;
 mod compaction;
+mod cost;
 mod durability;
 mod leases;
 mod members;

@@ -264,6 +264,9 @@ impl Inner {
         if self.groups.is_empty() {
             return groups;
         }
+        if block.is_large() && self.groups.len() < block.changes.len() {
+            return self.groups.iter().filter(|(_, group)| block.touches(&group.interval)).map(|(id, _)| *id).collect();
+        }
         for change in &block.changes {
             groups.extend(self.by_key.get(change.key()));
             self.by_range.containing(change.key(), &mut |id| {
@@ -283,10 +286,7 @@ impl Inner {
         let next = self.ring.revision() + 1;
         let is_recent = start >= self.ring.first() && next - start <= limits::WATCH_BACKFILL_REVISIONS;
         let complete_from = if is_recent { start.min(next) } else { next };
-        let matches = |revision: &i64| {
-            let block = self.ring.get(*revision).expect("the ring has no gaps");
-            block.changes.iter().any(|change| interval.contains(change.key()))
-        };
+        let matches = |revision: &i64| self.ring.get(*revision).expect("the ring has no gaps").touches(interval);
         let matched = (complete_from..next).filter(matches).collect();
         let group = Group { interval: interval.clone(), watchers: BTreeMap::new(), matched, complete_from };
         self.groups.insert(id, group);

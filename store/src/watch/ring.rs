@@ -6,6 +6,9 @@ use std::sync::Arc;
 use kontiki_api::mvccpb::event::EventType;
 use kontiki_api::mvccpb::{Event, KeyValue};
 
+use crate::io::offload::discard;
+use crate::limits::INLINE_BATCH_KEYS;
+use crate::mvcc::interval::Interval;
 use crate::mvcc::record::Kind;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -55,18 +58,48 @@ pub struct Block {
     pub revision: i64,
     pub changes: Vec<Change>,
     bytes: usize,
+    /// In a large block, the positions of the changes in the order of their keys.
+    by_key: Vec<usize>,
 }
 
 impl Block {
     #[must_use]
     pub fn new(revision: i64, changes: Vec<Change>) -> Self {
         let bytes = 64 + changes.iter().map(Change::bytes).sum::<usize>();
-        Self { revision, changes, bytes }
+        let mut by_key = Vec::new();
+        if changes.len() > INLINE_BATCH_KEYS {
+            by_key.extend(0..changes.len());
+            by_key.sort_unstable_by_key(|position| changes[*position].key());
+        }
+        Self { revision, changes, bytes, by_key }
+    }
+
+    /// Whether visiting all changes would hold up the store's thread.
+    pub(crate) fn is_large(&self) -> bool {
+        !self.by_key.is_empty()
+    }
+
+    /// Whether a key in `interval` has changed.
+    pub(crate) fn touches(&self, interval: &Interval) -> bool {
+        if !self.is_large() {
+            return self.changes.iter().any(|change| interval.contains(change.key()));
+        }
+        let key = |position: &usize| self.changes[*position].key();
+        let first = self.by_key.partition_point(|position| key(position) < &interval.start()[..]);
+        self.by_key.get(first).is_some_and(|position| interval.contains(key(position)))
     }
 
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        if self.is_large() {
+            discard(std::mem::take(&mut self.changes));
+        }
     }
 }
 

@@ -24,6 +24,7 @@ use super::watcher::{Filter, Replaying, Watcher};
 use crate::io::clock::Stopwatch;
 use crate::limits;
 use crate::metrics::Carries;
+use crate::mvcc::cost::{Budget, Heavy};
 use crate::mvcc::interval::Interval;
 
 /// Creates watch streams. Cheap to clone.
@@ -81,7 +82,11 @@ enum Served {
     Compacted(i64),
     /// No events yet; more revisions may remain to be searched.
     Nothing,
+    /// Its next response exceeds the budget.
+    Heavy,
 }
+
+const UNLIMITED: &str = "nothing is too heavy without a budget";
 
 impl WatchHub {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
@@ -166,6 +171,11 @@ impl WatchStream {
 
     /// The next response. Cancel-safe. Only the revision is set in its header.
     pub async fn next(&mut self) -> Outgoing {
+        self.next_within(None).await.expect(UNLIMITED)
+    }
+
+    /// [`WatchStream::next`], unless building the response would exceed `budget`; it is then still next.
+    pub(crate) async fn next_within(&mut self, budget: Option<Budget>) -> Result<Outgoing, Heavy> {
         loop {
             // Checked first, so that busy watchers cannot starve the progress notifications of idle ones.
             if let Some(ticks) = &mut self.ticks
@@ -173,8 +183,8 @@ impl WatchStream {
             {
                 self.tick();
             }
-            if let Some(outgoing) = self.ready() {
-                return outgoing;
+            if let Some(outgoing) = self.ready_within(budget)? {
+                return Ok(outgoing);
             }
             if !self.all_served() {
                 // Let other tasks run during a long replay.
@@ -194,18 +204,23 @@ impl WatchStream {
 
     /// A response, if one is available without waiting. May return `None` while watchers are still queued.
     pub fn ready(&mut self) -> Option<Outgoing> {
-        if let Some(fragment) = self.fragments.pop_front() {
-            return Some(fragment.into());
+        self.ready_within(None).expect(UNLIMITED)
+    }
+
+    /// [`WatchStream::ready`], unless building the response would exceed `budget`; it is then still next.
+    pub(crate) fn ready_within(&mut self, budget: Option<Budget>) -> Result<Option<Outgoing>, Heavy> {
+        if !self.fragments.is_empty() {
+            return if budget.is_some() { Err(Heavy) } else { Ok(self.fragments.pop_front().map(Into::into)) };
         }
-        let since = self.since.take().unwrap_or_else(Stopwatch::start);
-        let next_response = self.next_response();
+        let since = self.since.unwrap_or_else(Stopwatch::start);
+        let next_response = self.next_response(budget)?;
         match &next_response {
             Some((_, carries)) => self.sending.push(*carries),
             // Idle streams should not hold on to events.
             None => self.shared = None,
         }
         self.since = (!self.sending.is_empty()).then_some(since);
-        next_response.map(|(outgoing, _)| outgoing)
+        Ok(next_response.map(|(outgoing, _)| outgoing))
     }
 
     /// Reports that all responses returned so far were handed to the connection.
@@ -226,20 +241,20 @@ impl WatchStream {
     }
 
     /// The next response, or its first fragment.
-    fn next_response(&mut self) -> Option<(Outgoing, Carries)> {
+    fn next_response(&mut self, budget: Option<Budget>) -> Result<Option<(Outgoing, Carries)>, Heavy> {
         if let Some(reply) = self.replies.pop_front() {
             let carries = match (reply.created || reply.canceled) && reply.compact_revision == 0 {
                 true => Carries::Reply,
                 false => Carries::Events(0),
             };
-            return Some((reply.into(), carries));
+            return Ok(Some((reply.into(), carries)));
         }
         for _ in 0..limits::WATCH_SERVED_AT_ONCE {
             let Some(watch_id) = self.next_queued() else { break };
             // The watcher may have been cancelled since it was queued.
             let Some(watcher) = self.watchers.get_mut(&watch_id) else { continue };
             watcher.slot.queued.store(false, Ordering::SeqCst);
-            let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared) {
+            let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared, budget) {
                 Served::Shared(revision) => {
                     let shared = self.shared.as_ref().expect("set by `serve`");
                     (Outgoing::Shared { revision, watch_id, events: shared.events.clone() }, shared.count)
@@ -250,11 +265,17 @@ impl WatchStream {
                 }
                 Served::Compacted(floor) => (self.end_compacted(watch_id, floor).into(), 0),
                 Served::Nothing => continue,
+                Served::Heavy => {
+                    // If apply has queued the watcher again meanwhile, it is served twice, the second time in vain.
+                    watcher.slot.queued.store(true, Ordering::SeqCst);
+                    self.batch.push_front(watch_id);
+                    return Err(Heavy);
+                }
             };
-            return Some((outgoing, Carries::Events(count)));
+            return Ok(Some((outgoing, Carries::Events(count))));
         }
         let progress = if self.progress_requests > 0 { self.manual_progress() } else { None };
-        progress.map(|response| (response.into(), Carries::Events(0)))
+        Ok(progress.map(|response| (response.into(), Carries::Events(0))))
     }
 
     fn next_queued(&mut self) -> Option<i64> {
@@ -374,7 +395,7 @@ impl WatchStream {
 }
 
 /// Reads the next events of a watcher, up to one response.
-fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>) -> Served {
+fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, budget: Option<Budget>) -> Served {
     watcher.next = watcher.next.max(watcher.slot.synced_before.load(Ordering::Acquire));
     // Fast path: consecutive watchers are usually at the same position and get the same events, unless a new revision
     // was published meanwhile.
@@ -382,9 +403,14 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>) ->
         && shared.is_for(watcher)
         && hub.newest() == shared.newest
     {
-        return share(watcher, shared);
+        let is_heavy = budget.is_some_and(|mut budget| budget.spend(0, shared.events.len()).is_err());
+        return if is_heavy { Served::Heavy } else { share(watcher, shared) };
     }
     match hub.lookup(watcher.registration, watcher.next) {
+        Lookup::Blocks { blocks, .. } if budget.is_some_and(|budget| watcher.charge(&blocks, budget).is_err()) => {
+            Served::Heavy
+        }
+        Lookup::Behind { .. } if budget.is_some() => Served::Heavy,
         Lookup::Synced(newest) => {
             watcher.next = watcher.next.max(newest + 1);
             watcher.replaying.set(false);

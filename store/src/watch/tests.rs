@@ -328,6 +328,20 @@ async fn a_revision_is_never_split_over_responses() {
 }
 
 #[tokio::test]
+async fn a_large_revision_wakes_only_its_watchers_and_is_too_heavy_for_a_budget() {
+    let mut store = Harness::new();
+    let keys = (0..=crate::limits::INLINE_BATCH_KEYS).rev().map(|number| put_op(&format!("k{number:05}"), ""));
+    let (mut inside, mut between) = (store.reader().watch().stream(), store.reader().watch().stream());
+    created(&mut inside, create("k00007", "")).await;
+    created(&mut between, create("k00007a", "k00008")).await;
+    store.txn(txn(keys.collect())).unwrap();
+    let budget = Some(crate::mvcc::cost::Budget::BATCH);
+    assert!(between.ready_within(budget).unwrap().is_none());
+    assert!(inside.ready_within(budget).is_err());
+    assert_eq!(rest(&mut inside).iter().map(|response| response.events.len()).collect::<Vec<_>>(), [1]);
+}
+
+#[tokio::test]
 async fn filtered_events_cause_no_empty_responses() {
     let mut harness = Harness::new();
     let mut stream = harness.reader().watch().stream();

@@ -11,6 +11,7 @@ use prometheus::IntGauge;
 use super::hub::{Hub, Registration, Slot};
 use super::replay::{self, ReplayCache};
 use super::ring::{Block, Change};
+use crate::mvcc::cost::{Budget, Heavy};
 use crate::mvcc::interval::Interval;
 use crate::state::core::Core;
 
@@ -97,6 +98,15 @@ impl Watcher {
     /// Whether its responses can be shared with watchers of the same filter.
     pub(crate) fn shares(&self) -> bool {
         !self.filter.prev_kv && !self.fragment
+    }
+
+    /// Charges [`Watcher::events`].
+    pub(crate) fn charge(&self, blocks: &[Arc<Block>], mut budget: Budget) -> Result<(), Heavy> {
+        blocks.iter().try_for_each(|block| {
+            budget.spend(block.changes.len(), block.bytes())?;
+            let reads_disk = self.filter.prev_kv && block.changes.iter().any(|change| change.previous_on_disk);
+            if reads_disk { Err(Heavy) } else { Ok(()) }
+        })
     }
 
     /// The watcher's events in these blocks, in order.

@@ -5,7 +5,7 @@ use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use prost_reflect::DynamicMessage;
+use prost_reflect::MessageDescriptor;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -32,18 +32,13 @@ struct StreamFailure<'a> {
     error: Failure<'a>,
 }
 
-pub(super) fn unary(message: &DynamicMessage) -> Response {
-    let mut text = Vec::new();
-    json::print(message, &mut text);
-    response(StatusCode::OK, Body::from(text))
+pub(super) async fn unary(descriptor: &MessageDescriptor, encoded: Bytes) -> Result<Response, Status> {
+    Ok(response(StatusCode::OK, Body::from(json::from_protobuf(descriptor, encoded, ["", ""]).await?)))
 }
 
 /// One response of a stream, as a line.
-pub(super) fn line(message: &DynamicMessage) -> Bytes {
-    let mut text = b"{\"result\":".to_vec();
-    json::print(message, &mut text);
-    text.extend_from_slice(b"}\n");
-    text.into()
+pub(super) async fn line(descriptor: &MessageDescriptor, encoded: Bytes) -> Result<Bytes, Status> {
+    json::from_protobuf(descriptor, encoded, ["{\"result\":", "}\n"]).await
 }
 
 /// The last line of a failed stream.

@@ -3,14 +3,41 @@
 //! Field names are those of the `.proto` files (camel case is accepted too), 64-bit numbers are strings, bytes are
 //! base64, zero values are omitted, and unknown fields are ignored.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+use crate::io::offload::offload_if;
+use crate::limits::INLINE_MESSAGE_BYTES;
+
 const INPUT: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const OUTPUT: SerializeOptions = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(true);
+
+/// Translates a request to Protocol Buffers.
+pub(super) async fn to_protobuf(descriptor: &MessageDescriptor, text: Bytes) -> Result<Bytes, Status> {
+    let (descriptor, is_large) = (descriptor.clone(), text.len() > INLINE_MESSAGE_BYTES);
+    offload_if(is_large, async move { Ok(parse(&descriptor, &text)?.encode_to_vec().into()) }).await
+}
+
+/// Translates a response to JSON, between the two parts of `frame`.
+pub(super) async fn from_protobuf(
+    descriptor: &MessageDescriptor,
+    encoded: Bytes,
+    frame: [&'static str; 2],
+) -> Result<Bytes, Status> {
+    let (descriptor, is_large) = (descriptor.clone(), encoded.len() > INLINE_MESSAGE_BYTES);
+    let translate = async move {
+        let message =
+            DynamicMessage::decode(descriptor, encoded).map_err(|error| Status::internal(error.to_string()))?;
+        let mut text = frame[0].as_bytes().to_vec();
+        print(&message, &mut text);
+        text.extend_from_slice(frame[1].as_bytes());
+        Ok(text.into())
+    };
+    offload_if(is_large, translate).await
+}
 
 /// Parses one request.
 ///
@@ -116,40 +143,40 @@ impl Splitter {
     }
 }
 
-/// A tonic codec for messages known only by their descriptors.
-#[derive(Clone, Debug)]
-pub(super) struct Dynamic(pub(super) MessageDescriptor);
+/// A tonic codec that leaves messages encoded.
+#[derive(Debug)]
+pub(super) struct Encoded;
 
-impl Codec for Dynamic {
-    type Encode = DynamicMessage;
-    type Decode = DynamicMessage;
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
     type Encoder = Self;
     type Decoder = Self;
 
     fn encoder(&mut self) -> Self {
-        self.clone()
+        Self
     }
 
     fn decoder(&mut self) -> Self {
-        self.clone()
+        Self
     }
 }
 
-impl Encoder for Dynamic {
-    type Item = DynamicMessage;
+impl Encoder for Encoded {
+    type Item = Bytes;
     type Error = Status;
 
-    fn encode(&mut self, message: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
     }
 }
 
-impl Decoder for Dynamic {
-    type Item = DynamicMessage;
+impl Decoder for Encoded {
+    type Item = Bytes;
     type Error = Status;
 
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<DynamicMessage>, Status> {
-        let message = DynamicMessage::decode(self.0.clone(), buffer);
-        message.map(Some).map_err(|error| Status::internal(error.to_string()))
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }

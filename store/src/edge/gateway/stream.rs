@@ -9,11 +9,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::stream::{BoxStream, unfold};
 use futures::{Stream, StreamExt, TryStreamExt};
-use prost_reflect::DynamicMessage;
+use prost_reflect::MessageDescriptor;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::{Status, Streaming};
 
-use super::json::{Dynamic, Splitter};
+use super::json::{Encoded, Splitter};
 use super::table::Call;
 use super::{Gateway, answer, json};
 
@@ -35,7 +35,7 @@ pub(super) async fn over_http(
     let first = match answers.next().await {
         None => return Ok(answer::response(StatusCode::OK, Body::empty())),
         Some(Err(status)) => return Ok(failed(&status)),
-        Some(Ok(first)) => answer::line(&first),
+        Some(Ok(first)) => first,
     };
     let lines = unfold(Some((Some(first), answers)), |state| async move {
         let (first, mut answers) = state?;
@@ -43,7 +43,7 @@ pub(super) async fn over_http(
             return Some((Ok::<_, std::convert::Infallible>(first), Some((None, answers))));
         }
         match answers.next().await? {
-            Ok(message) => Some((Ok(answer::line(&message)), Some((None, answers)))),
+            Ok(line) => Some((Ok(line), Some((None, answers)))),
             Err(status) => Some((Ok(answer::failure_line(&status)), None)),
         }
     });
@@ -69,15 +69,15 @@ pub(super) async fn open(
     let mut client = gateway.client();
     client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
     let (broken, failure) = oneshot::channel();
-    let (path, codec) = (call.path.clone(), Dynamic(call.output.clone()));
+    let path = call.path.clone();
     let stream = if call.streams_in {
         let request = gateway.request(headers, requests.stream(first, broken));
-        client.streaming(request, path, codec).await?.into_inner()
+        client.streaming(request, path, Encoded).await?.into_inner()
     } else {
-        let message = first.unwrap_or_else(|| DynamicMessage::new(call.input.clone()));
-        client.server_streaming(gateway.request(headers, message), path, codec).await?.into_inner()
+        let message = first.unwrap_or_default();
+        client.server_streaming(gateway.request(headers, message), path, Encoded).await?.into_inner()
     };
-    Ok(Answers { stream, failure: Some(failure), _permit: permit })
+    Ok(Answers { stream, output: call.output.clone(), failure: Some(failure), _permit: permit })
 }
 
 /// Parses the requests in a body.
@@ -89,10 +89,10 @@ struct Requests {
 
 impl Requests {
     /// The next request; `None` at the end of the body.
-    async fn next(&mut self) -> Result<Option<DynamicMessage>, Status> {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(value) = self.values.next()? {
-                return json::parse(&self.call.input, &value).map(Some);
+                return json::to_protobuf(&self.call.input, value).await.map(Some);
             }
             match self.pieces.next().await {
                 Some(piece) => self.values.push(&piece?),
@@ -108,9 +108,9 @@ impl Requests {
     /// `broken`.
     fn stream(
         self,
-        first: Option<DynamicMessage>,
+        first: Option<Bytes>,
         broken: oneshot::Sender<Status>,
-    ) -> impl Stream<Item = DynamicMessage> + Send + 'static {
+    ) -> impl Stream<Item = Bytes> + Send + 'static {
         unfold((self, first, broken), |(mut requests, first, broken)| async move {
             if let Some(first) = first {
                 return Some((first, (requests, None, broken)));
@@ -132,13 +132,22 @@ impl Requests {
 
 /// The responses of an RPC, up to its end or the first error.
 pub(super) struct Answers {
-    stream: Streaming<DynamicMessage>,
+    stream: Streaming<Bytes>,
+    output: MessageDescriptor,
     failure: Option<oneshot::Receiver<Status>>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Answers {
-    pub(super) async fn next(&mut self) -> Option<Result<DynamicMessage, Status>> {
+    /// The next response, as a line.
+    pub(super) async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        Some(match self.next_encoded().await? {
+            Ok(encoded) => answer::line(&self.output, encoded).await,
+            Err(status) => Err(status),
+        })
+    }
+
+    async fn next_encoded(&mut self) -> Option<Result<Bytes, Status>> {
         loop {
             let Some(failure) = &mut self.failure else { return self.stream.message().await.transpose() };
             tokio::select! {

@@ -45,9 +45,9 @@ async fn run(gateway: Arc<Gateway>, call: Call, headers: HeaderMap, socket: WebS
             Ok(answers) => answers,
             Err(status) => return failed(&mut sink, &status).await,
         };
-        while let Some(message) = answers.next().await {
-            match message {
-                Ok(message) => send(&mut sink, answer::line(&message)).await?,
+        while let Some(line) = answers.next().await {
+            match line {
+                Ok(line) => send(&mut sink, line).await?,
                 Err(status) => return failed(&mut sink, &status).await,
             }
         }

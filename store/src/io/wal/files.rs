@@ -97,14 +97,15 @@ impl Files {
         });
         let (chores, work) = mpsc::channel();
         let worker = pool.clone();
-        let thread = std::thread::Builder::new().name("wal-files".into()).spawn(move || {
+        let run = crate::io::essential::thread("wal-files", move || {
             for chore in work {
                 if let Err(error) = worker.run(chore) {
                     // Not fatal: the log creates its next segment itself, or keeps an old one longer.
                     tracing::warn!(%error, "cannot prepare or remove a log segment");
                 }
             }
-        })?;
+        });
+        let thread = std::thread::Builder::new().name("wal-files".into()).spawn(run)?;
         Ok(Self { pool, chores: Some(chores), thread: Some(thread) })
     }
 

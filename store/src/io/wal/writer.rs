@@ -111,7 +111,7 @@ impl Writer {
             placed: Vec::new(),
             done: Vec::new(),
         };
-        std::thread::Builder::new().name("wal".into()).spawn(move || writer.run())
+        std::thread::Builder::new().name("wal".into()).spawn(crate::io::essential::thread("wal", move || writer.run()))
     }
 
     fn run(&mut self) {
