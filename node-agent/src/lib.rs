@@ -12,6 +12,8 @@
 
 pub mod agent;
 mod client;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod image;
 pub mod io;
 mod keyed_lock;

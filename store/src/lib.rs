@@ -15,6 +15,8 @@ pub mod config;
 pub mod consensus;
 pub mod edge;
 pub mod error;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod ids;
 pub mod io;
 pub mod lease;

@@ -7,6 +7,8 @@
 
 pub mod apply;
 pub mod cel;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod limits;
 pub mod nesting;
 pub mod patch;

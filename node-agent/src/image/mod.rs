@@ -16,7 +16,7 @@ mod archive;
 mod credentials;
 mod digest;
 mod download;
-mod layer;
+pub(crate) mod layer;
 mod limits;
 mod oci;
 pub mod pinned_images;

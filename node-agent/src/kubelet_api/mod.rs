@@ -12,7 +12,7 @@ mod logs;
 mod port_forward;
 mod session;
 mod spdy;
-mod streaming;
+pub(crate) mod streaming;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ pub mod client;
 mod connection;
 pub mod dial;
 pub mod fetch;
-mod frame;
+pub(crate) mod frame;
 mod handshake;
 pub mod keys;
 pub mod server;

@@ -181,7 +181,7 @@ fn magic(nonce: u64) -> u32 {
     MAGIC ^ (nonce as u32)
 }
 
-fn seed(nonce: u64, offset: u64) -> u32 {
+pub(crate) fn seed(nonce: u64, offset: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&nonce.to_le_bytes()), &offset.to_le_bytes())
 }
 

@@ -4,6 +4,6 @@
 //! servers. These are pure. [`server`] has the sockets.
 
 mod cache;
-mod message;
+pub(crate) mod message;
 pub(crate) mod server;
 mod zone;

@@ -18,10 +18,10 @@ const READ_LEAST: usize = 4 << 10;
 
 /// A call or a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Frame {
+pub(crate) struct Frame {
     pub(super) tag: u8,
     pub(super) number: u64,
-    pub(super) body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 impl Frame {
@@ -32,18 +32,18 @@ impl Frame {
 }
 
 /// Reads frames from a stream.
-pub(super) struct FrameReader<R> {
+pub(crate) struct FrameReader<R> {
     stream: R,
     buffer: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(stream: R) -> Self {
+    pub(crate) fn new(stream: R) -> Self {
         Self { stream, buffer: BytesMut::new() }
     }
 
     /// The next frame, or `None` at the end of the stream. Cancel safe.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Frame>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = take(&mut self.buffer)? {
                 return Ok(Some(frame));
