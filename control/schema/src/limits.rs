@@ -46,6 +46,9 @@ pub(crate) const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 pub(crate) const OBJECT_DEPTH_MAX: usize = 120;
 /// `$setElementOrder` directives per object in a strategic merge patch. More get 400. No kind has as many lists.
 pub(crate) const PATCH_ORDERS_MAX: usize = 100;
+/// How often a strategic merge patch may name one item of a list, as it does for a port with several protocols. Each
+/// time costs as much as the item is large. More get 400.
+pub(crate) const PATCH_REPETITIONS_MAX: usize = 16;
 /// Memory of a compiled pattern of a custom resource's schema. Patterns that need more are refused.
 pub(crate) const PATTERN_COMPILED_SIZE_MAX: usize = 4 << 20;
 /// Memory that matching a pattern may use to be faster. Longer inputs then only match more slowly.

@@ -22,6 +22,17 @@ fn truncated_value(value: &str) -> Cow<'_, str> {
     truncated(value, limits::SHOWN_VALUE_SIZE_MAX)
 }
 
+/// The start of a value as JSON. The rest is never written out, because each item of a long list may have an error that
+/// shows the whole list.
+fn truncated_json(value: &Value) -> String {
+    // With room for one more character, which shows that there is a rest.
+    let mut start = std::io::Cursor::new([0; limits::SHOWN_VALUE_SIZE_MAX + 4]);
+    // Fails when the buffer is full.
+    let _ = serde_json::to_writer(&mut start, value);
+    let size = usize::try_from(start.position()).expect("within the buffer");
+    truncated_value(&String::from_utf8_lossy(&start.get_ref()[..size])).into_owned()
+}
+
 /// A validation error of one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
@@ -42,7 +53,7 @@ impl FieldError {
 
     /// Formats `value` as Kubernetes does: strings quoted, numbers bare.
     pub fn invalid(field: impl Into<String>, value: &Value, detail: &str) -> Self {
-        let message = format!("Invalid value: {}: {detail}", truncated_value(&value.to_string()));
+        let message = format!("Invalid value: {}: {detail}", truncated_json(value));
         Self { reason: "FieldValueInvalid", field: field.into(), message }
     }
 
@@ -60,7 +71,7 @@ impl FieldError {
         Self {
             reason: "FieldValueDuplicate",
             field: field.into(),
-            message: format!("Duplicate value: {}", truncated_value(&value.to_string())),
+            message: format!("Duplicate value: {}", truncated_json(value)),
         }
     }
 
@@ -68,7 +79,7 @@ impl FieldError {
         Self {
             reason: "FieldValueNotFound",
             field: field.into(),
-            message: format!("Not found: {}", truncated_value(&value.to_string())),
+            message: format!("Not found: {}", truncated_json(value)),
         }
     }
 
@@ -264,5 +275,18 @@ impl ApiError {
         }
         map.insert("code".into(), self.code.into());
         status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_value_is_shown_up_to_a_whole_character() {
+        for size in limits::SHOWN_VALUE_SIZE_MAX - 16..limits::SHOWN_VALUE_SIZE_MAX + 4 {
+            let value = json!([format!("{}𝄞𝄞", "a".repeat(size))]);
+            assert_eq!(truncated_json(&value), truncated_value(&value.to_string()));
+        }
     }
 }

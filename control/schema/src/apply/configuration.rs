@@ -96,7 +96,8 @@ fn prune(
     }
     let last = with_parents(last.clone(), type_);
     let all = with_parents(field_set(type_, &merged)?, type_);
-    let owned = others.iter().fold(entry.fields.clone(), |owned, other| owned.union(other.fields.clone()));
+    let owned =
+        FieldSet::union_of(others.iter().map(|other| other.fields.clone()).collect()).union(entry.fields.clone());
 
     let without_last = remove(type_, &merged, &last);
     let kept = with_parents(field_set(type_, &without_last)?, type_).union(with_parents(owned, type_));

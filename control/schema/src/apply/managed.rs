@@ -1,5 +1,7 @@
 //! The entries of `metadata.managedFields`: who owns which fields.
 
+use std::collections::{HashMap, HashSet};
+
 use serde_json::{Map, Value, json};
 
 use super::set::FieldSet;
@@ -77,12 +79,12 @@ impl<'a> Entry<'a> {
 
 /// Reads `metadata.managedFields`. Of several entries with one identity, the last counts.
 pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
-    let mut entries: Vec<Entry<'_>> = Vec::new();
-    for (at, entry) in items(list).iter().enumerate() {
-        let entry = Entry::decode(at, entry)?;
-        entries.retain(|other| other.identity() != entry.identity());
-        entries.push(entry);
-    }
+    let decoded = items(list).iter().enumerate().map(|(at, entry)| Entry::decode(at, entry));
+    let mut entries = decoded.collect::<Result<Vec<_>, _>>()?;
+    let mut seen = HashSet::new();
+    entries.reverse();
+    entries.retain(|entry| seen.insert(entry.identity()));
+    entries.reverse();
     Ok(entries)
 }
 
@@ -115,14 +117,22 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
         return;
     }
     entries.sort_unstable_by_key(|e| (e.is_apply, e.manager != ANCIENT, e.time, e.manager, e.api_version));
-    while surplus > 0 {
-        let earlier = |at: usize| entries[..at].iter().position(|e| e.api_version == entries[at].api_version);
-        let pair = (0..entries.len()).filter(|at| !entries[*at].is_apply).find_map(|at| Some((earlier(at)?, at)));
-        let Some((first, next)) = pair else { return };
-        let next = entries.remove(next);
-        let first = &mut entries[first];
-        first.fields = std::mem::take(&mut first.fields).union(next.fields);
-        (first.manager, first.subresource, first.time) = (ANCIENT, "", next.time);
-        surplus -= 1;
+    // Each remaining entry, with the fields that join it.
+    let mut kept: Vec<(Entry<'_>, Vec<FieldSet<'_>>)> = Vec::new();
+    let mut first_of_version = HashMap::new();
+    for next in std::mem::take(entries) {
+        let first = *first_of_version.entry(next.api_version).or_insert(kept.len());
+        match kept.get_mut(first).filter(|_| surplus > 0 && !next.is_apply) {
+            Some((first, joining)) => {
+                (first.manager, first.subresource, first.time) = (ANCIENT, "", next.time);
+                joining.push(next.fields);
+                surplus -= 1;
+            }
+            None => kept.push((next, Vec::new())),
+        }
+    }
+    for (mut entry, joining) in kept {
+        entry.fields = entry.fields.union(FieldSet::union_of(joining));
+        entries.push(entry);
     }
 }

@@ -8,6 +8,8 @@ use std::cmp::Ordering;
 use serde_json::{Map, Value};
 
 use super::element::{Element, NotRead};
+use crate::limits;
+use crate::status::truncated;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldSet<'a> {
@@ -92,6 +94,16 @@ impl<'a> FieldSet<'a> {
         Self { is_member: self.is_member || other.is_member, children }
     }
 
+    /// Joins the sets by halves, so that no member is moved once for each of them.
+    #[must_use]
+    pub(super) fn union_of(mut sets: Vec<Self>) -> Self {
+        if sets.len() <= 1 {
+            return sets.pop().unwrap_or_default();
+        }
+        let second = sets.split_off(sets.len() / 2);
+        Self::union_of(sets).union(Self::union_of(second))
+    }
+
     /// Members that `other` does not have.
     #[must_use]
     pub(super) fn without(self, other: &FieldSet<'_>) -> Self {
@@ -130,6 +142,8 @@ impl<'a> FieldSet<'a> {
     }
 
     fn add_paths(&self, prefix: &str, paths: &mut Vec<String>) {
+        // Each member repeats it.
+        let prefix = truncated(prefix, limits::FIELD_PATH_SIZE_MAX);
         let members = self.children.iter().filter(|(_, child)| child.is_member);
         paths.extend(members.map(|(element, _)| format!("{prefix}{element}")));
         for (element, child) in self.children.iter().filter(|(_, child)| child.has_children()) {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::walk::{field_type, identity, item_type};
 use crate::limits;
-use crate::status::ApiError;
+use crate::status::{ApiError, truncated};
 use crate::types::{Container, Scalar, Shape, TypeRef};
 
 /// 500 with upstream's message for an invalid configuration.
@@ -29,6 +29,8 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
     if value.is_null() || errors.len() >= limits::FIELD_ERRORS_MAX {
         return;
     }
+    // Each part of the value repeats it.
+    let path = truncated(path, limits::FIELD_PATH_SIZE_MAX);
     let shape = type_.shape();
     // Atomic values of built-in kinds were checked when the body was decoded.
     let has_fields = matches!(

@@ -5,7 +5,7 @@
 //! `$deleteFromPrimitiveList/<list>`. Merge keys come from the schema table. Unknown fields merge as in RFC 7386, and
 //! the caller prunes them.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
@@ -127,7 +127,7 @@ fn apply_item_directives(
         match item.get(PATCH) {
             None => plain.push(item),
             Some(Value::String(directive)) if directive == "delete" => {
-                deleted.insert(Identity::Field(key).id(&item).ok_or_else(|| no_merge_key(&item, key))?);
+                deleted.insert(Identity::Field(key).id(&item).ok_or_else(|| no_merge_key(key))?);
             }
             Some(Value::String(directive)) if directive == "replace" => is_replaced = true,
             Some(Value::String(directive)) if directive == "merge" => {
@@ -151,11 +151,21 @@ fn merge_items(
     schema: Schema,
 ) -> Result<Vec<Value>, ApiError> {
     let mut positions = Positions::new(&items, Identity::Field(key));
+    let mut merges = HashMap::new();
     for item in change {
         let (Some(_), Value::Object(change)) = (item.get(key), item) else {
-            return Err(no_merge_key(item, key));
+            return Err(no_merge_key(key));
         };
-        match positions.get(item).map(|at| &mut items[at]) {
+        let position = positions.get(item);
+        let repetitions = merges.entry(position.unwrap_or(items.len())).or_insert(0);
+        *repetitions += 1;
+        if *repetitions > limits::PATCH_REPETITIONS_MAX {
+            let max = limits::PATCH_REPETITIONS_MAX;
+            return Err(ApiError::bad_request(format!(
+                "a patch can have at most {max} list items with the same {key}"
+            )));
+        }
+        match position.map(|at| &mut items[at]) {
             Some(Value::Object(old)) => *old = merge_object(std::mem::take(old), change.clone(), schema)?,
             _ => {
                 positions.insert(item, items.len());
@@ -250,8 +260,8 @@ fn delete_from_primitive_list(original: &mut Object, name: &str, deleted: &Value
     Ok(())
 }
 
-fn no_merge_key(item: &Value, key: &str) -> ApiError {
-    does_not_apply(&format!("map: {item} does not contain declared merge key: {key}"))
+fn no_merge_key(key: &str) -> ApiError {
+    does_not_apply(&format!("an item does not contain the merge key {key}"))
 }
 
 /// Removes nulls and directives from a patch value that is inserted as it is. `None` if it only deletes.

@@ -203,3 +203,14 @@ fn unknown_fields_merge_as_in_rfc_7386() {
         &json!({"spec": {"odd": {"a": [2]}}}),
     );
 }
+
+#[test]
+fn an_item_cannot_be_merged_again_and_again() {
+    let patched = |times| {
+        let patch = serde_json::json!({"spec": {"ports": vec![serde_json::json!({"port": 53}); times]}});
+        super::strategic(&serde_json::json!({"spec": {"ports": []}}), &patch, &crate::Gvk::new("", "v1", "Service"))
+    };
+    assert!(patched(crate::limits::PATCH_REPETITIONS_MAX).is_ok());
+    let refused = patched(crate::limits::PATCH_REPETITIONS_MAX + 1).unwrap_err();
+    assert_eq!(refused.message, "a patch can have at most 16 list items with the same port");
+}

@@ -309,6 +309,10 @@ impl<'a> Props<'a> {
         map.into_iter().flatten().filter_map(|(name, schema)| Some((name.as_str(), Props(schema.as_object()?))))
     }
 
+    pub(super) fn property(&self, name: &str) -> Option<Props<'a>> {
+        self.get("properties")?.get(name)?.as_object().map(Props)
+    }
+
     fn schema(&self, name: &str) -> Result<Option<Box<Schema>>, String> {
         self.get(name).map(|schema| Schema::parse(schema).map(Box::new)).transpose()
     }

@@ -1,5 +1,7 @@
 //! How a definition converts objects between versions.
 
+use std::collections::HashSet;
+
 use kontiki_rules::names::{dns1035_label, dns1123_subdomain};
 use serde_json::Value;
 
@@ -104,8 +106,9 @@ fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(field, ""));
         return;
     }
+    let mut seen = HashSet::new();
     for (at, name) in names.iter().enumerate() {
-        if names[..at].contains(name) {
+        if !seen.insert(name) {
             errors.push(errors::invalid(format!("{field}[{at}]"), name, "duplicate version"));
         } else if let Some(why) = dns1035_label(text(name)) {
             errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));

@@ -17,6 +17,8 @@ mod rules;
 
 mod warnings;
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value, json};
 
 pub use warnings::definition_warnings;
@@ -119,8 +121,9 @@ fn check_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
             errors.push(errors::invalid(field, stored, &why));
         }
     }
+    let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
     for (at, name) in list(stored).iter().enumerate() {
-        if !versions.iter().any(|version| version["name"] == *name) {
+        if !names.contains(name) {
             let shown = text(name);
             let why = format!(
                 "missing from spec.versions; {shown} was previously a storage version, and must remain in spec.versions \

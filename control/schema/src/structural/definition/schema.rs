@@ -1,5 +1,7 @@
 //! The checks of `openAPIV3Schema` beyond its structure.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::{defaults, errors, rules, structure, text};
@@ -248,11 +250,12 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
     }
     let shown = schema.get("x-kubernetes-list-map-keys").unwrap_or(&Value::Null);
     let properties = items.field("properties");
-    for (at, key) in keys.iter().enumerate() {
-        if keys[..at].contains(key) {
+    let (mut seen, required) = (HashSet::new(), HashSet::<&Value>::from_iter(item.list("required")));
+    for key in keys {
+        if !seen.insert(key) {
             errors.push(errors::invalid(&keys_field, shown, "must not contain duplicate entries"));
         }
-        let Some((name, property)) = item.nested_by_name("properties").find(|(name, _)| key == name) else {
+        let Some((name, property)) = key.as_str().and_then(|name| Some((name, item.property(name)?))) else {
             errors.push(errors::invalid(&keys_field, shown, "entries must all be names of item properties"));
             continue;
         };
@@ -262,7 +265,7 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
             errors.push(errors::invalid(&field.field("type"), &item.text("type").into(), why));
         }
         let this = "this property is in x-kubernetes-list-map-keys, so it";
-        if !item.list("required").contains(key) && property.get("default").is_none() {
+        if !required.contains(key) && property.get("default").is_none() {
             let why = format!("{this} must have a default or be a required property");
             errors.push(FieldError::required(&field.field("default"), &why));
         }

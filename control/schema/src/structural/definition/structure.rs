@@ -241,8 +241,7 @@ fn check_completeness(
     }
     let (properties, nested_properties) = (path.field("properties"), nested_path.field("properties"));
     for (name, property) in nested.nested_by_name("properties") {
-        let specified = schema.nested_by_name("properties").find(|(known, _)| *known == name);
-        let specified = specified.map(|(_, property)| property);
+        let specified = schema.property(name);
         check_completeness(property, specified, &properties.key(name), &nested_properties.key(name), errors);
     }
 }

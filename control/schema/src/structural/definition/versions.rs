@@ -1,5 +1,7 @@
 //! The versions of a definition, and what each of them has: a schema, subresources, printer columns, selectable fields.
 
+use std::collections::HashSet;
+
 use kontiki_rules::names::dns1035_label;
 use serde_json::Value;
 
@@ -52,8 +54,8 @@ fn check_names(versions: &[Value], errors: &mut Vec<FieldError>) {
             errors.push(errors::invalid(format!("{path}.deprecationWarning"), &version["deprecationWarning"], &why));
         }
     }
-    let is_duplicate = |(at, version): (usize, &Value)| versions[..at].iter().any(|v| v["name"] == version["name"]);
-    if versions.iter().enumerate().any(is_duplicate) {
+    let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
+    if names.len() < versions.len() {
         errors.push(errors::invalid_without_value("spec.versions", "must contain unique version names"));
     }
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {

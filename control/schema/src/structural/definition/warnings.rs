@@ -1,5 +1,7 @@
 //! What is accepted in a schema although it has no effect, or not everywhere.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use super::list;
@@ -9,7 +11,7 @@ use crate::structural::schema::Props;
 /// `Warning` headers for a definition. Those that `old` already caused are not repeated.
 #[must_use]
 pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<String> {
-    let before = old.map(warnings).unwrap_or_default();
+    let before: HashSet<String> = old.into_iter().flat_map(warnings).collect();
     let mut warnings = warnings(definition);
     warnings.retain(|warning| !before.contains(warning));
     warnings
