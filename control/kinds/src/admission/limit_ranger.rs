@@ -1,6 +1,6 @@
 //! LimitRanger: applies the LimitRanges of a namespace to its pods and claims.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
@@ -187,12 +187,8 @@ impl Check<'_> {
 
 /// Joins errors as upstream does.
 fn aggregate(errors: &[String]) -> String {
-    let mut distinct: Vec<&str> = Vec::new();
-    for error in errors {
-        if !distinct.contains(&error.as_str()) {
-            distinct.push(error);
-        }
-    }
+    let mut seen = HashSet::new();
+    let distinct: Vec<&str> = errors.iter().map(String::as_str).filter(|error| seen.insert(*error)).collect();
     if let [one] = distinct.as_slice() { (*one).to_owned() } else { format!("[{}]", distinct.join(", ")) }
 }
 

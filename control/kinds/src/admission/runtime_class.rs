@@ -1,5 +1,7 @@
 //! RuntimeClass: adds the overhead and the placement of a pod's runtime.
 
+use std::collections::HashSet;
+
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
@@ -85,11 +87,8 @@ fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<
     if !added.is_empty() {
         set_default(spec, "tolerations", Value::Array(Vec::new()));
         if let Some(tolerations) = spec["tolerations"].as_array_mut() {
-            for toleration in added {
-                if !tolerations.contains(&toleration) {
-                    tolerations.push(toleration);
-                }
-            }
+            let mut seen: HashSet<Value> = tolerations.iter().cloned().collect();
+            tolerations.extend(added.into_iter().filter(|toleration| seen.insert(toleration.clone())));
         }
     }
     Ok(())

@@ -1,5 +1,7 @@
 //! ServiceAccount: gives pods an identity, a token for the API, and the account's pull secrets.
 
+use std::collections::HashSet;
+
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
@@ -110,10 +112,11 @@ fn secret_error(spec: &Value, account: &Value) -> Option<String> {
     let why = |what: String| {
         Some(format!("{what} is not allowed because service account {owner} does not reference that secret"))
     };
-    let lists = |list: &str, name: &str| items(account, list).iter().any(|secret| text(secret, "/name") == name);
+    let names = |list| items(account, list).iter().map(|secret| text(secret, "/name")).collect::<HashSet<_>>();
+    let (secrets, allowed_pull_secrets) = (names("/secrets"), names("/imagePullSecrets"));
     for volume in items(spec, "/volumes") {
         let name = text(volume, "/secret/secretName");
-        if !name.is_empty() && !lists("/secrets", name) {
+        if !name.is_empty() && !secrets.contains(name) {
             return why(format!("volume with secret.secretName={name:?}"));
         }
     }
@@ -127,21 +130,21 @@ fn secret_error(spec: &Value, account: &Value) -> Option<String> {
             let what = format!("{what} {}", text(container, "/name"));
             for variable in items(container, "/env") {
                 let name = text(variable, "/valueFrom/secretKeyRef/name");
-                if !name.is_empty() && !lists("/secrets", name) {
+                if !name.is_empty() && !secrets.contains(name) {
                     let variable = text(variable, "/name");
                     return why(format!("{what} with envVar {variable} referencing secret.secretName={name:?}"));
                 }
             }
             for source in items(container, "/envFrom") {
                 let name = text(source, "/secretRef/name");
-                if !name.is_empty() && !lists("/secrets", name) {
+                if !name.is_empty() && !secrets.contains(name) {
                     return why(format!("{what} with envFrom referencing secret.secretName={name:?}"));
                 }
             }
         }
     }
     let mut pull_secrets = items(spec, "/imagePullSecrets").iter().map(|secret| text(secret, "/name")).enumerate();
-    let (index, name) = pull_secrets.find(|(_, name)| !lists("/imagePullSecrets", name))?;
+    let (index, name) = pull_secrets.find(|(_, name)| !allowed_pull_secrets.contains(name))?;
     Some(format!(
         "imagePullSecrets[{index}].name={name:?} is not allowed because service account {owner} does not reference that \
          imagePullSecret"

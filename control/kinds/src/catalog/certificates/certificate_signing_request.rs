@@ -4,7 +4,7 @@
 //! signers the certificate through `status`; neither can do the other's part.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -260,11 +260,12 @@ fn conditions<'a>(request: &'a Value, name: &str) -> Vec<&'a Value> {
 
 /// Completes the times of conditions; a state that has not changed keeps its transition time.
 fn set_times(status: &mut Value, old: &Value, now: &str) {
+    let state = |condition: &Value| [condition["type"].clone(), condition["status"].clone()];
+    // Reversed, so that the first of several counts.
+    let before: HashMap<_, _> = items(old, "/status/conditions").iter().rev().map(|old| (state(old), old)).collect();
     for condition in items_mut(status, "conditions") {
         set_default(condition, "lastUpdateTime", now);
-        let same = |other: &&Value| other["type"] == condition["type"] && other["status"] == condition["status"];
-        let since = items(old, "/status/conditions").iter().find(same);
-        let since = since.and_then(|other| other.get("lastTransitionTime")).cloned();
+        let since = before.get(&state(condition)).and_then(|other| other.get("lastTransitionTime")).cloned();
         set_default(condition, "lastTransitionTime", since.unwrap_or_else(|| now.into()));
     }
 }

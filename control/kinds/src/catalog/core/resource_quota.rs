@@ -1,5 +1,7 @@
 //! ResourceQuota: what all objects of a namespace can use together.
 
+use std::collections::HashSet;
+
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
@@ -44,16 +46,21 @@ impl Strategy for ResourceQuota {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         amounts(spec, "/hard", "spec.hard", &mut errors);
         let scopes = items(spec, "/scopes");
-        for scope in scopes {
+        // Each check reads all of `hard`.
+        let mut checked = HashSet::new();
+        for scope in scopes.iter().filter(|scope| checked.insert(text(scope, ""))) {
             scope_errors(spec, text(scope, ""), "spec.scopes", &spec["scopes"], &mut errors);
         }
         let names: Vec<&str> = scopes.iter().filter_map(Value::as_str).collect();
         conflicts(&names, "spec.scopes", &spec["scopes"], &mut errors);
         let selected = items(spec, "/scopeSelector/matchExpressions");
         let path = "spec.scopeSelector.matchExpressions";
+        checked.clear();
         for requirement in selected {
             let scope = text(requirement, "/scopeName");
-            scope_errors(spec, scope, path, &spec["scopeSelector"], &mut errors);
+            if checked.insert(scope) {
+                scope_errors(spec, scope, path, &spec["scopeSelector"], &mut errors);
+            }
             scope_operator(requirement, scope, path, &mut errors);
         }
         let names: Vec<&str> = selected.iter().map(|requirement| text(requirement, "/scopeName")).collect();

@@ -1,5 +1,7 @@
 //! CSINode: the storage drivers that run on a node.
 
+use std::collections::HashMap;
+
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -47,15 +49,11 @@ impl Strategy for CsiNode {
             remove(&mut driver, "allocatable");
             driver
         };
-        let mut errors = Vec::new();
-        for before in items(old, "/spec/drivers") {
-            for after in items(new, "/spec/drivers").iter().filter(|after| after["name"] == before["name"]) {
-                if fixed(after) != fixed(before) {
-                    errors.push(FieldError::invalid("spec.drivers", &fixed(after), "field is immutable"));
-                }
-            }
-        }
-        errors
+        let before: HashMap<_, _> =
+            items(old, "/spec/drivers").iter().map(|driver| (&driver["name"], fixed(driver))).collect();
+        let is_changed = |after: &Value| before.get(&after["name"]).is_some_and(|before| before != after);
+        let changed = items(new, "/spec/drivers").iter().map(fixed).filter(is_changed);
+        changed.map(|after| FieldError::invalid("spec.drivers", &after, "field is immutable")).collect()
     }
 
     fn columns(&self) -> &[Column] {

@@ -1,5 +1,7 @@
 //! Ephemeral containers, which `kubectl debug` adds to a running pod through the subresource `ephemeralcontainers`.
 
+use std::collections::HashMap;
+
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
@@ -14,8 +16,9 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
         return vec![FieldError::forbidden("[]", "static pods do not support ephemeral containers")];
     }
     let list = |pod| items(pod, "/spec/ephemeralContainers");
+    let by_name: HashMap<&str, &Value> = list(new).iter().rev().map(|after| (text(after, "/name"), after)).collect();
     let check = |before: &Value| {
-        let why = match list(new).iter().find(|after| text(after, "/name") == text(before, "/name")) {
+        let why = match by_name.get(text(before, "/name")) {
             Some(after) if same(after, before) => return None,
             Some(after) => format!("changed\n{}", super::validate::difference(before, after, "")),
             None => "removed\n".to_owned(),

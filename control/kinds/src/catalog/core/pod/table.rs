@@ -2,6 +2,8 @@
 //!
 //! The status column is derived from phase, reason and container states, with the precedence of upstream's `printPod`.
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::catalog::json_fields::{first_set, flag, integer, is_set, items, or_none, text};
@@ -81,12 +83,17 @@ fn summarise(pod: &Value) -> Summary {
     summary
 }
 
+fn sidecar_names(pod: &Value) -> HashSet<&Value> {
+    items(pod, "/spec/initContainers").iter().filter(|spec| restarts(spec)).map(|spec| &spec["name"]).collect()
+}
+
 /// Evaluates the init containers up to the first unfinished one. Returns whether there is one.
 fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
     let specs = items(pod, "/spec/initContainers");
+    let sidecars = sidecar_names(pod);
     for (index, status) in items(pod, "/status/initContainerStatuses").iter().enumerate() {
         count_restarts(summary, status);
-        let sidecar = specs.iter().any(|spec| spec["name"] == status["name"] && restarts(spec));
+        let sidecar = sidecars.contains(&status["name"]);
         let terminated = &status["state"]["terminated"];
         let waiting = text(status, "/state/waiting/reason");
         if integer(terminated, "/exitCode") == Some(0)
@@ -115,9 +122,9 @@ fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
 fn add_containers(summary: &mut Summary, pod: &Value) {
     summary.restarts = 0;
     summary.last_restart.clear();
-    let specs = items(pod, "/spec/initContainers");
+    let sidecars = sidecar_names(pod);
     for status in items(pod, "/status/initContainerStatuses") {
-        if specs.iter().any(|spec| spec["name"] == status["name"] && restarts(spec)) {
+        if sidecars.contains(&status["name"]) {
             count_restarts(summary, status);
         }
     }

@@ -3,7 +3,7 @@
 //! There is no separate allocator state that could leak or diverge: the Services themselves show what is in use. The
 //! search starts at a position derived from the uid, so a freed value is rarely reused at once.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 use kontiki_rules::network::Network;
@@ -224,9 +224,10 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
             json_fields::remove(new, field);
         }
     }
+    let identity = |port: &Value| [port["port"].clone(), port["protocol"].clone()];
+    let old_ports: HashMap<_, _> = items(old, "/ports").iter().rev().map(|port| (identity(port), port)).collect();
     for port in json_fields::items_mut(new, "ports") {
-        let same = |other: &&Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
-        let before = items(old, "/ports").iter().find(same).and_then(|port| integer(port, "/nodePort"));
+        let before = old_ports.get(&identity(port)).and_then(|port| integer(port, "/nodePort"));
         if old_needs && new_needs {
             if let Some(number) = before {
                 json_fields::set_default_zero(port, "nodePort", number);

@@ -36,11 +36,12 @@ pub(super) fn containers(spec: &Value, path: &str, volume_names: &HashSet<&str>,
             }
         }
     }
+    let targets = seen.clone();
     for (index, item) in json_fields::items(spec, "/ephemeralContainers").iter().enumerate() {
         let path = format!("{path}.ephemeralContainers[{index}]");
         container(item, &path, volume_names, errors);
         let target = json_fields::text(item, "/targetContainerName");
-        if !target.is_empty() && init.iter().chain(main).all(|other| json_fields::text(other, "/name") != target) {
+        if !target.is_empty() && !targets.contains(target) {
             errors.push(FieldError::not_found(format!("{path}.targetContainerName"), &json!(target)));
         }
         let name = json_fields::text(item, "/name");

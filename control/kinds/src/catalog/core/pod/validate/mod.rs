@@ -1,5 +1,6 @@
 //! Validation of pods, pod templates and pod updates.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use kontiki_rules::names;
@@ -199,7 +200,7 @@ fn toleration_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         json_fields::remove(&mut toleration, "tolerationSeconds");
         toleration
     };
-    let kept: Vec<Value> = json_fields::items(new, "/tolerations").iter().map(without_time).collect();
+    let kept: HashSet<Value> = json_fields::items(new, "/tolerations").iter().map(without_time).collect();
     if json_fields::items(old, "/tolerations").iter().any(|toleration| !kept.contains(&without_time(toleration))) {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden("spec.tolerations", detail));
@@ -207,8 +208,9 @@ fn toleration_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn gate_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    let before: HashSet<&Value> = json_fields::items(old, "/schedulingGates").iter().collect();
     for (index, gate) in json_fields::items(new, "/schedulingGates").iter().enumerate() {
-        if !json_fields::items(old, "/schedulingGates").contains(gate) {
+        if !before.contains(gate) {
             let name = json_fields::text(gate, "/name");
             let detail = format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errors.push(FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), &detail));

@@ -47,6 +47,8 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates topology spread constraints.
 pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    let pairs = constraints.iter().map(|each| (text(each, "/topologyKey"), text(each, "/whenUnsatisfiable")));
+    let last: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
     for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let (key, action) = (text(constraint, "/topologyKey"), text(constraint, "/whenUnsatisfiable"));
@@ -62,8 +64,7 @@ pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<Fiel
         if !actions.contains(&action) {
             errors.push(FieldError::not_supported(format!("{path}.whenUnsatisfiable"), action, &actions));
         }
-        let same = |other: &Value| text(other, "/topologyKey") == key && text(other, "/whenUnsatisfiable") == action;
-        if constraints[index + 1..].iter().any(same) {
+        if last[&(key, action)] > index {
             let pair = json!(format!("{{{key}, {action}}}"));
             errors.push(FieldError::duplicate(format!("{path}.{{topologyKey, whenUnsatisfiable}}"), &pair));
         }
