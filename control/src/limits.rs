@@ -71,6 +71,17 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub const LARGE_BODY_SIZE: usize = 64 << 10;
 /// Total size of large bodies processed at once, each of which needs many times its size. Further ones wait.
 pub const LARGE_BODIES_SIZE_MAX: usize = 12 << 20;
+/// The share of one user in it.
+pub const LARGE_BODIES_SIZE_PER_USER_MAX: usize = 2 * REQUEST_BODY_SIZE_MAX;
+/// The share of one namespace, and of all cluster-scoped objects together.
+pub const LARGE_BODIES_SIZE_PER_NAMESPACE_MAX: usize = REQUEST_BODY_SIZE_MAX;
+/// Unreadable objects that the warning of a list names. Further ones are only counted.
+pub const UNREADABLE_NAMED_MAX: usize = 10;
+/// How long the response to a request that has panicked waits for its Event to be written.
+pub const PANIC_EVENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Combinations of verb, group, resource and name that a user without `escalate` or `bind` may grant at once. More get
+/// 403.
+pub const GRANTS_MAX: usize = 100_000;
 
 /// Larger bodies are left out of audit events, which then have the annotation `audit.k8s.io/truncated`.
 pub const AUDITED_BODY_SIZE_MAX: usize = REQUEST_BODY_SIZE_MAX;

@@ -12,6 +12,7 @@ use super::rbac::{Policy, allows, role_key};
 use super::roles::BUILT_IN;
 use super::{Attributes as Request, ResourceRequest};
 use crate::auth::authentication::user::{APISERVER, MASTERS, is_in};
+use crate::limits::GRANTS_MAX;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -60,6 +61,10 @@ impl Plugin for RoleEscalation {
         if !is_role && view.get(GROUP, resource, write.namespace.filter(|_| resource == "roles"), name).is_none() {
             return Err(ApiError::not_found(GROUP, resource, name));
         }
+        if wanted.iter().map(grants).fold(0, usize::saturating_add) > GRANTS_MAX {
+            let why = format!("granting more than {GRANTS_MAX} permissions at once requires the verb {verb:?}");
+            return Err(ApiError::forbidden(GROUP, &kind.resource, write.name, &why));
+        }
         let missing: Vec<String> =
             wanted.iter().flat_map(single).filter(|rule| !own().any(|own| covers(own, rule))).map(shown).collect();
         if !missing.is_empty() {
@@ -92,6 +97,14 @@ fn refused(write: &Attributes<'_>, user: &User, missing: &[String]) -> ApiError 
         missing.join("\n")
     );
     ApiError::forbidden(GROUP, &write.kind.resource, write.name, &why)
+}
+
+/// The size of what [`single`] makes of a rule: the product of its lists.
+fn grants(rule: &PolicyRule) -> usize {
+    let count = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len);
+    let resources = [count(&rule.api_groups), count(&rule.resources), count(&rule.resource_names).max(1)];
+    let targets = resources.into_iter().fold(1, usize::saturating_mul).saturating_add(count(&rule.non_resource_urls));
+    targets.saturating_mul(rule.verbs.len())
 }
 
 /// Splits a rule into rules of one verb and one resource or URL each.
@@ -240,5 +253,13 @@ mod tests {
         let update = |new| attempt_update("system:authenticated", "clusterroles", Some(&old), new);
         assert!(update(&new).is_some());
         assert_eq!(update(&json!({"metadata": {}, "rules": rules})), None);
+    }
+
+    #[test]
+    fn the_product_of_a_rules_lists_is_never_built() {
+        let many = Vec::from_iter((0..100).map(|number| number.to_string()));
+        let role = json!({"rules": [{"verbs": many, "apiGroups": many, "resources": many}]});
+        let refused = attempt("system:authenticated", "roles", &role).unwrap();
+        assert!(refused.ends_with("more than 100000 permissions at once requires the verb \"escalate\""), "{refused}");
     }
 }
