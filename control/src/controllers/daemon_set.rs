@@ -190,7 +190,10 @@ fn event(set: &DaemonSet, warning: bool, reason: &'static str, message: String) 
 
 fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> {
     let (set, namespace) = (view.set, view.set.namespace());
-    let count = nodes.len().min(limits::PODS_PER_SYNC_MAX);
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+    let count = nodes.len().min(pods::copies_per_sync(&set.spec.template));
     let seen = cluster.pods.in_namespace(namespace).map(|pod| pod.name());
     let suffixes = Suffixes::new(set.name(), set.uid());
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));

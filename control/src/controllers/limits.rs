@@ -35,6 +35,8 @@ pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(600);
 
 /// Pods created or deleted for one owner in one reconcile; the next one continues.
 pub(crate) const PODS_PER_SYNC_MAX: usize = 500;
+/// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at least one.
+pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
 /// Terminated pods to keep; the oldest are deleted first.
 pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.

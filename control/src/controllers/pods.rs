@@ -287,3 +287,10 @@ pub(crate) fn can_create(cluster: &Cluster, namespace: &str) -> bool {
 pub(crate) fn per_sync(wanted: i64) -> usize {
     usize::try_from(wanted).unwrap_or(0).min(limits::PODS_PER_SYNC_MAX)
 }
+
+/// How many objects one reconcile may create if each has a copy of `template`.
+#[must_use]
+pub(crate) fn copies_per_sync(template: &impl serde::Serialize) -> usize {
+    let size = serde_json::to_vec(template).expect("a template can be written as JSON").len();
+    (limits::TEMPLATES_PER_SYNC_SIZE_MAX / size).clamp(1, limits::PODS_PER_SYNC_MAX)
+}

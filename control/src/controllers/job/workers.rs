@@ -62,6 +62,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     if missing == 0 || !pods::can_create(view.cluster, view.job.namespace()) {
         return Plan::nothing();
     }
+    let missing = missing.min(pods::copies_per_sync(&view.spec.template));
     let mut plan = Plan::nothing();
     let shared_backoff = retry_at(view, backoff).filter(|_| view.spec.backoff_limit_per_index.is_none());
     if let Some(at) = shared_backoff.filter(|at| *at > view.now) {

@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{COMPONENT, KIND, View, identity};
 use crate::controllers::plan::{Action, OutcomeEvents, Step};
+use crate::controllers::pods;
 use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
@@ -33,7 +34,9 @@ pub(crate) fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let claims = templates.map(|template| (template, name(set, template.name(), ordinal)));
     let is_missing = |name: &str| view.cluster.claims.get(&Key::new(set.namespace(), name)).is_none();
-    claims.filter(|(_, name)| is_missing(name)).map(|(template, name)| create(set, template, name, ordinal)).collect()
+    // Each gets the labels of the selector. The pod is pending until later reconciles have created the rest.
+    let missing = claims.filter(|(_, name)| is_missing(name)).take(pods::copies_per_sync(&set.spec.selector));
+    missing.map(|(template, name)| create(set, template, name, ordinal)).collect()
 }
 
 fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ordinal: i64) -> Step {

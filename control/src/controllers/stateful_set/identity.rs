@@ -1,5 +1,7 @@
 //! The identity of a StatefulSet's pods: number, name, host name and volumes.
 
+use std::collections::HashSet;
+
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
 
@@ -47,8 +49,10 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     spec.hostname = Some(name);
     spec.subdomain = set.spec.service_name.clone().filter(|service| !service.is_empty());
     let volumes = spec.volumes.get_or_insert_default();
-    for template in set.spec.volume_claim_templates.iter().flatten() {
-        volumes.retain(|volume| volume.name != template.name());
+    let templates = set.spec.volume_claim_templates.iter().flatten();
+    let mut claimed: HashSet<&str> = templates.clone().map(|template| template.name()).collect();
+    volumes.retain(|volume| !claimed.contains(volume.name.as_str()));
+    for template in templates.filter(|template| claimed.remove(template.name())) {
         let claim_name = claims::name(set, template.name(), ordinal);
         let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
         let name = template.name().to_owned();

@@ -30,10 +30,12 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let surplus: Vec<_> = numbered.iter().rev().filter(|(number, _)| !(start..end).contains(number)).copied().collect();
 
     let mut batches = Vec::new();
+    let mut size = 0;
     for slot in &slots {
         let (steps, is_settled) = fill(view, *slot);
+        size += steps.iter().flatten().map(created_size).sum::<usize>();
         batches.extend(steps);
-        if is_ordered && !is_settled {
+        if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
             return batches;
         }
     }
@@ -62,6 +64,10 @@ fn slots<'a>(numbered: &[(i64, &'a Arc<Pod>)], wanted: Range<i64>) -> Vec<Slot<'
     let missing = Vec::from_iter(wanted.filter(|ordinal| !slots.contains_key(ordinal)).take(limits::PODS_PER_SYNC_MAX));
     slots.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
     slots.into_iter().collect()
+}
+
+fn created_size(step: &Step) -> usize {
+    if let Action::Create { object, .. } = &step.action { object.to_string().len() } else { 0 }
 }
 
 fn is_up(view: &View<'_>, pod: &Pod) -> bool {
