@@ -14,6 +14,7 @@ pub mod nesting;
 pub mod patch;
 pub mod protobuf;
 pub mod status;
+pub mod stored;
 pub mod strict;
 pub mod structural;
 pub mod table;

@@ -57,6 +57,8 @@ pub(crate) const PATTERN_CACHE_SIZE_MAX: usize = 256 << 10;
 pub(crate) const PATTERNS_COMPILED_MAX: usize = 500;
 /// Selectable fields per version of a custom resource, as in Kubernetes. More get 422.
 pub(crate) const SELECTABLE_FIELDS_MAX: usize = 8;
+/// Nesting depth of served objects. What something else has stored below it is cut off.
+pub(crate) const SERVED_DEPTH_MAX: usize = 124;
 /// Longer client values are truncated in messages.
 pub(crate) const SHOWN_VALUE_SIZE_MAX: usize = 1024;
 /// Longer `Status` messages are truncated.

@@ -21,7 +21,7 @@ use serde_json::Value;
 use crate::catalog::Kind;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::table::Table;
-use kontiki_schema::{Gvk, strict};
+use kontiki_schema::{Gvk, nesting, stored, strict};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
@@ -42,6 +42,40 @@ pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
         Some(custom) => custom.decode(object).map_err(|why| strict::decoding_error(&gvk, &why)),
         None => strict::prune(&gvk, object),
     }
+}
+
+/// [`prune`] for the result of a patch. What the patch has left alone is not decoded again: with its defaults, a stored
+/// object may exceed the limits of a body, and its finalizers must still be removable.
+///
+/// # Errors
+/// 400 for a wrong type.
+pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<String>, ApiError> {
+    if !differ_only_in(new, old, &["metadata"]) || !new["metadata"].is_object() {
+        return prune(kind, new);
+    }
+    let mut head = serde_json::json!({"apiVersion": new["apiVersion"], "kind": new["kind"]});
+    head["metadata"] = new["metadata"].take();
+    let unknown = prune(kind, &mut head)?;
+    new["metadata"] = head["metadata"].take();
+    Ok(unknown)
+}
+
+/// Whether two JSON objects are equal apart from these fields.
+fn differ_only_in(a: &Value, b: &Value, fields: &[&str]) -> bool {
+    let (Value::Object(a), Value::Object(b)) = (a, b) else { return false };
+    let mut others = a.keys().chain(b.keys().filter(|name| !a.contains_key(*name)));
+    others.all(|name| fields.contains(&name.as_str()) || a.get(name) == b.get(name))
+}
+
+/// Checks that all clients will be able to decode an object, also inside a list. The last step before it is stored.
+///
+/// # Errors
+/// 413 if it is too deep, 400 for a value that Go or our own parser does not read back.
+pub fn check_storable(kind: &Kind, object: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+    nesting::check_stored(object, old)?;
+    stored::check_keys(object)?;
+    let why = |path| format!("{path} has a value that clients cannot decode");
+    stored::check_types(kind.type_ref(), object).map_err(|path| strict::decoding_error(&kind.gvk(), &why(path)))
 }
 
 /// Removes `null` members at any depth.

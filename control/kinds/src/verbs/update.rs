@@ -1,10 +1,13 @@
 //! Updates objects through the main endpoint or a subresource. Patches are applied before.
 
+use std::collections::HashSet;
+
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
 use super::create::reject_invalid;
-use super::{check_type, drop_absent, meta, metadata, same, set_meta};
+use super::{check_type, differ_only_in, drop_absent, meta, metadata, same, set_meta};
+use crate::catalog::json_fields::items;
 use crate::catalog::{Context, Kind};
 
 /// The updated endpoint.
@@ -110,7 +113,9 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
     if target != Target::Exact {
         errors.extend(validate_change(kind, &new, old, target));
     }
-    reject_invalid(kind, &new, &errors)?;
+    if !errors.is_empty() && !is_release(kind, &new, old) {
+        reject_invalid(kind, &new, &errors)?;
+    }
     if !matches!(target, Target::Status | Target::Approval)
         && kind.strategy.has_generation()
         && kind.strategy.bumps_generation(&new, old)
@@ -124,6 +129,23 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
         return Ok(Update::Remove(new));
     }
     Ok(if same(&new, old) { Update::Unchanged } else { Update::Write(new) })
+}
+
+/// Whether an update does nothing but remove finalizers or owners. That is always valid: an object that breaks a rule which
+/// is newer than itself could otherwise never be deleted.
+fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
+    let mut old = old.clone();
+    drop_absent(kind, &mut old);
+    kind.strategy.default(&mut old);
+    kind.type_ref().complete(&mut old);
+    let lists = ["/metadata/finalizers", "/metadata/ownerReferences"];
+    let [finalizers, owners] =
+        lists.map(|list| [new, &old].map(|object| HashSet::<&Value>::from_iter(items(object, list))));
+    let bookkeeping = ["finalizers", "ownerReferences", "managedFields", "resourceVersion"];
+    [&finalizers, &owners].iter().all(|[new, old]| new.is_subset(old))
+        && [&finalizers, &owners].iter().any(|[new, old]| new.len() < old.len())
+        && differ_only_in(new, &old, &["metadata"])
+        && differ_only_in(&new["metadata"], &old["metadata"], &bookkeeping)
 }
 
 /// The stored object may have empty values, from admission or an older version. Omitting them is no change.
@@ -159,7 +181,7 @@ fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
         return None;
     }
     let list = |object: &Value| object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
-    let before = list(old);
+    let before: HashSet<Value> = list(old).into_iter().collect();
     let added: Vec<Value> = list(new).into_iter().filter(|f| !before.contains(f)).collect();
     (!added.is_empty()).then(|| {
         let names = added.iter().map(Value::to_string).collect::<Vec<_>>().join(", ");

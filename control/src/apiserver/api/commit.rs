@@ -10,7 +10,7 @@
 use kontiki_kinds::admission::resource_quota::{self, ResourceQuota};
 use kontiki_kinds::admission::{Attributes, Plugin as _};
 use kontiki_kinds::catalog::Context;
-use kontiki_schema::nesting;
+use kontiki_kinds::verbs;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -52,7 +52,7 @@ impl Api {
     /// Stores an object, and retries while its namespace or its fence changes.
     pub(super) async fn commit(&self, commit: Commit<'_>, object: Value) -> Result<Committed, ApiError> {
         let Commit { key, write, expected, .. } = commit;
-        nesting::check_stored(&object, write.old)?;
+        verbs::check_storable(key.kind, &object, write.old)?;
         self.cache(core_kind("resourcequotas")).wait_ready().await?;
         let fence = self.fence(write, &object);
         let _turn = match fence {

@@ -223,7 +223,7 @@ impl HttpServer {
         let edit = |old: &Value, _: &Context| {
             let (new, unknown) = body::blocking(raw.len(), || {
                 let mut new = patch.apply(old, &gvk)?;
-                let unknown = verbs::prune(key.kind, &mut new)?;
+                let unknown = verbs::prune_patched(key.kind, &mut new, old)?;
                 Ok::<_, ApiError>((new, unknown))
             })?;
             let mut strict_errors = duplicates.clone();

@@ -122,3 +122,24 @@ fn errors_name_the_object_and_its_kind() {
     let error = verbs::create(kind("", "pods"), Some("default"), invalid, &context()).expect_err("an invalid pod");
     expect_test::expect![[r#"Pod "A" is invalid: [metadata.name: Invalid value: "A": a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*'), metadata.labels: Invalid value: "a b": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]'), spec.containers: Required value]"#]].assert_eq(&error.message);
 }
+
+#[test]
+fn an_object_that_breaks_a_newer_rule_or_limit_can_lose_its_finalizers() {
+    let kind = kind("", "configmaps");
+    let mut old = stored(kind, "{metadata: {name: a, finalizers: [a.io/one, a.io/two]}}");
+    old["data"]["not a key"] = "x".into();
+    let patched = |old: &Value, patch: &str| {
+        let mut new = kontiki_schema::patch::merge(old, &object(patch))?;
+        verbs::prune_patched(kind, &mut new, old)?;
+        verbs::update(kind, Some("default"), old, new, Target::Main, &context())
+    };
+    let release = "{metadata: {finalizers: [a.io/one]}}";
+    assert!(matches!(patched(&old, release), Ok(Update::Write(_))));
+    for more in ["{metadata: {finalizers: [a.io/three]}}", "{metadata: {finalizers: null}, data: {b: c}}"] {
+        assert_eq!(patched(&old, more).unwrap_err().code, 422, "{more}");
+    }
+    // More values than a body may have.
+    old["data"] = vec![0; 400_000].into();
+    let mut new = kontiki_schema::patch::merge(&old, &object(release)).unwrap();
+    assert!(verbs::prune_patched(kind, &mut new, &old).is_ok());
+}
