@@ -147,6 +147,8 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
 /// Waiting requests per user and priority level. Further ones get 429 at once. Upstream's queue length.
 pub const WAITING_PER_USER_MAX: usize = 50;
+/// The same in all namespaces together.
+pub const WAITING_PER_USER_TOTAL_MAX: usize = 200;
 /// Waiting requests per priority level. Further ones get 429 at once.
 pub const WAITING_PER_LEVEL_MAX: usize = 1000;
 /// Largest `Retry-After` of a 429.

@@ -5,6 +5,10 @@
 //! from one user delays another by at most one request. Levels and rules are upstream's, simplified and fixed: there
 //! are no FlowSchema objects.
 //!
+//! A write gets a seat only while its namespace, whoever writes to it, holds fewer than its user could still take. So a
+//! webhook that hangs for a namespace takes at most half of the seats, the next one half of the rest, and the
+//! controllers still serve the others.
+//!
 //! Pure state machine: time is an argument, and [`super::http`] does the waiting.
 
 mod classify;
@@ -67,9 +71,11 @@ impl Level {
     }
 }
 
-/// The requests that are queued together: one user's in one level.
+/// The requests that are queued together: one user's in one level and namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flow {
     pub level: Level,
     pub user: String,
+    /// The namespace that is written to. Empty for requests that no webhook of a namespace can hold up.
+    pub namespace: String,
 }

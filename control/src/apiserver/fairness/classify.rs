@@ -30,7 +30,16 @@ pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
     } else {
         Level::GlobalDefault
     };
-    Some(Flow { level, user: user.name.clone() })
+    // All nodes renew their leases in one namespace.
+    let namespace = if level == Level::NodeHigh { "" } else { written_namespace(request) };
+    Some(Flow { level, user: user.name.clone(), namespace: namespace.to_owned() })
+}
+
+fn written_namespace<'a>(request: &Attributes<'a>) -> &'a str {
+    match request {
+        Attributes::Resource(request) if !matches!(request.verb, "get" | "list" | "watch") => request.namespace,
+        _ => "",
+    }
 }
 
 fn is_probe(request: &Attributes<'_>) -> bool {

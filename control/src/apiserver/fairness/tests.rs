@@ -12,7 +12,7 @@ use crate::limits;
 const NOW: Duration = Duration::from_secs(100);
 
 fn flow(level: Level, user: &str) -> Flow {
-    Flow { level, user: user.to_owned() }
+    Flow { level, user: user.to_owned(), namespace: String::new() }
 }
 
 fn ticket(turn: Outcome) -> Ticket {
@@ -76,7 +76,7 @@ fn take_all(seats: &mut Seats, level: Level, user: &str) -> Vec<Ticket> {
         match seats.arrive(flow(level, user), NOW) {
             Outcome::Run(ticket) => sitting.push(ticket),
             Outcome::Wait(one_too_many) => {
-                assert_eq!(seats.leave(&one_too_many, NOW), None);
+                assert!(seats.leave(&one_too_many, NOW).is_empty());
                 return sitting;
             }
             Outcome::Refused { .. } => panic!("refused"),
@@ -99,13 +99,13 @@ fn free_seats_go_to_the_user_with_the_fewest() {
     let level = Level::CatchAll;
     let (flood, eve) = (take_all(&mut seats, level, "flood"), take_all(&mut seats, level, "eve"));
     let mut wait = |user: &str| match seats.arrive(flow(level, user), NOW) {
-        Outcome::Wait(ticket) => Some(ticket.number()),
+        Outcome::Wait(ticket) => vec![ticket.number()],
         other => panic!("{user}: {other:?}"),
     };
     let waiting = [wait("flood"), wait("ada"), wait("ada"), wait("bob")];
     // Ada queued before Bob. Then Bob has fewer seats than Ada, and finally the flood has the fewest.
-    let next: Vec<Option<u64>> = flood[..3].iter().map(|ended| seats.leave(ended, NOW)).collect();
-    assert_eq!(next, [waiting[1], waiting[3], waiting[0]]);
+    let next: Vec<Vec<u64>> = flood[..3].iter().map(|ended| seats.leave(ended, NOW)).collect();
+    assert_eq!(next, [1, 3, 0].map(|at| waiting[at].clone()));
     assert_eq!(seats.leave(&eve[0], NOW), waiting[2]);
 }
 
@@ -115,8 +115,8 @@ fn abandoned_requests_are_skipped_and_unclaimed_seats_stay_free() {
     let level = Level::CatchAll;
     let (first, _) = (take_all(&mut seats, level, "a"), take_all(&mut seats, level, "b"));
     let gone = ticket(seats.arrive(flow(level, "c"), NOW));
-    assert_eq!(seats.leave(&gone, NOW), None);
-    assert_eq!(seats.leave(&first[0], NOW), None);
+    assert!(seats.leave(&gone, NOW).is_empty());
+    assert!(seats.leave(&first[0], NOW).is_empty());
     assert!(matches!(seats.arrive(flow(level, "c"), NOW), Outcome::Run(_)));
     assert!(matches!(seats.arrive(flow(level, "c"), NOW), Outcome::Wait(_)));
 }
@@ -154,4 +154,27 @@ fn finished_users_leave_no_state() {
         seats.leave(&user, NOW);
     }
     assert!(!format!("{seats:?}").contains("999"), "{seats:?}");
+}
+
+#[test]
+fn writes_that_hang_in_some_namespaces_leave_seats_for_the_others() {
+    let mut seats = Seats::default();
+    let mut write = |controller: &str, namespace: &str| {
+        let request = ResourceRequest { verb: "create", resource: "pods", namespace, ..ResourceRequest::default() };
+        let user = User::new(controller, vec!["system:serviceaccounts:kube-system".to_owned()]);
+        seats.arrive(classify(&user, &Attributes::Resource(request)).unwrap(), NOW)
+    };
+    for (controller, namespace) in [("sets", "slow"), ("jobs", "slow"), ("jobs", "slower")] {
+        while !matches!(write(controller, namespace), Outcome::Refused { .. }) {}
+    }
+    let mut running = Vec::new();
+    let waiting = loop {
+        match write("sets", "other") {
+            Outcome::Run(ticket) => running.push(ticket),
+            other => break ticket(other),
+        }
+    };
+    assert_eq!(running.len(), 5);
+    // It does not queue behind the same controller's writes to the slow namespace.
+    assert!(seats.leave(&running[0], NOW).contains(&waiting.number()));
 }

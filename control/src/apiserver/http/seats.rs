@@ -49,9 +49,8 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.waiting.remove(&self.ticket.number());
-        if let Some(next) = state.seats.leave(&self.ticket, self.queue.started.elapsed())
-            && let Some(next) = state.waiting.remove(&next)
-        {
+        let seated = state.seats.leave(&self.ticket, self.queue.started.elapsed());
+        for next in seated.iter().filter_map(|next| state.waiting.remove(next)) {
             // If that request has just timed out, dropping its `Seat` releases the seat again.
             let _ = next.send(());
         }
