@@ -175,6 +175,18 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, due: SystemTime) {
     machine::keep_renewed("the administrator's kubeconfig", due, || write_kubeconfig(control, path)).await;
 }
 
+/// Runs `chores` beside the control plane until `shutdown`, and stops it. Fails if one of its tasks ends first.
+pub async fn serve(control: &Running, shutdown: &CancellationToken, chores: impl Future) -> Result<()> {
+    let served = tokio::select! {
+        biased;
+        () = shutdown.cancelled() => Ok(()),
+        failure = control.failed() => Err(failure).context("the control plane has failed"),
+        _ = chores => Err(anyhow::anyhow!("the renewal of certificates has ended")),
+    };
+    control.shutdown().await;
+    served
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
     kontiki_data_dir::format::open(&arguments.data_dir)?;
@@ -196,14 +208,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         match &arguments.settings.kubeconfig {
             Some(path) => {
                 let due = write_kubeconfig(&running, path)?;
-                tokio::select! {
-                    () = shutdown.cancelled() => {}
-                    () = keep_kubeconfig(&running, path, due) => {}
-                }
+                serve(&running, &shutdown, keep_kubeconfig(&running, path, due)).await
             }
-            None => shutdown.cancelled().await,
+            None => serve(&running, &shutdown, std::future::pending::<()>()).await,
         }
-        running.shutdown().await;
-        Ok(())
     })
 }

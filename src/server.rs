@@ -146,7 +146,7 @@ impl Arguments {
             store::log_notices(&notices);
             let edge = StoreConfig::new(&settings)?.edge;
             let endpoints = settings.advertise_client_urls.iter().map(ToString::to_string).collect();
-            match start_store(settings, stop.clone()).await {
+            match start_store(settings, stop.clone(), shutdown.clone()).await {
                 Ok((member, thread)) => return Ok(Some(Started { membership, endpoints, edge, member, thread })),
                 // Another server joined meanwhile, so the member list was stale.
                 Err(error) if membership.is_joining && attempt < JOIN_ATTEMPTS => {
@@ -206,19 +206,16 @@ impl Arguments {
             }
         };
         let keeping = async { tokio::join!(welcome, store, control::keep_kubeconfig(control, &kubeconfig, due)) };
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            _ = keeping => {}
-        }
-        control.shutdown().await;
-        Ok(())
+        control::serve(control, shutdown, keeping).await
     }
 }
 
-/// Starts the member on its own thread; returns once it has replayed its log and listens.
+/// Starts the member on its own thread; returns once it has replayed its log and listens. From then on,
+/// the end of the thread cancels `shutdown`.
 async fn start_store(
     settings: StoreSettings,
     stop: CancellationToken,
+    shutdown: CancellationToken,
 ) -> Result<(Member, std::thread::JoinHandle<()>)> {
     let (started, starting) = oneshot::channel();
     let thread = std::thread::Builder::new()
@@ -227,6 +224,7 @@ async fn start_store(
             let run = async {
                 match store::Running::start(&settings, EMBEDDED_CACHE_BYTES).await {
                     Ok(running) => {
+                        let _ends_the_server = shutdown.drop_guard();
                         // Cannot fail: the receiver waits below.
                         let _ = started.send(Ok(running.member.clone()));
                         running.until(stop).await;

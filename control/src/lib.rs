@@ -16,5 +16,7 @@ mod informers;
 pub mod join;
 pub mod limits;
 pub mod pki;
+mod pulse;
 pub mod scheduler;
 pub mod server;
+mod tasks;

@@ -145,7 +145,8 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a request waits for a seat. Then 429.
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
-/// Waiting requests per user and priority level. Further ones get 429 at once. Upstream's queue length.
+/// Waiting requests per user and priority level, not counting writes to other namespaces. Further ones get 429 at once.
+/// Upstream's queue length.
 pub const WAITING_PER_USER_MAX: usize = 50;
 /// The same in all namespaces together.
 pub const WAITING_PER_USER_TOTAL_MAX: usize = 200;
@@ -162,5 +163,7 @@ pub const AGENTS_ASKED_AT_ONCE_MAX: usize = 64;
 pub const USAGE_SUMMARY_SIZE_MAX: usize = 4 << 20;
 /// How long the store may take to pass a health check.
 pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a leader's controllers may take to start, or be stuck. Then `/readyz` fails.
+pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Combinations of labels in the metrics of requests. Further ones are not counted.
 pub const REQUEST_SERIES_MAX: usize = 4096;

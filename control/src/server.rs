@@ -11,7 +11,6 @@ pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::apiserver::api::Api;
 use crate::apiserver::audit::AuditLog;
@@ -23,6 +22,9 @@ use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
 use crate::auth::authorization::chain::{self, Authorizer};
 use crate::controllers::{ClientFactory, ControllersConfig};
 use crate::pki::{ClusterPki, PkiError};
+use crate::pulse::Pulse;
+pub use crate::tasks::TaskFailure;
+use crate::tasks::Tasks;
 
 /// Configuration of a control plane.
 #[derive(Clone, Debug)]
@@ -87,15 +89,15 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct ControlPlane;
 
-/// A running control plane. Dropping it does not stop it: call [`Running::shutdown`].
+/// A running control plane. Dropping it does not stop it: call [`Running::shutdown`], also after
+/// [`Running::failed`].
 pub struct Running {
     address: SocketAddr,
     advertised: SocketAddr,
     pki: Arc<ClusterPki>,
     client: kube::Client,
     clients: ClientFactory,
-    shutdown: CancellationToken,
-    tasks: TaskTracker,
+    tasks: Tasks,
 }
 
 impl ControlPlane {
@@ -117,38 +119,40 @@ impl ControlPlane {
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
         let authorizers = authorizers::connect(&config.authorizers).await.map_err(StartError::Authorizer)?;
         let advertised = advertised(&config, address);
-        let shutdown = CancellationToken::new();
-        let tasks = TaskTracker::new();
+        let (tasks, pulse) = (Tasks::default(), Pulse::default());
+        let shutdown = &tasks.shutdown;
 
         let folder = config.data_dir.join("pki");
         let pki = Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
         let (hostnames, addresses) = certificate_names(&config, &advertised);
         let tls = pki.api_tls(hostnames, addresses)?;
 
-        let api = Api::new(storage.clone(), config.ranges.clone(), &tasks, &shutdown);
+        let api = Api::new(storage.clone(), config.ranges.clone(), tasks.clone());
         let join = JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder) };
         let access = Access::new(join, &config.providers, authorizers, config.audit.clone())?;
-        let http = HttpServer::new(api.clone(), access, shutdown.clone());
+        let http = HttpServer::new(api.clone(), access, pulse.clone(), shutdown.clone());
         let server = http.clone();
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User::new("kontiki:embedder", groups));
-        tasks.spawn(http.clone().watch_availability());
-        tasks.spawn(http.clone().serve(listener, Arc::new(tls), shutdown.clone()));
-        tasks.spawn(definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
+        tasks.spawn_essential("availability", http.clone().watch_availability());
+        tasks.spawn_essential("listener", http.clone().serve(listener, Arc::new(tls), shutdown.clone()));
+        tasks.spawn_essential("definitions", definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
         let first = advertised.first().copied().unwrap_or(address);
-        tasks.spawn(bootstrap::create_roles(api.clone(), shutdown.clone()));
-        tasks.spawn(bootstrap::create_api_services(api.clone(), shutdown.clone()));
+        tasks.spawn("default roles", bootstrap::create_roles(api.clone(), shutdown.clone()));
+        tasks.spawn("built-in APIServices", bootstrap::create_api_services(api.clone(), shutdown.clone()));
         if config.run_controllers {
             // Without controllers, nothing would act on their objects.
-            tasks.spawn(bootstrap::create_classes(api.clone(), shutdown.clone()));
+            tasks.spawn("default classes", bootstrap::create_classes(api.clone(), shutdown.clone()));
         }
-        tasks.spawn(bootstrap::maintain_cluster_objects(api, first, pki.ca_pem().to_owned(), shutdown.clone()));
-        tasks.spawn(run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, shutdown.clone()));
-        tasks.close();
+        let objects = bootstrap::maintain_cluster_objects(api, first, pki.ca_pem().to_owned(), shutdown.clone());
+        tasks.spawn_essential("cluster objects", objects);
+        let leading =
+            run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
+        tasks.spawn_essential("controllers and scheduler", leading);
         tracing::info!(%address, "serving the Kubernetes API");
-        Ok(Running { address, advertised: first, pki, client, clients, shutdown, tasks })
+        Ok(Running { address, advertised: first, pki, client, clients, tasks })
     }
 }
 
@@ -191,10 +195,15 @@ impl Running {
         self.pki.admin_kubeconfig(servers)
     }
 
+    /// Waits until a task has ended that the control plane cannot do without. The program should then exit, so that
+    /// another server takes over and this one is restarted.
+    pub async fn failed(&self) -> TaskFailure {
+        self.tasks.failed().await
+    }
+
     /// Stops controllers and listener; requests in flight get a moment to finish.
     pub async fn shutdown(&self) {
-        self.shutdown.cancel();
-        let _ = tokio::time::timeout(crate::limits::DRAIN_TIMEOUT * 2, self.tasks.wait()).await;
+        let _ = tokio::time::timeout(crate::limits::DRAIN_TIMEOUT * 2, self.tasks.stop()).await;
     }
 }
 
@@ -227,6 +236,7 @@ async fn run_while_leading(
     clients: ClientFactory,
     storage: Storage,
     mut leadership: watch::Receiver<bool>,
+    pulse: Pulse,
     shutdown: CancellationToken,
 ) {
     let mut controllers = config.controllers.clone();
@@ -244,7 +254,7 @@ async fn run_while_leading(
             tokio::join!(
                 async {
                     if config.run_controllers {
-                        crate::controllers::run(clients.clone(), controllers.clone(), term.clone()).await;
+                        crate::controllers::lead(&clients, &controllers, &pulse, &term).await;
                     }
                 },
                 bootstrap::compact_history(&storage, &term),
@@ -253,7 +263,7 @@ async fn run_while_leading(
         let watch_leadership = async {
             tokio::select! {
                 () = term.cancelled() => {}
-                _ = wait_for_leadership(&mut leadership, false) => term.cancel(),
+                true = wait_for_leadership(&mut leadership, false) => term.cancel(),
             }
         };
         tracing::info!("became leader, starting controllers and scheduler");

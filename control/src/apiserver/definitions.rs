@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, ObjectKey, WriteOptions, definition_kind};
 use super::watch_cache::Watcher;
 use crate::auth::authentication::user::APISERVER;
+use crate::tasks::contained_async;
 
 /// Runs until `shutdown`.
 pub(crate) async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
@@ -92,14 +93,20 @@ async fn edit(api: &Api, name: &str, change: impl Fn(&mut Value, &str) + Sync) -
         change(&mut new, &ctx.now);
         Ok(new)
     };
-    api.modify(key, Target::Exact, &WriteOptions { subresource: "status".to_owned(), ..system() }, edit).await
+    let options = WriteOptions { subresource: "status".to_owned(), ..system() };
+    contained(api.modify(key, Target::Exact, &options, edit)).await
+}
+
+/// A panic fails only the work on one definition.
+async fn contained<T>(work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    contained_async(work).await.unwrap_or_else(|| Err(ApiError::internal("the server panicked")))
 }
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
 async fn clean_up(api: &Api, name: String) -> String {
     let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
     loop {
-        match remove_objects(api, &name).await {
+        match contained(remove_objects(api, &name)).await {
             Ok(true) => match edit(api, &name, finish).await {
                 Ok(_) => return name,
                 Err(error) if error.code == 404 => return name,

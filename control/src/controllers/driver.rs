@@ -1,9 +1,12 @@
 //! The event loop of the controllers: watch events update the local caches, changes enqueue keys, and plans become
 //! requests. A single task owns all state, so there are no locks; requests run concurrently.
+//!
+//! One odd object must not stop all controllers, here and on every later leader. Controllers change no cache, so a panic
+//! in one of them is reported as an Event and the object skipped.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
@@ -13,11 +16,17 @@ use tokio_util::sync::CancellationToken;
 use super::cluster::{Changed, Cluster, Watched};
 use super::controller::Controller;
 use super::io::clock::Clock;
+use super::io::events::EventRecorder;
 use super::io::execute::{Executor, Outcome, Written};
-use super::limits;
-use super::plan::{Attempt, Failure, Plan};
+use super::plan::{Attempt, EventRecord, Failure, Plan};
 use super::queue::WorkQueue;
+use super::shares::{Share, Shares};
+use super::{limits, panics};
 use crate::informers::resource::Key;
+use crate::tasks::{contained, contained_async};
+
+#[cfg(test)]
+mod tests;
 
 /// Index of the controller, and a key of it.
 type WorkKey = (usize, Key);
@@ -29,7 +38,12 @@ pub(super) struct Driver {
     executors: Vec<Arc<Executor>>,
     queue: WorkQueue<WorkKey>,
     clock: Clock,
-    running: JoinSet<(WorkKey, Outcome)>,
+    /// The outcome is `None` after a panic.
+    running: JoinSet<(WorkKey, Vec<Share>, Option<Outcome>)>,
+    shares: Shares<(WorkKey, Attempt)>,
+    /// For panics. Not every controller may write Events.
+    events: EventRecorder,
+    has_started: Arc<AtomicBool>,
     next_resync: Timestamp,
     started: bool,
 }
@@ -38,6 +52,7 @@ impl Driver {
     pub(super) fn new(
         cluster: Cluster,
         controllers: impl IntoIterator<Item = (Box<dyn Controller>, Executor)>,
+        events: EventRecorder,
         clock: Clock,
     ) -> Self {
         let (controllers, executors) =
@@ -49,9 +64,17 @@ impl Driver {
             queue: WorkQueue::default(),
             clock,
             running: JoinSet::new(),
+            shares: Shares::default(),
+            events,
+            has_started: Arc::default(),
             next_resync: clock.now() + limits::RESYNC_PERIOD,
             started: false,
         }
+    }
+
+    /// Becomes true once the caches are complete.
+    pub(super) fn has_started(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_started)
     }
 
     /// Runs until `shutdown` or the end of the watches, and then aborts requests in flight.
@@ -62,10 +85,15 @@ impl Driver {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
-                Some(done) = self.running.join_next() => match done {
-                    Ok((key, outcome)) => self.finish(key, outcome),
-                    Err(error) => panic!("the executor panicked: {error}"),
-                },
+                Some(done) = self.running.join_next() => {
+                    let (work, shares, outcome) = done.expect("plans are not aborted, and their panics are contained");
+                    self.shares.finish(shares);
+                    let outcome = outcome.unwrap_or_else(|| {
+                        self.report_panic(&work);
+                        Outcome::default()
+                    });
+                    self.finish(work, outcome);
+                }
                 event = watched.recv() => match event {
                     Some(event) => self.receive(event, &mut watched),
                     None => break,
@@ -92,7 +120,10 @@ impl Driver {
         let mut keys = Vec::new();
         for change in changed {
             for (index, controller) in self.controllers.iter().enumerate() {
-                controller.affected(&self.cluster, change, &mut keys);
+                if contained(|| controller.affected(&self.cluster, change, &mut keys)).is_none() {
+                    tracing::error!(controller = controller.name(), "a controller panicked, skipping a change");
+                    self.record(panics::of_change(controller.as_ref(), change));
+                }
                 keys.drain(..).for_each(|key| self.queue.add((index, key)));
             }
         }
@@ -102,22 +133,46 @@ impl Driver {
         // With incomplete caches, objects would appear to be missing.
         if !self.started && self.cluster.is_ready() {
             self.started = true;
+            self.has_started.store(true, Ordering::Relaxed);
             tracing::info!(pods = self.cluster.pods.len(), nodes = self.cluster.nodes.len(), "controllers started");
         }
         while self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX {
             let now = self.clock.now();
-            let Some((key, attempt)) = self.queue.pop(now) else { break };
-            self.reconcile(key, &attempt, now);
+            let Some((shares, (work, attempt))) = self.next_work(now) else { break };
+            self.reconcile(work, shares, &attempt, now);
         }
     }
 
-    fn reconcile(&mut self, work: WorkKey, attempt: &Attempt, now: Timestamp) {
+    /// The next key whose shares have room.
+    fn next_work(&mut self, now: Timestamp) -> Option<(Vec<Share>, (WorkKey, Attempt))> {
+        let mut next = self.shares.pop();
+        while next.is_none() {
+            let (work, attempt) = self.queue.pop(now)?;
+            let shares = self.shares_of(&work);
+            next = self.shares.admit(shares, (work, attempt));
+        }
+        next
+    }
+
+    fn shares_of(&self, (index, key): &WorkKey) -> Vec<Share> {
+        // The garbage collector's keys are uids.
+        let namespace = &self.cluster.graph.get(&key.name).map_or(key, |vertex| &vertex.key).namespace;
+        let controller = Share { name: format!("{index}/"), size: limits::PLANS_PER_CONTROLLER_MAX };
+        if namespace.is_empty() {
+            return vec![controller];
+        }
+        vec![
+            Share { name: format!("{index}/{namespace}"), size: limits::PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX },
+            Share { name: format!("/{namespace}"), size: limits::PLANS_PER_NAMESPACE_MAX },
+            controller,
+        ]
+    }
+
+    fn reconcile(&mut self, work: WorkKey, shares: Vec<Share>, attempt: &Attempt, now: Timestamp) {
         let (index, key) = &work;
         let controller = &self.controllers[*index];
-        // One odd object must not stop all controllers, here and on every later leader. A reconcile changes no cache.
-        let plan = catch_unwind(AssertUnwindSafe(|| controller.reconcile(&self.cluster, key, attempt, now)));
-        let plan = plan.unwrap_or_else(|_| {
-            tracing::error!(controller = controller.name(), %key, "a reconcile panicked, skipping the object");
+        let plan = contained(|| controller.reconcile(&self.cluster, key, attempt, now)).unwrap_or_else(|| {
+            self.report_panic(&work);
             Plan::nothing()
         });
         if let Some(at) = plan.wake_at {
@@ -127,9 +182,22 @@ impl Driver {
             self.queue.done(work, None, now);
             return;
         }
-        tracing::trace!(controller = self.controllers[*index].name(), %key, ?plan, "executing plan");
+        tracing::trace!(controller = self.controllers[*index].name(), %key, batches = plan.batches.len(), "executing plan");
         let executor = Arc::clone(&self.executors[*index]);
-        self.running.spawn(async move { (work, executor.run(plan).await) });
+        self.shares.start(&shares);
+        self.running.spawn(async move { (work, shares, contained_async(executor.run(plan)).await) });
+    }
+
+    fn report_panic(&self, (index, key): &WorkKey) {
+        let controller = self.controllers[*index].as_ref();
+        tracing::error!(controller = controller.name(), %key, "a reconcile panicked, skipping the object");
+        self.record(panics::of_key(&self.cluster, controller, key));
+    }
+
+    fn record(&self, event: Option<EventRecord>) {
+        if let Some(event) = event {
+            self.events.record(event);
+        }
     }
 
     fn finish(&mut self, work: WorkKey, outcome: Outcome) {
@@ -158,7 +226,9 @@ impl Driver {
     }
 
     fn next_timer(&self) -> Timestamp {
-        let due = if self.started { self.queue.next_timer() } else { None };
+        // Without room for another plan, a timer that is due would fire again and again.
+        let has_room = self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX;
+        let due = if has_room { self.queue.next_timer() } else { None };
         [due, self.cluster.next_expiry()].into_iter().flatten().fold(self.next_resync, Timestamp::min)
     }
 

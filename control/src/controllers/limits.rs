@@ -9,13 +9,21 @@ pub(crate) const RETRY_NO_RESPONSE_FIRST: Duration = Duration::from_millis(100);
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Plans executed concurrently; further keys remain queued.
-pub(crate) const PLANS_AT_ONCE_MAX: usize = 64;
+pub(crate) const PLANS_AT_ONCE_MAX: usize = 128;
+/// The shares in them of one controller, of one namespace, and of one controller in one namespace.
+pub(crate) const PLANS_PER_CONTROLLER_MAX: usize = 64;
+pub(crate) const PLANS_PER_NAMESPACE_MAX: usize = 32;
+pub(crate) const PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX: usize = 16;
 /// Concurrent requests of one batch.
 pub(crate) const REQUESTS_AT_ONCE_MAX: usize = 32;
 /// Watch events buffered for each subscriber; a full buffer slows down the watch.
 pub(crate) const WATCHED_QUEUE_MAX: usize = 1024;
-/// Kubernetes events waiting to be written; further ones are dropped rather than delay the controllers.
+/// Kubernetes events of one namespace waiting to be written; further ones are dropped rather than delay the controllers.
 pub(crate) const EVENT_QUEUE_MAX: usize = 1024;
+/// The same in all namespaces together.
+pub(crate) const EVENTS_WAITING_MAX: usize = 4096;
+/// Namespaces in which an event is being written at once.
+pub(crate) const EVENTS_AT_ONCE_MAX: usize = 8;
 /// Distinct events remembered to count repetitions; the oldest is forgotten.
 pub(crate) const EVENT_SERIES_MAX: usize = 4096;
 /// After this time, a repetition creates a new event.
@@ -30,6 +38,15 @@ pub(crate) const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
 /// Shortest interval between measurements of a quota's use.
 pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
+/// The controllers show this often that they work.
+pub(crate) const PULSE_PERIOD: Duration = Duration::from_secs(1);
+/// The controllers' clock is compared with the wall clock this often.
+pub(crate) const CLOCK_CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// If they differ by more, the controllers restart at once.
+pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(10);
+/// If they differ by more, the controllers restart once they have run for `CLOCK_ERROR_KEPT`.
+pub(crate) const CLOCK_ERROR_MAX: Duration = Duration::from_secs(1);
+pub(crate) const CLOCK_ERROR_KEPT: Duration = Duration::from_secs(300);
 /// All objects are reconciled this often, in case a change was missed.
 pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(600);
 

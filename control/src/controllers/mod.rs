@@ -7,6 +7,7 @@
 //! cached state.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use self::cluster::Cluster;
 use self::controller::Controller;
 use self::driver::Driver;
-use self::io::clock::Clock;
+use self::io::clock::{self, Clock};
 use self::io::events::{self, EventRecorder};
 use self::io::execute::Executor;
 use self::io::kinds;
@@ -28,15 +29,18 @@ use self::io::usage;
 use self::io::watch::{self, Subscribers};
 use crate::auth::authentication::user::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::pki::signer::Signer;
+use crate::pulse::Pulse;
 use crate::scheduler;
 
 mod controller;
 mod driver;
 pub(crate) mod io;
 mod limits;
+mod panics;
 pub(crate) mod plan;
 pub(crate) mod pods;
 mod queue;
+mod shares;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod volumes;
@@ -136,42 +140,69 @@ impl Default for ControllersConfig {
 #[inline(never)]
 pub fn run(clients: ClientFactory, config: ControllersConfig, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed with the program.
-    Box::pin(async move {
-        let clock = Clock::start();
-        let client = clients.client(CONTROLLER_MANAGER);
-        let cluster = Cluster::default();
-        let mut tasks = JoinSet::new();
-        let (events, records) = events::queue();
-        tasks.spawn(events::write_queued(clock, records));
-        let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-        let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-        let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
-        watch::start(&client, &subscribers, &mut tasks);
-        let cached = cluster.graph.kinds().cloned().collect();
-        tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
-        tasks.spawn(usage::follow(client, subscribers));
+    Box::pin(async move { lead(&clients, &config, &Pulse::default(), &shutdown).await })
+}
 
-        let controllers = controllers(&config).into_iter().map(|controller| {
-            let client = clients.client(controller.name());
-            let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
-            (controller, executor)
-        });
-        let driver = Driver::new(cluster, controllers, clock);
-        let scheduler = clients.client(SCHEDULER);
-        let recorder = EventRecorder::new(scheduler.clone(), &events);
-        tokio::join!(
-            driver.run(controller_events, shutdown.clone()),
-            scheduler::run(
-                scheduler,
-                recorder,
-                clock,
-                config.scheduler_profiles.clone(),
-                scheduler_events,
-                shutdown.clone()
-            ),
-        );
-        tasks.shutdown().await;
-    })
+/// Like [`run`], and shows through `pulse` that they work.
+///
+/// # Panics
+/// If a watch or an event loop ends before `shutdown`.
+pub(crate) async fn lead(
+    clients: &ClientFactory,
+    config: &ControllersConfig,
+    pulse: &Pulse,
+    shutdown: &CancellationToken,
+) {
+    clock::beat(pulse);
+    clock::follow(clock::wall, shutdown, |clock, stop| run_with(clients, config, pulse, clock, stop)).await;
+    pulse.stop();
+}
+
+async fn run_with(
+    clients: &ClientFactory,
+    config: &ControllersConfig,
+    pulse: &Pulse,
+    clock: Clock,
+    shutdown: CancellationToken,
+) {
+    let client = clients.client(CONTROLLER_MANAGER);
+    let cluster = Cluster::default();
+    let mut tasks = JoinSet::new();
+    let (events, records) = events::queue();
+    tasks.spawn(events::write_queued(clock, records));
+    let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
+    let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
+    let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
+    watch::start(&client, &subscribers, &mut tasks);
+    let cached = cluster.graph.kinds().cloned().collect();
+    tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
+    tasks.spawn(usage::follow(client.clone(), subscribers));
+
+    let controllers = controllers(config).into_iter().map(|controller| {
+        let client = clients.client(controller.name());
+        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events), config.signer.clone());
+        (controller, executor)
+    });
+    let driver = Driver::new(cluster, controllers, EventRecorder::new(client, &events), clock);
+    let has_started = driver.has_started();
+    let scheduler = clients.client(SCHEDULER);
+    let recorder = EventRecorder::new(scheduler.clone(), &events);
+    let profiles = config.scheduler_profiles.clone();
+    let supervise = async {
+        // The event loops share this task, so the beats also stop when one of them is stuck.
+        while tokio::time::timeout(limits::PULSE_PERIOD, tasks.join_next()).await.is_err() {
+            if has_started.load(Ordering::Relaxed) {
+                clock::beat(pulse);
+            }
+        }
+        assert!(shutdown.is_cancelled(), "the watches and the writer of Events run as long as the controllers");
+    };
+    tokio::join!(
+        driver.run(controller_events, shutdown.clone()),
+        scheduler::run(scheduler, recorder, clock, profiles, scheduler_events, shutdown.clone()),
+        shutdown.run_until_cancelled(supervise),
+    );
+    tasks.shutdown().await;
 }
 
 fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {

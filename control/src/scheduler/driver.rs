@@ -38,6 +38,7 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource, Target};
 
 mod changes;
+mod panics;
 mod preemption;
 
 /// A completed request.
@@ -100,7 +101,9 @@ impl Driver {
     pub(super) async fn run(mut self, mut watched: mpsc::Receiver<Watched>, shutdown: CancellationToken) {
         loop {
             let more = self.decide();
-            let timer = self.queue.next_timer().map(|at| self.clock.instant(at));
+            // While nothing can be decided, a timer that is due would fire again and again.
+            let timer = self.queue.next_timer().filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
+            let timer = timer.map(|at| self.clock.instant(at));
             let timer = pin!(async {
                 match timer {
                     // Handle pending events before the next decisions.
@@ -110,22 +113,24 @@ impl Driver {
                 }
             });
             tokio::select! {
-                biased;
-                () = shutdown.cancelled() => break,
-                event = watched.recv() => match event {
-                    Some(event) => self.receive(event, &mut watched),
-                    None => break,
-                },
-                Some(done) = self.running.join_next() => match done {
-                    Ok(Done::Bound { pod, node, result }) => self.bound(&pod, &node, result),
-                    Ok(Done::StatusWritten) => {}
-                    Ok(Done::Evicted(evicted)) => self.evicted(evicted),
-                    Ok(Done::VolumesRequested { pod, node, result }) => self.volumes_requested(pod, node, result),
-                    Ok(Done::ClaimRead { pod, claim, message, cycle }) => self.claim_read(&pod, claim, message, cycle),
-                    Err(error) => panic!("a request panicked: {error}"),
-                },
-                () = timer => {}
+                            biased;
+                            () = shutdown.cancelled() => break,
+                            event = watched.recv() => match event {
+                                Some(event) => self.receive(event, &mut watched),
+                                None => break,
+                            },
+                            Some(done) = self.running.join_next() => match done {
+                                Ok(Done::Bound { pod, node, result }) => self.bound(&pod, &node, result),
+                                Ok(Done::StatusWritten) => {}
+                                Ok(Done::Evicted(evicted)) => self.evicted(evicted),
+                                Ok(Done::VolumesRequested { pod, node, result }) => self.volumes_requested(pod, node, result),
+                                Ok(Done::ClaimRead { pod, claim, message, cycle }) => {
+             self.contain(&pod, |driver| driver.claim_read(&pod, claim, message, cycle));
             }
+                                Err(error) => panic!("a request panicked: {error}"),
+                            },
+                            () = timer => {}
+                        }
         }
         self.running.shutdown().await;
     }
@@ -152,15 +157,19 @@ impl Driver {
                 self.queue.remove(&key);
                 continue;
             };
-            match schedule(&self.view, &pod, &mut tie) {
-                Decision::Bind { node } => self.request_volumes(pod, node),
-                Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
-                    Some(claim) => self.read_claim(pod, &claim, message),
-                    None => self.mark_unschedulable(&pod, message, self.queue.cycle()),
-                },
-            }
+            self.contain(&pod, |driver| driver.decide_on(Arc::clone(&pod)));
         }
         true
+    }
+
+    fn decide_on(&mut self, pod: Arc<Pod>) {
+        match schedule(&self.view, &pod, &mut tie) {
+            Decision::Bind { node } => self.request_volumes(pod, node),
+            Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
+                Some(claim) => self.read_claim(pod, &claim, message),
+                None => self.mark_unschedulable(&pod, message, self.queue.cycle()),
+            },
+        }
     }
 
     /// Reads a claim that the view lacks. It may have been created just before the pod.
@@ -267,6 +276,7 @@ impl Driver {
 
     fn bind(&mut self, pod: Arc<Pod>, node: String) {
         self.binding += 1;
+        self.queue.binding_started(pod.namespace());
         let now = self.clock.now();
         let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
         let client = self.client.clone();
@@ -285,6 +295,7 @@ impl Driver {
 
     fn bound(&mut self, pod: &Pod, node: &str, result: Result<(), Failure>) {
         self.binding -= 1;
+        self.queue.binding_ended(pod.namespace());
         let key = pod.key();
         match result {
             Ok(()) => {

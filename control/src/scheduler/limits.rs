@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 /// Bindings in flight; further decisions wait.
-pub(crate) const BINDINGS_AT_ONCE_MAX: usize = 64;
+pub(crate) const BINDINGS_AT_ONCE_MAX: usize = 128;
+/// The share of one namespace in them; its further pods wait, and let those of others pass.
+pub(crate) const BINDINGS_PER_NAMESPACE_MAX: usize = 32;
 /// Initial and maximum backoff of a pod, doubled with each failed attempt.
 pub(crate) const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(10);

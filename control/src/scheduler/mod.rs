@@ -20,7 +20,7 @@ mod incoming;
 pub mod io;
 mod limits;
 mod neighbours;
-mod preempt;
+pub(crate) mod preempt;
 pub mod profile;
 mod queue;
 mod resources;

@@ -1,7 +1,8 @@
 //! The scheduling queue: pods that are ready, in backoff or unschedulable.
 //!
 //! Ready pods are ordered by priority and arrival. An unschedulable pod is retried after a change that may help, but
-//! not before the end of its backoff, and after five minutes in any case. The current time is an argument.
+//! not before the end of its backoff, and after five minutes in any case. Pods of a namespace that has
+//! used up its share of the bindings are passed over. The current time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,10 +43,17 @@ struct Entry {
     state: State,
 }
 
+/// Ready pods in the order in which they are scheduled.
+type Line = BTreeSet<((i64, u64), Key)>;
+
 #[derive(Debug, Default)]
 pub(crate) struct PendingQueue {
     entries: BTreeMap<Key, Entry>,
-    ready: BTreeSet<((i64, u64), Key)>,
+    ready: Line,
+    /// Ready pods that were passed over, by namespace. No set is empty.
+    passed_over: BTreeMap<String, Line>,
+    /// Bindings in flight, by namespace.
+    bindings: BTreeMap<String, usize>,
     timers: BTreeSet<(Timestamp, Key)>,
     unschedulable: BTreeSet<Key>,
     arrivals: u64,
@@ -102,9 +110,30 @@ impl PendingQueue {
             }
             self.transition(&key, |entry| State::Ready { order: (-i64::from(entry.priority), entry.arrival) });
         }
-        let (_, key) = self.ready.first().cloned()?;
+        while self.ready.first().is_some_and(|(_, key)| !self.has_room(&key.namespace)) {
+            let first = self.ready.pop_first()?;
+            self.passed_over.entry(first.1.namespace.clone()).or_default().insert(first);
+        }
+        let resumed = self.passed_over.iter().filter(|(namespace, _)| self.has_room(namespace));
+        let (_, key) = resumed.filter_map(|(_, pods)| pods.first()).chain(self.ready.first()).min().cloned()?;
         self.transition(&key, |_| State::InFlight);
         Some(key)
+    }
+
+    fn has_room(&self, namespace: &str) -> bool {
+        self.bindings.get(namespace).is_none_or(|bindings| *bindings < limits::BINDINGS_PER_NAMESPACE_MAX)
+    }
+
+    pub(crate) fn binding_started(&mut self, namespace: &str) {
+        *self.bindings.entry(namespace.to_owned()).or_default() += 1;
+    }
+
+    pub(crate) fn binding_ended(&mut self, namespace: &str) {
+        let bindings = self.bindings.get_mut(namespace).expect("only a binding that has started ends");
+        *bindings -= 1;
+        if *bindings == 0 {
+            self.bindings.remove(namespace);
+        }
     }
 
     /// Marks a pod as unschedulable. `cycle` is the value of [`Self::cycle`] before the decision: if the cluster has
@@ -208,7 +237,11 @@ impl PendingQueue {
         self.unschedulable.remove(key);
         match state {
             State::Ready { order } => {
-                self.ready.remove(&(*order, key.clone()));
+                let place = (*order, key.clone());
+                self.ready.remove(&place);
+                if self.passed_over.get_mut(&key.namespace).is_some_and(|pods| pods.remove(&place) && pods.is_empty()) {
+                    self.passed_over.remove(&key.namespace);
+                }
             }
             State::BackingOff { until } | State::Unschedulable { until } | State::Incomplete { until } => {
                 self.timers.remove(&(*until, key.clone()));
@@ -330,5 +363,20 @@ mod tests {
         queue.unschedulable(&popped, queue.cycle(), at(0));
         queue.add(&key("a"), "uid-a", 0, true, at(5));
         assert_eq!(queue.pop(at(5)), Some(key("a")));
+    }
+
+    #[test]
+    fn a_namespace_whose_bindings_hang_is_passed_over_and_keeps_its_order() {
+        let (mut queue, now) = (PendingQueue::default(), Timestamp::UNIX_EPOCH);
+        (0..limits::BINDINGS_PER_NAMESPACE_MAX).for_each(|_| queue.binding_started("slow"));
+        let [low, gone, other, high] = [("slow", "low"), ("slow", "gone"), ("other", "a"), ("slow", "high")]
+            .map(|(namespace, name)| Key::new(namespace, name));
+        [&low, &gone, &other].into_iter().for_each(|key| queue.add(key, "uid", 0, false, now));
+        assert_eq!([queue.pop(now), queue.pop(now)], [Some(other), None]);
+        queue.remove(&gone);
+        queue.add(&high, "uid", 1, false, now);
+        queue.binding_ended("slow");
+        assert_eq!([queue.pop(now), queue.pop(now), queue.pop(now)], [Some(high), Some(low), None]);
+        assert!(queue.passed_over.is_empty());
     }
 }

@@ -18,7 +18,7 @@ fn named_checks(cluster: &Cluster, client: &Client) {
         assert_eq!(client.get(path), (200, "ok".to_owned()), "{path}");
     }
     let verbose = "[+]ping ok\n[+]etcd excluded: ok\n[+]informer-sync ok\n[+]poststarthook/rbac/bootstrap-roles ok\n\
-                   [+]shutdown ok\nreadyz check passed\n";
+                   [+]controllers ok\n[+]shutdown ok\nreadyz check passed\n";
     // The server is not ready while a watch cache that has just been opened loads.
     cluster.wait("all checks by name", || client.get("/readyz?verbose&exclude=etcd") == (200, verbose.to_owned()));
     assert_eq!(client.get("/livez/shutdown").0, 404);

@@ -11,6 +11,7 @@ mod credentials;
 mod custom_resources;
 mod health;
 mod kubectl;
+mod panics;
 mod services;
 mod support;
 mod trust;

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::Api;
 use crate::apiserver::watch_cache::WatchCache;
+use crate::tasks::contained;
 
 /// The kind CustomResourceDefinition.
 #[must_use]
@@ -57,7 +58,10 @@ impl Api {
         let mut has_changed = false;
         for entry in &definitions {
             if known.revision(&entry.name).is_none_or(|seen| seen < entry.revision) {
-                has_changed |= known.insert(&entry.name, entry.revision, &entry.json);
+                match contained(|| known.insert(&entry.name, entry.revision, &entry.json)) {
+                    Some(is_new) => has_changed |= is_new,
+                    None => tracing::error!(name = &*entry.name, "reading a definition panicked, skipping it"),
+                }
             }
         }
         let names: BTreeSet<&str> = definitions.iter().map(|entry| &*entry.name).collect();
@@ -71,8 +75,8 @@ impl Api {
         let mut known = self.inner.known_definitions.lock();
         let name = meta(definition, "name");
         if known.revision(name).is_some_and(|seen| seen < revision) {
-            let has_changed = known.insert(name, revision, &definition.to_string().into());
-            self.serve(&known, has_changed);
+            let has_changed = contained(|| known.insert(name, revision, &definition.to_string().into()));
+            self.serve(&known, has_changed == Some(true));
         }
     }
 

@@ -19,7 +19,6 @@ use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 pub(crate) use definitions::definition_kind;
 pub(crate) use lists::List;
@@ -30,6 +29,7 @@ use super::conversion::Converter;
 use super::etcd::{Precondition, Storage, Stored};
 use super::watch_cache::WatchCache;
 use crate::auth::authorization::rbac::Policy;
+use crate::tasks::Tasks;
 use defaults::WithDefaults;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
@@ -48,9 +48,8 @@ struct Inner {
     /// The definitions behind the custom kinds of the catalog.
     known_definitions: Mutex<KnownDefinitions>,
     caches: RwLock<HashMap<CacheKey, OpenCache>>,
-    /// The watch caches feed themselves until `shutdown`.
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
+    /// Feed the watch caches.
+    tasks: Tasks,
     ranges: Ranges,
     converter: Converter,
     /// The policy of the stored roles, and the versions of their caches that it is made from.
@@ -120,15 +119,14 @@ const RBAC: [(&str, &str); 4] = [
 impl Api {
     /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
-    pub(crate) fn new(storage: Storage, ranges: Ranges, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+    pub(crate) fn new(storage: Storage, ranges: Ranges, tasks: Tasks) -> Self {
         let api = Self {
             inner: Arc::new(Inner {
                 storage,
                 catalog: RwLock::new(Arc::new(Catalog::new([]))),
                 known_definitions: Mutex::default(),
                 caches: RwLock::default(),
-                tasks: tasks.clone(),
-                shutdown: shutdown.clone(),
+                tasks,
                 ranges,
                 converter: Converter::default(),
                 policy: Mutex::default(),
@@ -252,8 +250,8 @@ impl Api {
         let open = caches.entry(key).or_insert_with(|| {
             let cache =
                 Arc::new(WatchCache::new(kind.clone(), self.inner.storage.clone(), self.inner.converter.clone()));
-            let stop = self.inner.shutdown.child_token();
-            self.inner.tasks.spawn(cache.clone().feed(stop.clone()));
+            let stop = self.inner.tasks.shutdown.child_token();
+            self.inner.tasks.spawn("watch cache", cache.clone().feed(stop.clone()));
             OpenCache { cache, stop }
         });
         open.cache.clone()

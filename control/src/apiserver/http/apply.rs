@@ -22,7 +22,7 @@ impl HttpServer {
         let subresource = target.subresource();
         let options = WriteOptions { is_apply: true, ..write_options(call, subresource)? };
         let (force, format) = (flag(&call.query, "force"), response_format(call)?);
-        let raw = body::read(body).await?;
+        let raw = body::read(call, body).await?;
         let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
         let api_version = key.kind.api_version();
         let merge = |live: Option<&Value>, ctx: &Context| {

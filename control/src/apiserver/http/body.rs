@@ -11,9 +11,9 @@ use kontiki_schema::strict::Decoded;
 use kontiki_schema::{Gvk, protobuf, strict};
 use serde_json::Value;
 use tokio::runtime::RuntimeFlavor;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Call;
+use super::large_bodies::Room;
 use super::negotiate::{Encoding, encoding};
 use crate::limits;
 
@@ -55,18 +55,17 @@ impl FieldValidation {
     }
 }
 
-/// Reads a body up to the size limit. A large one waits until earlier large bodies have been dropped.
+/// Reads a body up to the size limit. A large one waits for room, which it holds until it is dropped.
 ///
 /// # Errors
 /// 413 for too large a body, 504 for a client that takes too long.
-pub(crate) async fn read(body: Body) -> Result<Bytes, ApiError> {
+pub(super) async fn read(call: &Call, body: Body) -> Result<Bytes, ApiError> {
     let bytes = receive(body, limits::REQUEST_BODY_SIZE_MAX).await?;
     if bytes.len() <= limits::LARGE_BODY_SIZE {
         return Ok(bytes);
     }
-    let size = u32::try_from(bytes.len()).expect("the size limit fits");
-    let turn = LARGE_BODIES.acquire_many(size).await.map_err(ApiError::internal)?;
-    Ok(Bytes::from_owner(LargeBody { bytes, _turn: turn }))
+    let room = call.large_bodies.room(&call.user.name, &call.namespace, bytes.len()).await;
+    Ok(Bytes::from_owner(LargeBody { bytes, _room: room }))
 }
 
 /// Reads a body of up to `size_max` bytes, without queueing.
@@ -80,12 +79,9 @@ pub(crate) async fn receive(body: Body, size_max: usize) -> Result<Bytes, ApiErr
     }
 }
 
-/// One permit per byte of the large bodies being processed.
-static LARGE_BODIES: Semaphore = Semaphore::const_new(limits::LARGE_BODIES_SIZE_MAX);
-
 struct LargeBody {
     bytes: Bytes,
-    _turn: SemaphorePermit<'static>,
+    _room: Room,
 }
 
 impl AsRef<[u8]> for LargeBody {
@@ -145,7 +141,7 @@ pub(crate) fn object(
 /// As [`read`] and [`object`].
 pub(super) async fn created(call: &Call, kind: &Kind, body: Body) -> Result<Value, ApiError> {
     let validation = FieldValidation::parse(&call.query, "CreateOptions")?;
-    let (mut object, warnings) = object(&call.headers, kind, &read(body).await?, validation)?;
+    let (mut object, warnings) = object(&call.headers, kind, &read(call, body).await?, validation)?;
     check_type_of(&kind.group, &kind.version, &kind.kind, &mut object)?;
     call.warnings.extend(warnings);
     Ok(object)

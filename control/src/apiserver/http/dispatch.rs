@@ -1,13 +1,12 @@
 //! The steps that all requests share: authenticate, audit, wait for a seat, authorize, handle, encode the response.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Method, Request, Response, Uri};
 use k8s_openapi::jiff::SignedDuration;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::User;
@@ -24,6 +23,10 @@ use crate::auth::authorization::{Attributes, ResourceRequest};
 use crate::clock;
 use crate::join::client::messages;
 use crate::limits;
+use crate::tasks::contained_async;
+
+/// The audit annotation that tells whether a request is authorized.
+const DECISION: &str = "authorization.k8s.io/decision";
 
 /// The state of a request that outlives its handler, even one that fails or panics.
 pub(super) struct Exchange {
@@ -36,25 +39,22 @@ pub(super) struct Exchange {
 }
 
 impl HttpServer {
-    /// Handles a request. A panic becomes a 500.
+    /// Handles a request. A panic becomes a 500 and an Event.
     pub(crate) async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let needs_protobuf = protobuf::is_required(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());
         let (audit, warnings, trail) = Default::default();
         let mut exchange = Exchange { id: clock::new_uid(), peer, audit, warnings, trail };
-        let caught = AssertUnwindSafe(self.dispatch(request, &exchange).boxed()).catch_unwind().await;
-        let result = caught.unwrap_or_else(|_| {
-            tracing::error!(%method, %uri, "a request handler panicked");
-            if let Some(trail) = exchange.trail.get() {
-                trail.panicked();
-            }
-            Err(ApiError::internal("the request handler panicked"))
-        });
+        let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
+            Some(result) => result,
+            None => Err(self.panicked(&method, &uri, &exchange).boxed().await),
+        };
         let (mut response, error) = match result {
             Ok(response) => (response, None),
             Err(error) => {
-                tracing::debug!(%method, %uri, code = error.code, %error, "request failed");
+                // The message may repeat parts of the body.
+                tracing::debug!(%method, %uri, code = error.code, reason = %error.reason, "request failed");
                 (respond::failure(&error), Some(error))
             }
         };
@@ -72,6 +72,18 @@ impl HttpServer {
             .headers_mut()
             .insert("audit-id", HeaderValue::try_from(exchange.id).expect("a UUID is a valid header"));
         response
+    }
+
+    async fn panicked(&self, method: &Method, uri: &Uri, exchange: &Exchange) -> ApiError {
+        tracing::error!(%method, %uri, "a request handler panicked");
+        if let Some(trail) = exchange.trail.get() {
+            trail.panicked();
+        }
+        let is_authorized = exchange.audit.all().get(DECISION).is_some_and(|decision| decision == "allow");
+        if is_authorized && let Route::Resource(path) = route(uri.path()) {
+            self.report_panic(&path).await;
+        }
+        ApiError::internal("the request handler panicked")
     }
 
     async fn dispatch(&self, request: Request<Body>, exchange: &Exchange) -> HandlerResult {
@@ -109,7 +121,9 @@ impl HttpServer {
         };
         let Parts { method, uri, headers, .. } = parts;
         let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
-        let call = Call { method, uri, headers, query, user, credentials, warnings, audit };
+        let namespace = if let Attributes::Resource(request) = &attributes { request.namespace } else { "" };
+        let (namespace, large_bodies) = (namespace.to_owned(), self.inner.large_bodies.clone());
+        let call = Call { method, uri, headers, query, user, namespace, large_bodies, credentials, warnings, audit };
         running.answered(self.run_in_time(call, &found, &attributes, body).await)
     }
 
@@ -152,7 +166,7 @@ impl HttpServer {
     async fn run(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
         let seat = self.inner.seats.take(&call.user, request).await?;
         let authorized = self.authorize(&call.user, request).await;
-        call.audit.set("authorization.k8s.io/decision", if authorized.is_ok() { "allow" } else { "forbid" });
+        call.audit.set(DECISION, if authorized.is_ok() { "allow" } else { "forbid" });
         authorized?;
         let response = match (self.aggregated(found), found) {
             (Some(service), _) => self.forward(&service, call, body).await?,

@@ -16,7 +16,7 @@ use crate::limits;
 
 impl HttpServer {
     pub(super) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let mut eviction = body::plain(&call.headers, &body::read(body).await?)?;
+        let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
         if meta(&eviction, "name") != key.name {
             return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
         }

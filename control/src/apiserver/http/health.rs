@@ -1,7 +1,10 @@
 //! `/livez`, `/readyz` and `/healthz`: named checks, with the responses of Kubernetes' `healthz` package.
 //! ComponentStatuses are an older view of the same.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::body::Body;
 use http::header::X_CONTENT_TYPE_OPTIONS;
@@ -17,6 +20,7 @@ use crate::apiserver::api::List;
 use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::limits;
 
+const CONTROLLERS: &str = "controllers";
 const ETCD: &str = "etcd";
 const INFORMER_SYNC: &str = "informer-sync";
 const ROLES: &str = "poststarthook/rbac/bootstrap-roles";
@@ -28,7 +32,7 @@ const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 /// The checks of an endpoint.
 fn checks(endpoint: &str) -> &'static [&'static str] {
     match endpoint {
-        "readyz" => &["ping", ETCD, INFORMER_SYNC, ROLES, SHUTDOWN],
+        "readyz" => &["ping", ETCD, INFORMER_SYNC, ROLES, CONTROLLERS, SHUTDOWN],
         _ => &["ping", ETCD, ROLES],
     }
 }
@@ -89,6 +93,7 @@ impl HttpServer {
                 None => Ok(()),
             },
             ROLES if !api.has_default_roles() => Err("not finished".to_owned()),
+            CONTROLLERS => self.inner.controllers.check(Instant::now()),
             SHUTDOWN if self.inner.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
             _ => Ok(()),
         }

@@ -19,12 +19,14 @@ mod gzip;
 mod health;
 mod ingress_secrets;
 mod join;
+mod large_bodies;
 mod listener;
 mod log;
 mod metrics;
 mod negotiate;
 mod objects;
 mod outgoing;
+mod panics;
 mod protobuf;
 mod providers;
 mod proxy;
@@ -60,6 +62,7 @@ use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::token::SigningKey;
 use crate::auth::authentication::{Authenticator, Credentials};
 use crate::pki::PkiError;
+use crate::pulse::Pulse;
 
 use dispatch::Exchange;
 pub(crate) use join::JoinConfig;
@@ -135,6 +138,8 @@ struct Inner {
     /// The pods of each node, which determine what its agent may read.
     bound_pods: BoundPodsView,
     seats: Arc<seats::SeatQueue>,
+    large_bodies: Arc<large_bodies::LargeBodies>,
+    controllers: Pulse,
     requests: Arc<metrics::RequestMetrics>,
     /// Ends open watches on shutdown.
     shutdown: CancellationToken,
@@ -149,6 +154,9 @@ struct Call {
     headers: HeaderMap,
     query: Vec<(String, String)>,
     user: User,
+    /// Empty outside of namespaces.
+    namespace: String,
+    large_bodies: Arc<large_bodies::LargeBodies>,
     /// `None` for in-process clients.
     credentials: Option<Credentials>,
     /// Sent with the response, also if it is an error.
@@ -172,10 +180,21 @@ impl Call {
 
 impl HttpServer {
     #[must_use]
-    pub(crate) fn new(api: Api, access: Access, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(api: Api, access: Access, controllers: Pulse, shutdown: CancellationToken) -> Self {
         let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
         let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
-        let inner = Arc::new(Inner { api, access, openapi, api_services, bound_pods, seats, requests, shutdown });
+        let inner = Arc::new(Inner {
+            api,
+            access,
+            openapi,
+            api_services,
+            bound_pods,
+            seats,
+            large_bodies: Arc::default(),
+            controllers,
+            requests,
+            shutdown,
+        });
         inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
         Self { inner }
     }

@@ -92,7 +92,7 @@ impl HttpServer {
         let options = write_options(&call, "")?;
         let format = response_format(&call)?;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
-        let raw = body::read(body).await?;
+        let raw = body::read(&call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
         let made = self.inner.api.create(kind, namespace, object, &options).await?;
@@ -153,7 +153,7 @@ impl HttpServer {
         let format = response_format(call)?;
         let kind = key.kind;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
-        let raw = body::read(body).await?;
+        let raw = body::read(call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
@@ -211,7 +211,7 @@ impl HttpServer {
         let format = response_format(call)?;
         let gvk = key.kind.gvk();
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
-        let raw = body::read(body).await?;
+        let raw = body::read(call, body).await?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
         if matches!(patch, Patch::Strategic(_)) && key.kind.strategy.custom().is_some() {
             return Err(ApiError::unsupported_media_type(
@@ -304,7 +304,7 @@ impl<'a> Patch<'a> {
 
 /// Merges the delete options in body and query.
 async fn delete_options(call: &Call, body: Body) -> Result<DeleteOptions, ApiError> {
-    let raw = body::read(body).await?;
+    let raw = body::read(call, body).await?;
     let mut options = DeleteOptions::from_body(&body::plain(&call.headers, &raw)?)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
     let orphan = call.query.param("orphanDependents").map(|_| flag(&call.query, "orphanDependents"));

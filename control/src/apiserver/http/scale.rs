@@ -28,7 +28,7 @@ impl HttpServer {
     pub(super) async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         let object = match verb {
             "get" => self.inner.api.get(key, false).await?,
-            _ => self.write_scale(call, key, verb, &body::read(body).await?).await?,
+            _ => self.write_scale(call, key, verb, &body::read(call, body).await?).await?,
         };
         Ok(respond::json(StatusCode::OK, &scale_of(key.kind, &object)?))
     }

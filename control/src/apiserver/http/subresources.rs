@@ -51,7 +51,7 @@ impl HttpServer {
     }
 
     async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let document = body::plain(&call.headers, &body::read(body).await?)?;
+        let document = body::plain(&call.headers, &body::read(call, body).await?)?;
         let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
         let object = self.inner.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
@@ -103,7 +103,7 @@ impl HttpServer {
     }
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let mut request = body::plain(&call.headers, &body::read(body).await?)?;
+        let mut request = body::plain(&call.headers, &body::read(call, body).await?)?;
         self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
         let namespace = key.namespace.unwrap_or_default();
         let reference = &request["spec"]["boundObjectRef"];

@@ -1,5 +1,7 @@
 //! Writes Kubernetes events in the background, and counts repeated ones instead of creating new objects.
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::Method;
 use kontiki_rules::events::{Series, Write};
 use kube::Client;
@@ -11,6 +13,7 @@ use super::clock::Clock;
 use super::execute::{JSON, MERGE_PATCH, request};
 use crate::controllers::limits;
 use crate::controllers::plan::{EventRecord, Failure};
+use crate::controllers::shares::{Share, Shares};
 use crate::informers::resource::{Resource, Target};
 
 /// An event, and the client to write it with.
@@ -43,27 +46,92 @@ impl EventRecorder {
     }
 }
 
-/// Writes queued events until all recorders are dropped.
+/// Writes queued events until all recorders are dropped. Those of a namespace are written in order, and wait for no
+/// others.
 pub(crate) async fn write_queued(clock: Clock, mut records: mpsc::Receiver<QueuedEvent>) {
     let mut series = Series::new(None, limits::EVENT_SERIES_MAX, Some(limits::EVENT_SERIES_AGE));
-    while let Some((client, record, due)) = records.recv().await {
-        tokio::time::sleep_until(due).await;
-        let write = series.next_write(&record, clock.now());
-        let result = match &write {
-            Write::Create { event, .. } => {
-                let path = Resource::EVENT.path(record.namespace());
-                request(&client, Method::POST, &path, Some(&json!(event)), JSON).await
-            }
-            Write::Repeat { name, patch } => {
-                let path = Target::new(Resource::EVENT, record.namespace(), name).path();
-                request(&client, Method::PATCH, &path, Some(patch), MERGE_PATCH).await
-            }
-        };
-        match (result, write) {
-            (Ok(_), _) => {}
-            // The event has expired, or its namespace is terminating, so the next one creates a new object.
-            (Err(Failure::NotFound(_)), Write::Repeat { name, .. }) => series.forget(&name),
-            (Err(error), _) => tracing::debug!(%error, "cannot write event"),
+    let (mut shares, mut writes) = (Shares::<QueuedEvent>::default(), FuturesUnordered::new());
+    let mut admitted: Option<(Vec<Share>, QueuedEvent)> = None;
+    let mut unwritten = 0;
+    loop {
+        while let Some((own, (client, record, due))) = admitted.take().or_else(|| shares.pop()) {
+            shares.start(&own);
+            let write = series.next_write(&record, clock.now());
+            writes.push(async move {
+                tokio::time::sleep_until(due).await;
+                (own, send(&client, &record, write).await)
+            });
         }
+        tokio::select! {
+            Some((own, vanished)) = writes.next() => {
+                unwritten -= 1;
+                shares.finish(own);
+                if let Some(name) = vanished {
+                    series.forget(&name);
+                }
+            }
+            queued = records.recv() => {
+                let Some(queued) = queued else { return };
+                let namespace = Share { name: queued.1.namespace().to_owned(), size: 1 };
+                if unwritten >= limits::EVENTS_WAITING_MAX || shares.waiting(&namespace) >= limits::EVENT_QUEUE_MAX {
+                    tracing::debug!(namespace = namespace.name, "event dropped, because too many are waiting");
+                    continue;
+                }
+                unwritten += 1;
+                let all = Share { name: String::new(), size: limits::EVENTS_AT_ONCE_MAX };
+                admitted = shares.admit(vec![namespace, all], queued);
+            }
+        }
+    }
+}
+
+/// Returns the name of a repeated Event that no longer exists: it has expired, or its namespace is terminating.
+async fn send(client: &Client, record: &EventRecord, write: Write) -> Option<String> {
+    let result = match &write {
+        Write::Create { event, .. } => {
+            let path = Resource::EVENT.path(record.namespace());
+            request(client, Method::POST, &path, Some(&json!(event)), JSON).await
+        }
+        Write::Repeat { name, patch } => {
+            let path = Target::new(Resource::EVENT, record.namespace(), name).path();
+            request(client, Method::PATCH, &path, Some(patch), MERGE_PATCH).await
+        }
+    };
+    match (result, write) {
+        (Ok(_), _) => {}
+        (Err(Failure::NotFound(_)), Write::Repeat { name, .. }) => return Some(name),
+        (Err(error), _) => tracing::debug!(%error, "cannot write event"),
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::time::Duration;
+
+    use k8s_openapi::api::core::v1::ObjectReference;
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn events_that_hang_in_one_namespace_hold_up_no_other() {
+        let (sent, mut paths) = mpsc::unbounded_channel();
+        let api = tower::service_fn(move |request: http::Request<Body>| {
+            sent.send(request.uri().path().to_owned()).unwrap();
+            std::future::pending::<Result<http::Response<Body>, Infallible>>()
+        });
+        let (queue, records) = queue();
+        let recorder = EventRecorder::new(Client::new(api, "default"), &queue);
+        for namespace in ["slow", "slow", "slow", "other"] {
+            let about = ObjectReference { namespace: Some(namespace.into()), ..ObjectReference::default() };
+            recorder.record(EventRecord { about, component: "c", warning: false, reason: "R", message: String::new() });
+        }
+        tokio::spawn(write_queued(Clock::start(), records));
+        let mut next = async || tokio::time::timeout(Duration::from_secs(60), paths.recv()).await.unwrap().unwrap();
+        let mut both = [next().await, next().await];
+        both.sort();
+        assert_eq!(both, ["/api/v1/namespaces/other/events", "/api/v1/namespaces/slow/events"]);
     }
 }

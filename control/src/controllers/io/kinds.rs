@@ -35,6 +35,8 @@ pub(crate) async fn follow(client: Client, cached: Vec<Resource>, subscribers: S
                 if !subscribers.send(Watched::Kinds(served.clone())).await {
                     return;
                 }
+                // Watches end only with the controllers, which have just received something.
+                assert!(!watches.values().any(AbortOnDropHandle::is_finished), "the watch of a kind has panicked");
                 let watched = served.into_iter().filter(|kind| kind.watchable && !cached.contains(&kind.resource));
                 let watched: Vec<Resource> = watched.map(|kind| kind.resource).collect();
                 watches.retain(|resource, _| watched.contains(resource));

@@ -128,7 +128,8 @@ async fn pump<T>(
         let watched = match event.map(&read) {
             Ok(Ok(watched)) => watched,
             Ok(Err(error)) => {
-                tracing::error!(%error, "cannot read a watched object");
+                // The error's text may repeat a value.
+                tracing::error!(category = ?error.classify(), "cannot read a watched object");
                 continue;
             }
             Err(error) => {

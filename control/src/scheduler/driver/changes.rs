@@ -18,12 +18,12 @@ impl Driver {
         match event {
             Watched::Pod(feed) => {
                 for change in self.pods.feed(feed) {
-                    self.pod_changed(&change);
+                    self.contain(change.object(), |driver| driver.pod_changed(&change));
                 }
             }
             Watched::Node(feed) => {
                 for change in self.nodes.feed(feed) {
-                    self.node_changed(&change);
+                    self.contain_node(change.object(), |driver| driver.node_changed(&change));
                 }
             }
             Watched::PersistentVolumeClaim(feed) => {

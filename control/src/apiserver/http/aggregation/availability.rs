@@ -28,6 +28,7 @@ use crate::apiserver::http::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
 use crate::auth::authentication::user::{APISERVER, MASTERS};
 use crate::limits;
+use crate::tasks::contained_async;
 
 fn api_service_kind() -> &'static Arc<Kind> {
     kind("apiregistration.k8s.io", "apiservices")
@@ -74,7 +75,8 @@ impl HttpServer {
         let mut backoff = Backoff::new(limits::AVAILABILITY_RETRY_MIN, limits::AVAILABILITY_INTERVAL);
         loop {
             let mut endpoints = self.watch_endpoints(&service.spec["service"]);
-            let checked = self.fetch_published(&service).await;
+            let checked = contained_async(self.fetch_published(&service)).await;
+            let checked = checked.unwrap_or_else(|| Err("the check has panicked".to_owned()));
             let failure = checked.as_ref().err().cloned();
             // Before the status, so that a client who sees `Available` also finds the resources.
             if let Some(known) = self.inner.api_services.write().get_mut(&name)
@@ -82,7 +84,7 @@ impl HttpServer {
             {
                 *known = Arc::new(ApiService { spec: service.spec.clone(), checked: Some(checked) });
             }
-            if let Err(error) = self.report_availability(&name, failure.as_deref()).await {
+            if let Some(Err(error)) = contained_async(self.report_availability(&name, failure.as_deref())).await {
                 tracing::debug!(%error, name, "cannot update the status of an APIService");
             }
             let pause = if failure.is_some() {
