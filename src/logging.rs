@@ -241,4 +241,28 @@ mod tests {
         let levels: Vec<&str> = lines.lines().map(|line| line.split('"').nth(3).unwrap()).collect();
         assert_eq!(levels, ["fatal", "error"]);
     }
+
+    #[test]
+    fn an_answer_that_the_client_cannot_parse_stays_out_of_the_log() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let stream = listener.accept().unwrap().0;
+            let mut head = std::io::BufRead::lines(std::io::BufReader::new(&stream));
+            head.find(|line| line.as_ref().unwrap().is_empty());
+            (&stream).write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\na secret").unwrap();
+        });
+        let memory = Memory::default();
+        let writer = memory.clone();
+        let log = tracing_subscriber::fmt().with_env_filter(filter("debug")).with_writer(move || writer.clone());
+        let _logging = tracing::subscriber::set_default(log.finish());
+        let error = crate::net::current_thread().unwrap().block_on(async {
+            let client = kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
+            client.request::<Value>(http::Request::get("/").body(Vec::new()).unwrap()).await.unwrap_err()
+        });
+        assert!(matches!(error, kube::Error::SerdeError(_)), "{error}");
+        server.join().unwrap();
+        let logged = String::from_utf8(memory.0.lock().unwrap().clone()).unwrap();
+        assert!(!logged.contains("a secret"), "{logged}");
+    }
 }

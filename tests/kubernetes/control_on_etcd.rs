@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
 
-fn etcd(dir: &Path, client_port: u16, peer_port: u16) -> Process {
+pub(super) fn etcd(dir: &Path, client_port: u16, peer_port: u16) -> Process {
     let (clients, peers) = (format!("http://127.0.0.1:{client_port}"), format!("http://127.0.0.1:{peer_port}"));
     let mut command = Command::new(client("etcd"));
     command.arg("--data-dir").arg(dir.join("etcd"));

@@ -16,5 +16,6 @@ mod services;
 mod several_servers;
 mod storm;
 mod streaming;
+mod unreadable;
 mod volumes;
 mod workloads;

@@ -30,6 +30,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::several_servers::",
     "e2e kubernetes::storm::",
     "e2e kubernetes::streaming::",
+    "e2e kubernetes::unreadable::",
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",
     // Floods, large amounts of data, and long runs under load.

@@ -8,11 +8,12 @@ use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::custom::{ConversionWebhook, CustomResource};
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_kinds::verbs::set_meta;
+use kontiki_schema::stored::parse;
 use serde_json::Value;
 
 use super::api::Webhooks;
 use super::etcd::{StoreFailure, Stored};
-use super::watch_cache::{Entry, complete, encode, parse};
+use super::watch_cache::{Entry, complete, encode};
 use crate::clock;
 use crate::limits;
 
@@ -47,20 +48,16 @@ impl Converter {
         Ok(Some(complete(kind, object, stored.mod_revision)))
     }
 
-    /// Decodes objects for a cache or a list. One that is not JSON was not written by an API server, and is `None`.
+    /// Decodes objects for a cache or a list. One that clients could not decode is `None`.
     ///
     /// # Errors
     /// If their webhook fails.
     pub(crate) async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
-        let Some(webhook) = webhook(kind) else {
-            return Ok(stored.iter().map(|stored| Entry::from_stored(kind, stored)).collect());
-        };
-        let mut objects: Vec<Value> = stored.iter().map(|stored| parse(&stored.value).unwrap_or_default()).collect();
+        let objects = stored.iter().map(|stored| parse(&stored.value).unwrap_or_default());
+        let entry = |(object, stored): (Value, &Stored)| Entry::from_stored(kind, stored, object);
+        let Some(webhook) = webhook(kind) else { return Ok(objects.zip(stored).map(entry).collect()) };
+        let mut objects: Vec<Value> = objects.collect();
         self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
-        let entry = |(object, stored): (Value, &Stored)| {
-            let revision = stored.mod_revision;
-            object.is_object().then(|| Entry::new(kind, &complete(kind, object, revision), revision))
-        };
         Ok(objects.into_iter().zip(stored).map(entry).collect())
     }
 
@@ -90,7 +87,11 @@ impl Converter {
                 self.convert(to, webhook, &to.api_version(), std::slice::from_mut(&mut object)).await?;
                 object
             }
-            None => parse(&encode(from, object)).expect("objects are encoded as such"),
+            None => {
+                let mut object = object.clone();
+                from.strategy.convert_to_storage(&mut object);
+                object
+            }
         };
         let mut new = complete(to, new, 0);
         set_meta(&mut new, "resourceVersion", object["metadata"].get("resourceVersion").cloned());

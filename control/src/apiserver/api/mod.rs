@@ -7,6 +7,7 @@ mod defaults;
 mod definitions;
 mod dynamic;
 mod lists;
+mod unreadable;
 mod webhooks;
 mod writes;
 
@@ -302,7 +303,9 @@ impl Api {
 
     async fn decode(&self, key: ObjectKey<'_>, stored: &Stored) -> Result<Value, ApiError> {
         let object = self.inner.converter.decode(key.kind, stored).await?;
-        object.ok_or_else(|| ApiError::internal(format!("{} is not JSON", key.storage_key())))
+        object.ok_or_else(|| {
+            ApiError::internal(format!("{} is not a JSON object; it can only be deleted", key.storage_key()))
+        })
     }
 
     /// Checks that a new object's namespace is active, and returns the precondition that it stays so.

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::commit::{Commit, Committed};
 use super::{Api, ObjectKey};
 use crate::apiserver::conversion::is_outdated;
-use crate::apiserver::etcd::Written;
+use crate::apiserver::etcd::{Stored, Written};
 use crate::clock;
 use crate::limits;
 
@@ -199,6 +199,9 @@ impl Api {
                     if options.dry_run {
                         return Ok(last);
                     }
+                    if kind.group.is_empty() && kind.resource == "namespaces" {
+                        self.remove_unreadable(key.name).await?;
+                    }
                     if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
                         return Ok(at_revision(last, revision));
                     }
@@ -235,7 +238,7 @@ impl Api {
         let given = deletion.given();
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let ctx = clock::context(&options.user);
-            let (old, revision) = self.read(key).await?;
+            let (old, Stored { mod_revision: revision, .. }, is_readable) = self.read_any(key).await?;
             let write = Attributes {
                 dry_run: deletion.dry_run,
                 options: &given,
@@ -243,7 +246,8 @@ impl Api {
             };
             self.mutate(options, &write, &mut old.clone()).await?;
             self.validate(options, &write, &old).await?;
-            match verbs::delete(key.kind, &old, deletion, &ctx)? {
+            let planned = verbs::delete(key.kind, &old, deletion, &ctx)?;
+            match if is_readable { planned } else { Deletion::Remove(old.clone()) } {
                 Deletion::Unchanged => return Ok(Removed::Marked(old)),
                 Deletion::Remove(last) => {
                     if deletion.dry_run {

@@ -77,6 +77,10 @@ impl HttpServer {
                 let options = ListOptions::parse(kind, &call.query)?;
                 let format = response_format(&call)?;
                 let list = self.inner.api.list(kind, namespace, &options).await?;
+                // With a selector, the client may be authorized for some of the objects only.
+                if options.fields.is_empty() && options.labels.is_empty() {
+                    call.warnings.extend(self.inner.api.unreadable_warning(kind, namespace));
+                }
                 Ok(respond::list(kind, &list, format))
             }
             "watch" => self.watch(&call, kind, namespace, None).await,

@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -70,7 +70,7 @@ impl WatchCache {
     /// Lists all objects at one revision.
     async fn load(&self) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
-        let mut items = BTreeMap::new();
+        let (mut items, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
         let mut start = prefix.clone();
         let mut revision = 0;
         loop {
@@ -84,13 +84,15 @@ impl WatchCache {
                 start = format!("{key}\0");
                 if let Some(entry) = entry {
                     items.insert(key[prefix.len()..].into(), Arc::new(entry));
+                } else {
+                    unreadable.insert(key[prefix.len()..].to_owned());
                 }
             }
             if page.remaining == 0 {
                 break;
             }
         }
-        self.replace(items, revision);
+        self.replace(items, unreadable, revision);
         Ok(())
     }
 
@@ -164,7 +166,11 @@ impl WatchCache {
         }
     }
 
-    async fn change(&self, prefix: &str, event: mvccpb::Event) -> Result<Option<(String, Change)>, StoreFailure> {
+    async fn change(
+        &self,
+        prefix: &str,
+        event: mvccpb::Event,
+    ) -> Result<Option<(String, Option<Change>)>, StoreFailure> {
         let deleted = event.r#type() == mvccpb::event::EventType::Delete;
         let Some(kv) = event.kv else { return Ok(None) };
         let below = String::from_utf8_lossy(&kv.key)[prefix.len()..].to_owned();
@@ -175,10 +181,10 @@ impl WatchCache {
                 (None, Some(stored)) => self.entry(stored).await?,
                 (held, _) => held,
             };
-            return Ok(Some((below, Change { revision, current: None, previous })));
+            return Ok(Some((below, Some(Change { revision, current: None, previous }))));
         }
         let current = self.entry(kv).await?;
-        Ok(current.map(|current| (below, Change { revision, current: Some(current), previous: None })))
+        Ok(Some((below, current.map(|current| Change { revision, current: Some(current), previous: None }))))
     }
 
     async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Option<Arc<Entry>>, StoreFailure> {

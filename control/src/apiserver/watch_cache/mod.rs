@@ -9,7 +9,7 @@ mod entry;
 mod feed;
 mod watcher;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
-pub(crate) use entry::{Entry, complete, encode, parse};
+pub(crate) use entry::{Entry, check_served, complete, encode};
 pub(crate) use watcher::{WatchEvent, Watcher};
 
 use super::conversion::Converter;
@@ -64,6 +64,9 @@ impl std::fmt::Debug for WatchCache {
 struct State {
     /// By key relative to the resource's prefix: `namespace/name` or `name`.
     items: BTreeMap<Box<str>, Arc<Entry>>,
+    /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it has one: a DELETED event
+    /// would make the garbage collector delete the dependents.
+    unreadable: BTreeSet<String>,
     history: VecDeque<Arc<Change>>,
     history_bytes: usize,
     /// Position of `history[0]` in the sequence of all changes.
@@ -242,16 +245,28 @@ impl WatchCache {
         self.state.read().items.len()
     }
 
+    /// The keys, relative to the prefix, of the objects that cannot be read.
+    #[must_use]
+    pub(crate) fn unreadable(&self, namespace: Option<&str>) -> Vec<String> {
+        let scope = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
+        self.state.read().unreadable.iter().filter(|key| key.starts_with(&scope)).cloned().collect()
+    }
+
     /// All objects of the resource.
     #[must_use]
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.state.read().items.values().cloned().collect()
     }
 
-    /// Applies the changes of complete revisions, in order.
-    fn apply(&self, changes: Vec<(String, Change)>, complete_to: i64) {
+    /// Applies the changes of complete revisions, in order. `None` is the write of an unreadable object.
+    fn apply(&self, changes: Vec<(String, Option<Change>)>, complete_to: i64) {
         let mut state = self.state.write();
-        for (key, mut change) in changes {
+        for (key, change) in changes {
+            let Some(mut change) = change else {
+                state.unreadable.insert(key);
+                continue;
+            };
+            state.unreadable.remove(&key);
             // Prefer the shared cached entry to the store's separate copy.
             let before = match &change.current {
                 Some(entry) => state.items.insert(key.into(), entry.clone()),
@@ -281,8 +296,9 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(&self, items: BTreeMap<Box<str>, Arc<Entry>>, revision: i64) {
+    fn replace(&self, items: BTreeMap<Box<str>, Arc<Entry>>, unreadable: BTreeSet<String>, revision: i64) {
         let mut state = self.state.write();
+        state.unreadable = unreadable;
         state.items = items;
         state.first_position += state.history.len() as u64;
         state.history.clear();

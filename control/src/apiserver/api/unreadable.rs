@@ -1,0 +1,59 @@
+//! Stored objects that clients could not decode, because something other than this API server wrote them.
+//!
+//! One of them would fail every list of its kind, so lists and watches leave them out. They can be read by name if they
+//! are JSON, repaired by a write, and deleted. A deletion removes them at once: no controller or agent sees them, so
+//! nobody would end their grace period or remove their finalizers.
+
+use std::sync::Arc;
+
+use kontiki_kinds::catalog::Kind;
+use kontiki_schema::status::ApiError;
+use serde_json::{Value, json};
+
+use super::{Api, ObjectKey};
+use crate::apiserver::etcd::Stored;
+use crate::apiserver::watch_cache::check_served;
+use crate::limits;
+
+impl Api {
+    /// Reads an object that is to be deleted, and tells whether it is readable. If not even its metadata is, the object
+    /// has only its name.
+    pub(super) async fn read_any(&self, key: ObjectKey<'_>) -> Result<(Value, Stored, bool), ApiError> {
+        let stored = self.stored(key).await?;
+        let object = self.inner.converter.decode(key.kind, &stored).await?;
+        let is_readable = object.as_ref().is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
+        let object = object.filter(|object| object["metadata"]["name"] == key.name).unwrap_or_else(|| {
+            let mut metadata = json!({"name": key.name, "resourceVersion": stored.mod_revision.to_string()});
+            if let Some(namespace) = key.namespace {
+                metadata["namespace"] = namespace.into();
+            }
+            json!({"kind": key.kind.kind, "apiVersion": key.kind.api_version(), "metadata": metadata})
+        });
+        Ok((object, stored, is_readable))
+    }
+
+    /// What a list has to say about the objects that it leaves out.
+    #[must_use]
+    pub(crate) fn unreadable_warning(&self, kind: &Arc<Kind>, namespace: Option<&str>) -> Option<String> {
+        let mut keys = self.cache(kind).unreadable(namespace);
+        let count = keys.len();
+        keys.truncate(limits::UNREADABLE_NAMED_MAX);
+        let (resource, keys) = (&kind.resource, keys.join(", "));
+        (count > 0)
+            .then(|| format!("{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"))
+    }
+
+    /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could not list them.
+    pub(super) async fn remove_unreadable(&self, namespace: &str) -> Result<(), ApiError> {
+        let caches: Vec<_> = self.inner.caches.read().values().map(|open| open.cache.clone()).collect();
+        for cache in caches {
+            for key in cache.unreadable(Some(namespace)) {
+                let key = format!("{}{key}", cache.prefix());
+                if let (Some(stored), _) = self.inner.storage.get(key.clone()).await? {
+                    self.inner.storage.delete(key, stored.mod_revision).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
