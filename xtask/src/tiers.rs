@@ -34,6 +34,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",
     // Floods, large amounts of data, and long runs under load.
+    "control/kontiki_control controllers::extremes::",
     "e2e program::bench::",
     "e2e program::hostile_clients::",
     "e2e store::heavy_requests::",

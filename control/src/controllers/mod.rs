@@ -34,6 +34,8 @@ use crate::scheduler;
 
 mod controller;
 mod driver;
+#[cfg(test)]
+mod extremes;
 pub(crate) mod io;
 mod limits;
 mod panics;
