@@ -1,7 +1,11 @@
 //! Annotations that node agents and the control plane both know.
 
-/// On a node's Lease: the node ends the movable pods of StatefulSets when the lease expires.
+/// On a node's Lease: which pods the node stops when the lease expires. The values are in [`crate::fencing`].
 pub const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
+/// On a pod: it has asked for fencing too late, when its node may already have started it without.
+pub const UNFENCED: &str = "kontiki/unfenced";
+/// On a local PersistentVolume: a pod has run with it, so a missing directory means lost data.
+pub const VOLUME_USED: &str = "kontiki/used";
 /// On a Node: where the directories of persistent volumes go.
 pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 /// On a Node: the network of its link, on which it accepts packets for its pods. Empty if the link drops them.
