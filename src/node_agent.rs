@@ -135,9 +135,9 @@ pub struct Arguments {
     /// Seconds between renewals of the node's Lease.
     #[arg(long, default_value_t = 1.0)]
     lease_renew: f64,
-    /// Seconds without a renewal after which the Lease expires. The agent then ends the node's pods of StatefulSets, so
-    /// that the cluster can start them on other nodes. Pods with local volumes keep running [default: 4, or four
-    /// renewals if those are more than 2 seconds apart].
+    /// Seconds without a renewal after which the Lease expires. The node then stops the pods of StatefulSets that
+    /// ask for fencing, so that the cluster can start them on other nodes [default: 4, or four renewals if those are more
+    /// than 2 seconds apart].
     #[arg(long)]
     lease_duration: Option<u64>,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
@@ -178,7 +178,7 @@ fn default_lease_s(renew_s: f64) -> u64 {
     if renew_s <= 2.0 { 4 } else { (4.0 * renew_s).ceil() as u64 }
 }
 
-/// Without time for a second attempt, one lost request would end the pods of StatefulSets.
+/// Without time for a second attempt, one lost request would stop the fenced pods.
 fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
     if renew_s <= 0.0 {
         bail!("--lease-renew must be more than 0 seconds");

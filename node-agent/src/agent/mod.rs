@@ -180,7 +180,8 @@ impl Agent {
         let work = async {
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
-            let lease = NodeLease::acquire(self.client.clone(), node.clone(), self.runtime.clone(), config).await;
+            let (client, runtime) = (self.client.clone(), self.runtime.clone());
+            let lease = NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
             let pods = async {
                 let range = self.set_up_network(&node, &network).await;
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());

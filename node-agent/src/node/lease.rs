@@ -1,25 +1,31 @@
 //! Renews the node's Lease.
 //!
-//! The cluster considers a node without a current lease dead, and starts its pods elsewhere. It does so with the pods of
-//! StatefulSets only when the lease has expired, because the node ends them then, see [`crate::runtime::lease`].
+//! The cluster considers a node without a current lease dead. So the renewals have a task of their own, which no work on
+//! pods delays. When the lease expires, the shims stop the pods that ask for fencing, see [`crate::runtime::lease`]. The
+//! next renewal shows that there is a server again, which is then told about them.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock and starts a task")]
 
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::ENDS_PODS;
+use kontiki_rules::fencing;
 use kube::api::{Patch, PatchParams, PostParams, Request};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::retry;
 use crate::client::failover::FailOverAfter;
+use crate::client::recorder::Recorder;
 use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT};
+use crate::pod::machine::Note;
+use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
 
 const NAMESPACE: &str = "kube-node-lease";
@@ -28,17 +34,25 @@ pub(crate) struct NodeLease {
     leases: Api<Lease>,
     node: Node,
     runtime: Runtime,
+    recorder: Recorder,
     renew_interval: Duration,
     duration: Duration,
 }
 
 impl NodeLease {
-    /// Renews the lease for the first time. Without it, no exclusive pod can start.
-    pub(crate) async fn acquire(client: Client, node: Node, runtime: Runtime, config: &AgentConfig) -> Self {
+    /// Renews the lease for the first time. Without it, no fenced pod can start.
+    pub(crate) async fn acquire(
+        client: Client,
+        node: Node,
+        runtime: Runtime,
+        recorder: Recorder,
+        config: &AgentConfig,
+    ) -> Self {
         let lease = Self {
             leases: Api::namespaced(client, NAMESPACE),
             node,
             runtime,
+            recorder,
             renew_interval: config.lease_renew_interval,
             duration: config.lease_duration,
         };
@@ -47,7 +61,14 @@ impl NodeLease {
     }
 
     /// Renews the lease periodically. Never returns.
-    pub(crate) async fn keep(&self) {
+    pub(crate) async fn keep(self) {
+        // Dropping the set stops the renewals together with the agent.
+        let mut task = JoinSet::new();
+        task.spawn(self.renew_forever());
+        task.join_all().await;
+    }
+
+    async fn renew_forever(self) {
         let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
         loop {
             tokio::time::sleep(wait).await;
@@ -81,14 +102,28 @@ impl NodeLease {
         if let Err(error) = self.runtime.extend_lease(until) {
             tracing::error!(%error, "cannot extend the lease of the node's pods");
         }
+        self.runtime.take_fenced().into_iter().for_each(|pod| self.report(pod));
         Ok(())
+    }
+
+    fn report(&self, FencedPod { uid, namespace, name }: FencedPod) {
+        tracing::warn!(namespace, name, "stopped a pod that asks for fencing, because the node lease had expired");
+        let message = format!(
+            "Node {} stopped the pod so that it can run elsewhere: the node could not renew its Lease for longer than \
+             the pod's tolerationSeconds allow",
+            self.node.name_any()
+        );
+        let metadata =
+            ObjectMeta { uid: Some(uid), namespace: Some(namespace), name: Some(name), ..Default::default() };
+        let note = Note { is_warning: true, reason: "Fenced", message, field_path: None };
+        self.recorder.record(&Pod { metadata, ..Pod::default() }, note);
     }
 
     fn object(&self, name: &str) -> Value {
         json!({
             "metadata": {
                 "name": name,
-                "annotations": {ENDS_PODS: "true"},
+                "annotations": {ENDS_PODS: fencing::ON_REQUEST},
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": name, "uid": self.node.uid()}],
             },
             "spec": {

@@ -30,7 +30,7 @@ use super::eviction::availability;
 use super::eviction::pressure::{Pressure, Texts, refusal};
 use super::eviction::threshold::Signal;
 use crate::agent::AgentConfig;
-use crate::client::api_backoff::retry;
+use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::client::recorder::Recorder;
 use crate::image::Images;
 use crate::io::machine;
@@ -177,6 +177,10 @@ impl NodeReporter {
         self.report(&nodes).await
     }
 
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.load(Ordering::Relaxed)
+    }
+
     /// Reports the Node as not ready from now on, so that it gets no more pods.
     pub(crate) async fn report_shutdown(&self) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
@@ -204,14 +208,13 @@ impl NodeReporter {
         let mut network = self.network.clone();
         let mut pressures = self.pressures.clone();
         let nodes = Api::<Node>::all(self.client.clone());
-        let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).default_backoff();
+        let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).backoff(ApiBackoff::default());
         let mut taken_for_dead = pin!(updates.filter(|node| {
             if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
                 self.seen.lock().metadata =
                     ObjectMeta { name: name.clone(), labels: labels.clone(), ..ObjectMeta::default() };
             }
-            let is_unready =
-                matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down.load(Ordering::Relaxed);
+            let is_unready = matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down();
             async move { is_unready }
         }));
         loop {
@@ -222,12 +225,15 @@ impl NodeReporter {
                 Ok(()) = network.changed() => {}
                 Ok(()) = pressures.changed() => {}
             }
-            match self.report(&nodes).await {
-                Ok(_) => {}
-                // The Node was deleted although its machine is alive.
-                Err(kube::Error::Api(status)) if status.code == 404 => drop(self.register().await),
-                Err(error) => tracing::warn!(%error, "cannot update the node's status"),
-            }
+            // Until it succeeds: nothing else would make the node ready again before the next interval.
+            let report = || async {
+                match self.report(&nodes).await {
+                    // The Node was deleted although its machine is alive.
+                    Err(kube::Error::Api(status)) if status.code == 404 => self.try_register().await,
+                    result => result,
+                }
+            };
+            retry("update the node's status", report).await;
         }
     }
 
@@ -263,7 +269,7 @@ impl NodeReporter {
                 existing,
                 &self.network.borrow(),
                 &self.pressures.borrow(),
-                self.is_shutting_down.load(Ordering::Relaxed),
+                self.is_shutting_down(),
                 now,
             )),
             daemon_endpoints: Some(NodeDaemonEndpoints {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
@@ -30,9 +30,12 @@ pub struct SandboxPlan {
     /// All containers are in one PID namespace (`spec.shareProcessNamespace`).
     #[serde(default)]
     pub share_pids: bool,
-    /// The pod must never run twice, and so only during this period of the node's [lease](super::lease).
+    /// The pod must never run twice, and was confirmed during this period of the node's [lease](super::lease).
     #[serde(default)]
     pub lease_period: Option<u64>,
+    /// How long such a pod outlives the lease.
+    #[serde(default)]
+    pub fence_delay: Duration,
     /// Root in the containers is an unprivileged user of the node (`spec.hostUsers: false`).
     #[serde(default)]
     pub user_namespace: bool,
@@ -72,6 +75,7 @@ impl SandboxPlan {
             host_ipc: false,
             share_pids: false,
             lease_period: None,
+            fence_delay: Duration::ZERO,
             user_namespace: false,
             oci_runtime: None,
             qos: QosClass::BestEffort,

@@ -1,13 +1,17 @@
 //! DefaultTolerationSeconds: pods stay on nodes that fail for a while.
+//!
+//! A shorter toleration makes a node fence a pod of a StatefulSet, but only one that has it from its start. A later
+//! change may never reach the node. Such a pod is marked, or it would be replaced while it still runs.
 
+use kontiki_rules::annotations::UNFENCED;
+use kontiki_rules::fencing;
+pub use kontiki_rules::taints::DEFAULT_TOLERATION_S;
+use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{items, object_mut, set_default, text};
-
-/// Toleration of nodes that are not ready or unreachable, added to pods that do not set their own.
-pub const DEFAULT_TOLERATION_S: i64 = 300;
+use crate::catalog::json_fields::{items, object_mut, set, set_default, text};
 
 #[derive(Debug)]
 pub struct DefaultTolerationSeconds;
@@ -22,7 +26,7 @@ impl Plugin for DefaultTolerationSeconds {
             return Ok(());
         }
         let Some(spec) = object_mut(object, "spec") else { return Ok(()) };
-        for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        for key in [NOT_READY, UNREACHABLE] {
             let covers = |toleration: &Value| {
                 matches!(text(toleration, "/effect"), "NoExecute" | "")
                     && (text(toleration, "/key") == key || text(toleration, "/key").is_empty())
@@ -37,8 +41,28 @@ impl Plugin for DefaultTolerationSeconds {
                 }));
             }
         }
+        if write.old.is_some_and(|old| asks_for_fencing_late(old, object)) {
+            set_default(&mut object["metadata"], "annotations", json!({}));
+            set(object, "/metadata/annotations", UNFENCED, "true");
+            write.warnings.add(
+                "a pod is fenced only as it asked at its start: if its node goes silent, this one is not replaced until \
+                 the node returns. Set the toleration in the StatefulSet's template",
+            );
+        }
         Ok(())
     }
+}
+
+fn asks_for_fencing_late(old: &Value, new: &Value) -> bool {
+    let delay = |pod: &Value| {
+        let owners = items(pod, "/metadata/ownerReferences");
+        owners.iter().find(|owner| text(owner, "/kind") == "StatefulSet")?;
+        let annotations = pod["metadata"]["annotations"].get(UNFENCED).map(|value| json!({UNFENCED: value}));
+        let spec = json!({"containers": [], "tolerations": pod["spec"]["tolerations"]});
+        let pod = json!({"metadata": {"ownerReferences": owners, "annotations": annotations}, "spec": spec});
+        fencing::delay(&serde_json::from_value(pod).ok()?)
+    };
+    !text(old, "/spec/nodeName").is_empty() && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))
 }
 
 #[cfg(test)]
@@ -46,7 +70,7 @@ mod tests {
     use expect_test::expect;
 
     use super::DefaultTolerationSeconds;
-    use crate::admission::test_cluster::{Cluster, admitted};
+    use crate::admission::test_cluster::{Cluster, admitted, updated};
 
     #[test]
     fn pods_tolerate_failed_nodes_for_five_minutes() {
@@ -69,5 +93,32 @@ mod tests {
         "#]]
         .assert_eq(&pod("{key: node.kubernetes.io/not-ready, effect: NoExecute, tolerationSeconds: 5}"));
         assert_eq!(pod("{operator: Exists}").matches("operator").count(), 1);
+    }
+
+    #[test]
+    fn a_pod_that_asks_for_fencing_after_its_start_is_marked() {
+        let pod = |kind: &str, node: &str, seconds: i64, annotations: &str| {
+            format!(
+                "{{metadata: {{name: p, {annotations} ownerReferences: [{{apiVersion: apps/v1, kind: {kind}, name: s, \
+                 uid: s, controller: true}}]}}, spec: {{nodeName: '{node}', tolerations: [{{operator: Exists, \
+                 effect: NoExecute, tolerationSeconds: {seconds}}}]}}}}"
+            )
+        };
+        let db = |seconds| pod("StatefulSet", "n", seconds, "");
+        let table = [
+            (db(300), db(5), true),
+            (db(60), db(5), true),
+            (db(5), db(5), false),
+            (db(5), db(60), false),
+            (pod("StatefulSet", "", 300, ""), pod("StatefulSet", "", 5, ""), false),
+            (pod("Job", "n", 300, ""), pod("Job", "n", 5, ""), false),
+            (pod("Job", "n", 5, ""), db(5), true),
+            (pod("StatefulSet", "n", 5, "annotations: {kontiki/unfenced: 'true'},"), db(5), true),
+        ];
+        for (old, new, is_marked) in table {
+            let result = updated(&DefaultTolerationSeconds, &Cluster::default(), "pods", &old, &new);
+            let found = [result.contains("kontiki/unfenced"), result.contains("fenced only as it asked")];
+            assert_eq!(found, [is_marked; 2], "{old} to {result}");
+        }
     }
 }

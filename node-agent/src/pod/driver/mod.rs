@@ -10,6 +10,7 @@ pub(crate) mod hooks;
 mod http_probe;
 pub(crate) mod image_pull;
 pub(crate) mod label_check;
+mod leftovers;
 pub mod pod_table;
 pub(crate) mod pods;
 pub(crate) mod probes;

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use super::context::Context;
 use super::label_check::LabelCheck;
+use super::leftovers;
 use super::worker::{Message, Worker};
 use crate::client::api_backoff::ApiBackoff;
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
@@ -27,7 +28,7 @@ use crate::node::eviction::driver::Order;
 use crate::node::reporter::NodeReporter;
 use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
-use crate::pod::machine::{Input, Machine, Restored, containers_of};
+use crate::pod::machine::{Input, Machine, Restored};
 use crate::runtime::RuntimeEvent;
 
 struct Handle {
@@ -133,6 +134,10 @@ impl Pods {
         let pod = Arc::new(pod);
         if self.workers.contains_key(&uid) {
             self.context.pod_rules.tell(OwnPod::Updated(pod.clone())).await;
+            // A node that shuts down is not ready indeed.
+            if is_marked_not_ready(&pod) && !self.node.is_shutting_down() {
+                self.send(&uid, Message::StatusOverwritten).await;
+            }
             let before = self.workers[&uid].grant.usage;
             self.update(&uid, pod).await;
             let after = self.workers[&uid].grant.usage;
@@ -165,6 +170,8 @@ impl Pods {
         let rejected = if is_new { self.reject(uid, &pod, usage, node) } else { None };
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
         let is_resized = allocation != Allocation::of(&pod);
+        self.restored.entry(uid.to_owned()).or_default().log_attempts =
+            leftovers::log_attempts(&self.context, &pod).await;
         self.spawn(uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
         if is_resized {
             self.update(uid, pod).await;
@@ -223,13 +230,6 @@ impl Pods {
     fn spawn(&mut self, uid: &str, pod: Arc<Pod>, grant: Grant, rejected: Option<(&'static str, String)>) {
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
-        let names = |spec| containers_of(spec).map(|(_, container)| &container.name);
-        let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
-        for name in pod.spec.iter().flat_map(names).chain(ephemeral.map(|container| &container.name)) {
-            if let Some(attempt) = self.context.files.newest_attempt(&pod, name) {
-                restored.log_attempts.insert(name.clone(), attempt);
-            }
-        }
         // Pods on the host network have the node's addresses.
         if let Some(ips) = restored.sandbox_ips.as_mut().filter(|ips| ips.is_empty()) {
             ips.clone_from(&self.context.host_ips);
@@ -263,27 +263,20 @@ impl Pods {
         self.is_listed = true;
         self.context.pod_table.complete();
         self.context.pod_rules.tell(OwnPod::Recovered).await;
-        let files = &self.context.files;
+        let on_disk = leftovers::pods(&self.context).await;
         let orphans: HashSet<String> = self
             .restored
             .drain()
             .map(|(uid, _)| uid)
-            .chain(files.known_pods())
+            .chain(on_disk)
             .chain(self.context.csi.pods())
             .filter(|uid| !self.listed.contains(uid))
             .collect();
         for uid in orphans {
-            tracing::info!(pod = uid, "removing an orphaned pod");
-            if let Err(error) = self.context.containers.remove_sandbox(&uid).await {
-                tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox");
-            }
-            if let Err(error) = self.context.files.remove_unknown(&uid) {
-                tracing::warn!(pod = uid, %error, "cannot remove all files of an orphan");
-            }
-            // In the background: the driver may run in a pod that has yet to start.
+            // In the background: there may be many files, and a CSI driver may run in a pod that has yet to start.
             let context = self.context.clone();
             self.tasks.spawn(async move {
-                crate::volume::driver::unmount(&context, &uid).await;
+                leftovers::remove(&context, &uid).await;
                 uid
             });
         }
@@ -316,6 +309,12 @@ impl Pods {
 
 fn is_terminal(pod: &Pod) -> bool {
     matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
+/// Whether the node controller has overruled the pod's readiness.
+fn is_marked_not_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.reason.as_deref() == Some("NodeNotReady"))
 }
 
 fn uid_of(event: &RuntimeEvent) -> &str {

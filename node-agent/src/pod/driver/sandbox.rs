@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod};
+use kontiki_rules::fencing;
 use kube::ResourceExt as _;
 
 use super::context::Context;
@@ -55,6 +56,7 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         host_ipc: spec.host_ipc == Some(true),
         share_pids: spec.share_process_namespace == Some(true),
         lease_period: None,
+        fence_delay: fencing::delay(pod).unwrap_or_default(),
         oci_runtime: None,
         user_namespace: spec.host_users == Some(false),
         qos: resources::qos_class(spec),
@@ -68,12 +70,10 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     }
 }
 
-/// The period of the node's lease that the pod is limited to, if it must never run twice.
+/// The current period of the node's lease, if the pod is fenced.
 async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
-    let has_identity =
-        pod.owner_references().iter().any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true));
     // Ending a pod that cannot run elsewhere would gain nothing.
-    if !has_identity || volume::driver::has_local(context, pod).await? {
+    if fencing::delay(pod).is_none() || volume::driver::has_local(context, pod).await? {
         return Ok(None);
     }
     // If the cluster replaces the pod after the second step, the period of the first one is over.

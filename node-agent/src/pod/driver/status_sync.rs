@@ -23,6 +23,8 @@ pub(crate) struct StatusSync {
     /// Until then, the phase `Pending` is not reported.
     quiet_until: Option<Timestamp>,
     is_in_flight: bool,
+    /// Outlasts the patch in flight, which may have arrived before the other write.
+    is_overwritten: bool,
     retry: Retry,
     retry_at: Option<Timestamp>,
     /// Exits move from `received` to `processed` (part of the machine's state) and `sent` (part of the patch in
@@ -71,9 +73,17 @@ impl StatusSync {
         (status, patch)
     }
 
+    /// Sends the status again even if it is unchanged, because somebody has overwritten it.
+    pub(crate) fn overwritten(&mut self) {
+        self.is_overwritten = true;
+    }
+
     /// Sets the latest patch, and returns it if it should be sent now.
     pub(crate) fn begin(&mut self, patch: Value, now: Timestamp) -> Option<Value> {
         self.latest = Some(patch.to_string());
+        if !self.is_in_flight && std::mem::take(&mut self.is_overwritten) {
+            self.accepted = None;
+        }
         self.quiet_until.take_if(|until| *until <= now || patch["phase"] != "Pending");
         self.retry_at = self.retry.until(now).or(self.quiet_until);
         // Even an unchanged status is sent to confirm an exit, since the runtime repeats exits after a restart of the
@@ -133,6 +143,19 @@ impl StatusSync {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn an_overwritten_status_is_sent_once_more() {
+        let (mut sync, now) = (StatusSync::default(), Timestamp::UNIX_EPOCH);
+        let status = json!({"phase": "Running"});
+        let patch = sync.begin(status.clone(), now).unwrap();
+        sync.overwritten();
+        assert_eq!(sync.begin(status.clone(), now), None);
+        sync.complete(Saved { patch, result: Ok(()) }, now);
+        let patch = sync.begin(status.clone(), now).unwrap();
+        sync.complete(Saved { patch, result: Ok(()) }, now);
+        assert_eq!(sync.begin(status, now), None);
+    }
 
     /// The runtime repeats unacknowledged exits after a restart of the agent.
     #[test]

@@ -46,6 +46,8 @@ use crate::volume::plan::is_refreshed;
 pub enum Message {
     Pod(Arc<Pod>),
     Gone,
+    /// The cluster took the node for dead, and has marked the pod as not ready.
+    StatusOverwritten,
     /// Why a resize has to wait; `None` if it no longer does.
     ResizeDeferred(Option<String>),
     Exited {
@@ -167,6 +169,7 @@ impl Worker {
                 self.handle(Input::Pod(pod), now);
             }
             Message::Gone => self.handle(Input::Gone, now),
+            Message::StatusOverwritten => self.status_sync.overwritten(),
             Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
             Message::Evicted { eviction, stopped } => {
                 self.handle(Input::Evicted(eviction), now);
@@ -376,7 +379,10 @@ impl Worker {
         };
         let context = self.context.clone();
         input(async move {
-            context.files.prune_logs(&start.pod, &start.spec.name, attempt);
+            if attempt > 0 {
+                let (files, pod, name) = (context.files.clone(), start.pod.clone(), start.spec.name.clone());
+                let _ = tokio::task::spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
+            }
             start::start(context, start).await
         })
     }

@@ -203,13 +203,15 @@ impl Inner {
 
 /// Whether the plan differs from a plain one only in what the second step applies.
 fn fits_spare(plan: &SandboxPlan) -> bool {
-    let SandboxPlan { pod_uid, namespace, name, hostname, lease_period, oci_runtime, qos, limits, .. } = plan.clone();
+    let SandboxPlan { pod_uid, namespace, name, hostname, lease_period, fence_delay, oci_runtime, qos, limits, .. } =
+        plan.clone();
     *plan
         == SandboxPlan {
             namespace,
             name,
             hostname,
             lease_period,
+            fence_delay,
             oci_runtime,
             qos,
             limits,

@@ -178,6 +178,11 @@ impl Runtime {
         lease::extend(&lease::path(&self.inner.config.run_dir), until)
     }
 
+    /// The pods that were stopped for an expired lease since the last call.
+    pub(crate) fn take_fenced(&self) -> Vec<lease::FencedPod> {
+        lease::take_fenced(&lease::path(&self.inner.config.run_dir))
+    }
+
     /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr) has succeeded.
     #[must_use]
     pub fn gateway(&self) -> Option<std::net::IpAddr> {

@@ -32,6 +32,7 @@ use super::cgroup::{self, CgroupDriver};
 use super::container;
 use super::error::{Stage, StartError};
 use super::journal::{Record, ShimState, exit_of, key_of};
+use super::lease::{Fence, FencedPod};
 use super::limits::{CGROUP_EMPTY_TIMEOUT, LAST_OUTPUT_SIZE_MAX, PIPE_READ_SIZE};
 use super::plan::{ContainerKey, ContainerPlan};
 use super::protocol::{Answer, Call, Message, Request, VERSION};
@@ -275,7 +276,9 @@ impl Shim {
 
     fn watch_lease(&mut self, request: &super::protocol::CreateSandbox) -> io::Result<()> {
         let Some(period) = request.plan.lease_period else { return Ok(()) };
-        let lease = LeaseWatch::new(request.lease.clone(), period)?;
+        let plan = &request.plan;
+        let pod = FencedPod { uid: plan.pod_uid.clone(), namespace: plan.namespace.clone(), name: plan.name.clone() };
+        let lease = LeaseWatch::new(request.lease.clone(), Fence::new(period, plan.fence_delay), pod)?;
         epoll::add(&self.epoll, &lease.timer, EventData::new_u64(LEASE), EventFlags::IN)?;
         self.lease = Some(lease);
         self.check_lease()
@@ -283,12 +286,16 @@ impl Shim {
 
     /// Ends the pod for good if the cluster may start it on another node from now on.
     fn check_lease(&mut self) -> io::Result<()> {
-        let Some(lease) = &self.lease else { return Ok(()) };
-        if !lease.is_current()? {
-            warn(format_args!("the node's lease has expired: ending the pod"));
-            self.lease = None;
-            self.is_over = true;
-            self.kill_all();
+        let Some(mut lease) = self.lease.take() else { return Ok(()) };
+        if lease.is_current()? {
+            self.lease = Some(lease);
+            return Ok(());
+        }
+        self.is_over = true;
+        self.kill_all();
+        warn(format_args!("the node's lease has expired: ending the pod"));
+        if let Err(error) = lease.report() {
+            warn(format_args!("cannot tell the agent why: {error}"));
         }
         Ok(())
     }

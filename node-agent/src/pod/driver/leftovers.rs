@@ -1,0 +1,42 @@
+//! What previous agents have left of pods. The disk may be slow, so it is used from other threads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::context::Context;
+use crate::io::blocking;
+use crate::pod::machine::containers_of;
+use crate::volume;
+
+/// The uids of pods with files on this node.
+pub(super) async fn pods(context: &Context) -> Vec<String> {
+    let files = context.files.clone();
+    blocking(move || Ok(files.known_pods())).await.unwrap_or_default()
+}
+
+/// The attempt of each container's newest log.
+pub(super) async fn log_attempts(context: &Context, pod: &Arc<Pod>) -> BTreeMap<String, u32> {
+    let (files, pod) = (context.files.clone(), pod.clone());
+    let read = move || {
+        let lasting = pod.spec.iter().flat_map(containers_of).map(|(_, container)| &container.name);
+        let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+        let names = lasting.chain(ephemeral.map(|container| &container.name));
+        Ok(names.filter_map(|name| Some((name.clone(), files.newest_attempt(&pod, name)?))).collect())
+    };
+    blocking(read).await.unwrap_or_default()
+}
+
+/// Removes a pod that the API no longer has.
+pub(super) async fn remove(context: &Context, uid: &str) {
+    tracing::info!(pod = uid, "removing an orphaned pod");
+    if let Err(error) = context.containers.remove_sandbox(uid).await {
+        tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox");
+    }
+    let (files, name) = (context.files.clone(), uid.to_owned());
+    if let Err(error) = blocking(move || files.remove_unknown(&name).map_err(|error| error.to_string())).await {
+        tracing::warn!(pod = uid, error, "cannot remove all files of an orphan");
+    }
+    volume::driver::unmount(context, uid).await;
+}
