@@ -65,12 +65,14 @@ pub struct Settings {
     /// address [default: they share the addresses of the nodes].
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network)]
     pub load_balancer_pool: Vec<Network>,
-    /// Seconds without a heartbeat after which a node becomes NotReady.
+    /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
+    /// servers, nodes get at least 40 to return.
     #[arg(long, default_value_t = 4)]
     pub node_grace: u64,
-    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Kubernetes waits for 300.
-    #[arg(long, default_value_t = 0)]
-    pub unreachable_toleration: i64,
+    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local volumes
+    /// stay [default: 0 for replicas that another node can take, 300 for all other pods].
+    #[arg(long)]
+    pub unreachable_toleration: Option<i64>,
     /// Lifetime of the certificates that this server issues, in seconds.
     #[arg(long, hide = true)]
     pub certificate_lifetime: Option<u64>,
@@ -133,7 +135,7 @@ impl Settings {
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
         config.controllers.node_grace = Duration::from_secs(self.node_grace);
-        config.controllers.unreachable_toleration_s = Some(self.unreachable_toleration);
+        config.controllers.unreachable_toleration_s = self.unreachable_toleration;
         config.controllers.force_remove_after = Some(Duration::from_secs(self.node_grace));
         config
     }

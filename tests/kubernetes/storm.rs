@@ -3,6 +3,7 @@
 //! Afterwards, that history must satisfy the invariants, all work must finish, and deleting it must leave nothing behind.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::support::dev::{Dev, Kubectl, TIMEOUT};
@@ -22,6 +23,12 @@ const AVAILABLE_MIN: usize = 2;
 /// Creating this pod ends the history.
 const LAST_POD: &str = "last";
 
+/// A node without its agent, from and to which resource version.
+struct Outage {
+    node: String,
+    versions: Range<u64>,
+}
+
 #[test]
 fn every_invariant_holds_through_a_storm() {
     let mut dev = Dev::start(3, 3);
@@ -34,10 +41,10 @@ fn every_invariant_holds_through_a_storm() {
     kubectl.run(&["expose", "deployment/rolling", "--port=80"]);
     kubectl.run(&["create", "pdb", "guarded", "--selector=app=guarded", &format!("--min-available={AVAILABLE_MIN}")]);
 
-    let (start, mut rounds) = (Instant::now(), 0);
+    let (start, mut rounds, mut outages) = (Instant::now(), 0, Vec::new());
     while start.elapsed() < STORM {
         rounds += 1;
-        round(&dev, rounds);
+        outages.extend(round(&dev, rounds));
     }
 
     succeed(&mut kubectl.command(&["rollout", "status", "deployment/rolling", "--timeout=60s"]));
@@ -46,38 +53,46 @@ fn every_invariant_holds_through_a_storm() {
     }
     nothing_is_left_after_deleting(&kubectl);
     kubectl.run(&["run", LAST_POD, "--image=busybox", "--restart=Never", "--", "true"]);
-    check(&runtime.block_on(async { tokio::time::timeout(TIMEOUT, history).await }).unwrap().unwrap());
+    check(&runtime.block_on(async { tokio::time::timeout(TIMEOUT, history).await }).unwrap().unwrap(), &outages);
     dev.stop();
 }
 
 /// Starts new work, and then takes a server and a node away.
-fn round(dev: &Dev, round: usize) {
+fn round(dev: &Dev, round: usize) -> Option<Outage> {
     let kubectl = dev.kubectl();
     kubectl.await_field("deployment/guarded", ".status.readyReplicas", "3");
     let node = kubectl.run(&["get", "pods", "-l", "app=guarded", "-o", "jsonpath={.items[0].spec.nodeName}"]);
     let server = SERVERS[round % 3];
     kubectl.run(&["set", "env", "deployment/rolling", &format!("ROUND={round}")]);
     kubectl.file("create", &job(round));
-    dev.kill(server);
-    if round % 2 == 1 {
+    let outage = if round % 2 == 1 {
+        dev.kill(server);
         succeed(&mut kubectl.command(&["drain", &node, "--timeout=90s"]));
         kubectl.run(&["uncordon", &node]);
+        None
     } else {
         // `kontiki dev` exits once all processes that it has started are gone, so one is spared.
         let node = node.replace("node-3", "node-1");
         let await_ready = |status| {
             kubectl.await_field(&format!("node/{node}"), r#".status.conditions[?(@.type=="Ready")].status"#, status)
         };
+        let version = || kubectl.field(&format!("node/{node}"), ".metadata.resourceVersion").parse::<u64>().unwrap();
+        let from = version();
         dev.kill(&node);
         await_ready("Unknown");
+        // Only now, because a new leader would give the node 40 seconds.
+        dev.kill(server);
         dev.restart(&node);
         await_ready("True");
-    }
+        kubectl.await_field(&format!("node/{node}"), ".spec.taints", "");
+        Some(Outage { versions: from..version(), node: node.clone() })
+    };
     dev.restart(server);
     let url = dev.process(server)["api_url"].as_str().unwrap();
     wait_for(&format!("{server} to be ready"), TIMEOUT, || {
         kubectl.command(&["--server", url, "get", "--raw=/readyz"]).output().unwrap().status.success().then_some(())
     });
+    outage
 }
 
 fn deployment(name: &str) -> String {
@@ -145,7 +160,7 @@ async fn watch(mut servers: [kube::Client; 3]) -> Vec<WatchEvent<Pod>> {
 }
 
 /// Replays the history, and checks the invariants after each event.
-fn check(history: &[WatchEvent<Pod>]) {
+fn check(history: &[WatchEvent<Pod>], outages: &[Outage]) {
     let (mut pods, mut evictions) = (BTreeMap::new(), 0);
     for event in history {
         let (pod, old) = match event {
@@ -156,6 +171,14 @@ fn check(history: &[WatchEvent<Pod>]) {
         let name = pod.name_any();
         assert_eq!(old.is_none(), matches!(event, WatchEvent::Added(_)), "an event of {name} is missing or repeated");
         assert!(old.and_then(node).is_none_or(|first| node(pod) == Some(first)), "{name} was bound twice");
+        if is_disrupted(pod, "DeletionByTaintManager")
+            && !old.is_some_and(|old| is_disrupted(old, "DeletionByTaintManager"))
+        {
+            let version: u64 = pod.resource_version().unwrap().parse().unwrap();
+            let explains = |outage: &Outage| node(pod) == Some(&outage.node) && outage.versions.contains(&version);
+            assert!(outages.iter().any(explains), "{name} was evicted from a live node");
+            assert!(!pod.labels().contains_key("job-name"), "{name} was evicted without waiting for its node");
+        }
         let siblings =
             || pods.values().filter(|other| other.owner_references() == pod.owner_references() && is_active(other));
         if pod.labels().contains_key("job-name") {
@@ -181,7 +204,11 @@ fn is_active(pod: &Pod) -> bool {
 }
 
 fn is_evicted(pod: &Pod) -> bool {
-    conditions(pod).any(|condition| condition.reason.as_deref() == Some("EvictionByEvictionAPI"))
+    is_disrupted(pod, "EvictionByEvictionAPI")
+}
+
+fn is_disrupted(pod: &Pod, reason: &str) -> bool {
+    conditions(pod).any(|condition| condition.reason.as_deref() == Some(reason))
 }
 
 fn is_available(pod: &Pod) -> bool {

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use kube::api::{Api, ListParams};
 
@@ -105,7 +106,7 @@ async fn show(cluster: &mut Cluster) -> Result<()> {
     kill_leader(cluster).await?;
     title("The cluster keeps working: a ReplicationController with three replicas, and a Job");
     workloads(cluster, &kubectl).await?;
-    title("A node agent is killed: its pods are replaced on another node");
+    title("A node agent is killed: its replicas are replaced on another node");
     kill_agent(cluster, &kubectl).await
 }
 
@@ -182,6 +183,10 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         .into_iter()
         .find_map(|pod| pod.spec.and_then(|spec| spec.node_name))
         .context("no replica is running")?;
+    // A node that the new leader has never heard would get 40 seconds to find it.
+    let leases = Api::<Lease>::namespaced(cluster.client().await?, "kube-node-lease");
+    let before = leases.get(&victim).await?.spec;
+    until("a heartbeat", || async { Ok(leases.get(&victim).await?.spec != before) }).await?;
     let killed = Instant::now();
     cluster.kill_agent(&victim)?;
     println!("killed the agent of {victim}");

@@ -24,9 +24,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-use super::{gateway, pods, volumes};
+use super::node::Heartbeats;
+use super::{ControllersConfig, gateway, pods, volumes};
 use crate::informers::cache::{Change, Index, ObjectCache, WatchEvent};
-use crate::informers::object::{self, Custom, Object};
+use crate::informers::object::{Custom, Object};
 use crate::informers::ownership::{OwnerGraph, Vertex};
 use crate::informers::resource::{Key, Resource, Served};
 
@@ -146,16 +147,6 @@ impl PodUsage {
     }
 }
 
-/// The last sign of life of a node.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Heartbeat {
-    /// Timestamps by the agent's clock, which may be wrong: they are only compared with each other.
-    lease: Option<Timestamp>,
-    status: Option<Timestamp>,
-    /// When one of them last changed, by our clock.
-    pub seen_at: Timestamp,
-}
-
 #[derive(Debug)]
 #[cfg_attr(test, derive(Clone))]
 pub(crate) struct Cluster {
@@ -202,11 +193,20 @@ pub(crate) struct Cluster {
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
     pub usage: BTreeMap<Key, PodUsage>,
-    heartbeats: BTreeMap<String, Heartbeat>,
+    pub heartbeats: Heartbeats,
+    /// As in [`ControllersConfig`].
+    pub unreachable_toleration_s: Option<i64>,
 }
 
 impl Default for Cluster {
     fn default() -> Self {
+        Self::new(&ControllersConfig::default())
+    }
+}
+
+impl Cluster {
+    #[must_use]
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
         let mut graph = OwnerGraph::default();
         macro_rules! register {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(graph.add_kind(&$resource);)* };
@@ -253,7 +253,8 @@ impl Default for Cluster {
             graph,
             namespaced_kinds: None,
             usage: BTreeMap::new(),
-            heartbeats: BTreeMap::new(),
+            heartbeats: Heartbeats::new(config.node_grace),
+            unreachable_toleration_s: config.unreachable_toleration_s,
         }
     }
 }
@@ -373,7 +374,7 @@ impl Cluster {
         self.update_derived(changed, now)
     }
 
-    /// Drops objects of our own writes that no watch event has confirmed in time.
+    /// Drops objects of our own writes that no watch event has confirmed in time, and checks the heartbeats.
     pub(crate) fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Changed> {
         let mut changed = Vec::new();
         macro_rules! expire {
@@ -390,7 +391,7 @@ impl Cluster {
     pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
         macro_rules! earliest {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                [$(self.$field.next_expiry(),)*].into_iter().flatten().min()
+                [self.heartbeats.next_check(), $(self.$field.next_expiry(),)*].into_iter().flatten().min()
             };
         }
         with_caches!(earliest)
@@ -413,13 +414,9 @@ impl Cluster {
         all
     }
 
-    #[must_use]
-    pub(crate) fn heartbeat(&self, node: &str) -> Option<&Heartbeat> {
-        self.heartbeats.get(node)
-    }
-
     /// Updates the graph and the heartbeats, and appends the changes of the graph.
     fn update_derived(&mut self, mut changed: Vec<Changed>, now: Timestamp) -> Vec<Changed> {
+        self.heartbeats.advance(now);
         let mut vertices = Vec::new();
         for change in &changed {
             macro_rules! update_graph {
@@ -433,33 +430,19 @@ impl Cluster {
             }
             vertices.extend(with_kinds!(update_graph));
             match change {
-                Changed::Lease(c) if c.object().namespace() == NODE_LEASES => {
-                    let renewed = c.new.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.as_ref().map(|t| t.0));
-                    self.record_heartbeat(c.object().name(), renewed, None, now);
+                Changed::Lease(Change { new: Some(lease), .. }) if lease.namespace() == NODE_LEASES => {
+                    self.heartbeats.record_lease(lease, now);
                 }
-                Changed::Node(Change { old: Some(old), new: None }) => {
-                    self.heartbeats.remove(old.name());
-                }
-                Changed::Node(c) => {
-                    let ready = object::node_condition(c.object(), "Ready");
-                    let beat = ready.and_then(|r| r.last_heartbeat_time.as_ref().map(|t| t.0));
-                    self.record_heartbeat(c.object().name(), None, beat, now);
-                }
+                Changed::Node(Change { new: Some(node), .. }) => self.heartbeats.record_node(node, now),
+                Changed::Node(change) => self.heartbeats.forget(change.object().name()),
                 _ => {}
             }
         }
+        if self.nodes.is_listed() && self.leases.is_listed() {
+            self.heartbeats.set_listed();
+        }
         changed.extend(vertices.into_iter().map(Changed::Vertex));
         changed
-    }
-
-    fn record_heartbeat(&mut self, node: &str, lease: Option<Timestamp>, status: Option<Timestamp>, now: Timestamp) {
-        let first = Heartbeat { lease, status, seen_at: now };
-        let heartbeat = self.heartbeats.entry(node.to_owned()).or_insert(first);
-        let (lease, status) = (lease.or(heartbeat.lease), status.or(heartbeat.status));
-        // Any change counts, because the agent's clock may be set back.
-        if (lease, status) != (heartbeat.lease, heartbeat.status) {
-            *heartbeat = Heartbeat { lease, status, seen_at: now };
-        }
     }
 }
 

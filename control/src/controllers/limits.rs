@@ -58,6 +58,14 @@ pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
 pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
 pub(crate) const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
+/// Time that nodes get to return after a start, an election or an outage of the control plane, if their grace period is
+/// shorter.
+pub(crate) const NODE_RETURN_GRACE: Duration = Duration::from_secs(40);
+/// Other grace periods of nodes are rounded to these.
+pub(crate) const NODE_GRACE_MIN: Duration = Duration::from_millis(100);
+pub(crate) const NODE_GRACE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// Interval at which a place is sought for the replicas that have stayed on a failed node.
+pub(crate) const STRANDED_REPLICA_RETRY: Duration = Duration::from_secs(2);
 /// Time that a node needs to end its exclusive pods after its lease has expired.
 pub(crate) const POD_END_TIME: Duration = Duration::from_millis(500);
 /// Addresses in one Endpoints object; the rest is left out and an annotation set.

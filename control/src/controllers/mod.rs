@@ -109,7 +109,7 @@ pub struct ControllersConfig {
     pub signer: Option<Signer>,
     /// Time without a heartbeat after which a node becomes Unknown.
     pub node_grace: Duration,
-    /// Overrides the default toleration of 300 s for nodes that are unreachable or not ready.
+    /// Replaces the default toleration of nodes that are unreachable or not ready, for replicas and all other pods.
     pub unreachable_toleration_s: Option<i64>,
     /// Time after its deletion at which a pod on an unreachable node is removed without confirmation by the agent;
     /// `None` disables this.
@@ -168,7 +168,7 @@ async fn run_with(
     shutdown: CancellationToken,
 ) {
     let client = clients.client(CONTROLLER_MANAGER);
-    let cluster = Cluster::default();
+    let cluster = Cluster::new(config);
     let mut tasks = JoinSet::new();
     let (events, records) = events::queue();
     tasks.spawn(events::write_queued(clock, records));
@@ -232,7 +232,8 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(load_balancer::LoadBalancers { pool: config.load_balancer_pool.clone() }),
         Box::new(ingress::Ingresses),
         Box::new(gateway::Gateways),
-        Box::new(node::NodeHealth::new(config)),
+        Box::new(node::NodeHealth),
+        Box::new(node::StrandedReplicas::new(config)),
         Box::new(node::Evictions::new(config)),
         Box::new(persistent_volume::PersistentVolumes),
         Box::new(attach_detach::AttachDetach),

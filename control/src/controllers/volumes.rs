@@ -15,6 +15,7 @@ pub(crate) use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
+use super::cluster::Cluster;
 use super::plan::Action;
 use super::pods;
 use crate::informers::cache::{Index, ObjectCache};
@@ -96,6 +97,12 @@ pub(crate) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -
 #[must_use]
 pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
+}
+
+/// The volume of the claim with this key.
+#[must_use]
+pub(crate) fn bound_to<'a>(cluster: &'a Cluster, claim: &Key) -> Option<&'a Arc<PersistentVolume>> {
+    cluster.volumes.get(&Key::cluster(volume_name(cluster.claims.get(claim)?)?))
 }
 
 /// Whether pods can use the claim.

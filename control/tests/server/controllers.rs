@@ -176,7 +176,6 @@ async fn jobs_complete_fail_and_expire() {
 async fn pods_of_a_failed_node_are_replaced_on_another() {
     let cluster = TestCluster::start(|config| {
         config.node_grace = std::time::Duration::from_secs(2);
-        config.unreachable_toleration_s = Some(1);
         config.force_remove_after = Some(std::time::Duration::ZERO);
     })
     .await;

@@ -45,6 +45,13 @@ impl Cluster {
         self
     }
 
+    /// Lets time pass without events, as the driver does.
+    pub(crate) fn idle_until(&mut self, end: Timestamp) {
+        while let Some(due) = self.next_expiry().filter(|due| *due <= end) {
+            self.expire_unconfirmed(due);
+        }
+    }
+
     pub(crate) fn put(&mut self, mut object: Value, now: Timestamp) {
         let kind = object["kind"].as_str().unwrap().to_owned();
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();

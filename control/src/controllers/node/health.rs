@@ -1,16 +1,10 @@
 //! Maintains the conditions and taints that show whether a node is alive.
-//!
-//! The grace period is measured by our clock since the last observed heartbeat, because the agent's clock may be wrong.
-//! A new leader therefore grants every node a full grace period.
-
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
-use super::{COMPONENT, NOT_READY, UNREACHABLE};
-use crate::controllers::ControllersConfig;
+use super::{COMPONENT, NOT_READY, UNREACHABLE, failed_at, is_failure, ready_status, taints_of};
 use crate::controllers::cluster::{Changed, Cluster};
 use crate::controllers::controller::Controller;
 use crate::controllers::plan::{Action, Attempt, EventRecord, Plan, Step};
@@ -18,20 +12,11 @@ use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
 
 #[derive(Debug)]
-pub(crate) struct NodeHealth {
-    grace: Duration,
-}
-
-impl NodeHealth {
-    #[must_use]
-    pub(crate) fn new(config: &ControllersConfig) -> Self {
-        Self { grace: config.node_grace }
-    }
-}
+pub(crate) struct NodeHealth;
 
 impl Controller for NodeHealth {
     fn name(&self) -> &'static str {
-        "node-controller"
+        COMPONENT
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
@@ -47,20 +32,28 @@ impl Controller for NodeHealth {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let (Some(node), Some(heartbeat)) = (cluster.nodes.get(key), cluster.heartbeat(&key.name)) else {
+        let (Some(node), Some(silent_at)) = (cluster.nodes.get(key), cluster.heartbeats.silent_at(&key.name, now))
+        else {
             return Plan::nothing();
         };
-        let deadline = heartbeat.seen_at + self.grace;
         let mut plan = Plan::nothing();
-        if deadline > now {
-            plan.wake(deadline);
+        if silent_at > now {
+            plan.wake(silent_at);
         } else if ready_status(node) != "Unknown" {
             plan.then(mark_unknown(node, now));
             // The taints follow once the condition is written.
             return plan;
         }
-        let taints = wanted_taints(cluster, node, now);
-        if node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default() != taints.as_slice() {
+        let failed_at = failed_at(cluster, node, now);
+        if let Some(at) = failed_at.filter(|at| *at > now) {
+            plan.wake(at);
+        }
+        // If no node is ready, the pods could not run anywhere else.
+        let has_failed =
+            failed_at.is_some_and(|at| at <= now) && cluster.nodes.iter().any(|n| ready_status(n) == "True");
+        // The taint stays through an outage: it records since when the node has been gone, and that it has no vote.
+        let taints = wanted_taints(node, has_failed || taints_of(node).iter().any(is_failure), now);
+        if taints_of(node) != taints.as_slice() {
             let patch =
                 object::guarded(node.as_ref(), json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}}));
             plan.then([Action::Patch {
@@ -72,11 +65,6 @@ impl Controller for NodeHealth {
         }
         plan
     }
-}
-
-/// Status of the condition Ready, or empty if there is none.
-pub(super) fn ready_status(node: &Node) -> &str {
-    node_condition(node, "Ready").map_or("", |c| c.status.as_str())
 }
 
 fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
@@ -111,12 +99,10 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
 }
 
 /// Adds and removes our own taints according to the conditions, and keeps all others.
-fn wanted_taints(cluster: &Cluster, node: &Node, now: Timestamp) -> Vec<Taint> {
-    let old = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
+fn wanted_taints(node: &Node, evicts: bool, now: Timestamp) -> Vec<Taint> {
+    let old = taints_of(node);
     let condition = |kind: &str| node_condition(node, kind).map_or("", |c| c.status.as_str());
     let ready = ready_status(node);
-    // If no node is ready, we are probably the ones who are partitioned, and the pods could not run anywhere else.
-    let evicts = cluster.nodes.iter().any(|n| ready_status(n) == "True");
     let ours = [
         (NOT_READY, "NoSchedule", ready == "False"),
         (NOT_READY, "NoExecute", ready == "False" && evicts),

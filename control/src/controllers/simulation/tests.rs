@@ -6,7 +6,7 @@ use crate::controllers::{ControllersConfig, controllers};
 
 /// Settles every key of every controller, until a whole round writes nothing.
 fn settle_all(simulation: &mut Simulation) {
-    let controllers = controllers(&ControllersConfig { unreachable_toleration_s: Some(0), ..Default::default() });
+    let controllers = controllers(&ControllersConfig::default());
     for _ in 0..30 {
         let before = (simulation.version, simulation.census());
         for controller in &controllers {
@@ -54,6 +54,7 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "222");
     simulation.now = at(60);
+    simulation.cluster.idle_until(simulation.now);
     simulation.cluster.record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "");

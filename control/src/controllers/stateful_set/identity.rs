@@ -6,8 +6,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
 
 use super::{KIND, View, claims};
-use crate::controllers::history;
-use crate::controllers::pods;
+use crate::controllers::{history, node, pods};
 use crate::informers::object::{self, Object};
 
 /// Splits a pod's name into that of its set and its ordinal.
@@ -46,6 +45,7 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     labels.insert("apps.kubernetes.io/pod-index".into(), ordinal.to_string());
     labels.insert(history::HASH_LABEL.into(), revision.name().to_owned());
     let spec = pod.spec.get_or_insert_default();
+    node::ask_for_fencing(spec, view.cluster.unreachable_toleration_s);
     spec.hostname = Some(name);
     spec.subdomain = set.spec.service_name.clone().filter(|service| !service.is_empty());
     let volumes = spec.volumes.get_or_insert_default();

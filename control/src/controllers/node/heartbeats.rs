@@ -1,0 +1,221 @@
+//! Tells a node that is silent from a control plane that is deaf.
+//!
+//! A lost quorum, a hanging disk, a pulled cable and a starved process all look like silent nodes. They have one thing in
+//! common: the other nodes go silent too. So the heartbeats of the others are the probe, and while more than half of them
+//! are overdue, we count ourselves as deaf. Nodes that were found dead earlier have no vote.
+//!
+//! The short grace period applies to a node that we have heard since our start and since we were last deaf. All others
+//! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the grace period
+//! do not start that time again, or an overloaded server would never find a node dead.
+//!
+//! All times are of our clock, because those of the agents may be wrong.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
+
+use super::{OUT_OF_SERVICE, is_failure, taints_of};
+use crate::controllers::limits;
+use crate::informers::object::{Object, node_condition};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Heartbeats {
+    grace: Duration,
+    nodes: BTreeMap<String, Heartbeat>,
+    /// Before the first lists are complete, a heartbeat may be of any age.
+    is_listed: bool,
+    /// Until then, we are known to hear.
+    check_at: Option<Timestamp>,
+    /// While we are deaf: since when.
+    deaf_since: Option<Timestamp>,
+    deaf_at: Option<Timestamp>,
+    /// When we had last been deaf for longer than a hiccup.
+    outage_at: Option<Timestamp>,
+    /// When we had last not been running for that long.
+    stalled_at: Option<Timestamp>,
+}
+
+/// The last sign of life of a node.
+#[derive(Clone, Debug)]
+struct Heartbeat {
+    /// By the agent's clock: they are only compared with each other.
+    lease: Option<Timestamp>,
+    status: Option<Timestamp>,
+    /// When one of them last changed.
+    seen_at: Timestamp,
+    renewed_at: Timestamp,
+    /// Between the last two renewals.
+    interval: Duration,
+    standing: Standing,
+    /// The Node exists, and is not known to have failed.
+    is_expected: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Standing {
+    /// Not heard since our start or stall.
+    Unheard,
+    /// Heard, but not since we were deaf.
+    Heard,
+    Steady,
+}
+
+impl Heartbeat {
+    /// Whether its silence says something about us. A Node that never had an agent does not.
+    fn has_vote(&self) -> bool {
+        self.is_expected && (self.lease.is_some() || self.status.is_some())
+    }
+}
+
+impl Heartbeats {
+    pub(crate) fn new(grace: Duration) -> Self {
+        Self {
+            grace: grace.clamp(limits::NODE_GRACE_MIN, limits::NODE_GRACE_MAX),
+            nodes: BTreeMap::new(),
+            is_listed: false,
+            check_at: None,
+            deaf_since: None,
+            deaf_at: None,
+            outage_at: None,
+            stalled_at: None,
+        }
+    }
+
+    /// From now on, what is recorded has just happened.
+    pub(crate) fn set_listed(&mut self) {
+        self.is_listed = true;
+    }
+
+    pub(crate) fn record_lease(&mut self, lease: &Lease, now: Timestamp) {
+        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
+        let heartbeat = self.entry(lease.name(), now);
+        // Any change counts, because the agent's clock may be set back.
+        if renewed.is_some() && renewed != heartbeat.lease {
+            heartbeat.interval = now.duration_since(heartbeat.renewed_at).try_into().unwrap_or_default();
+            (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
+            self.hear(lease.name(), now);
+        }
+    }
+
+    pub(crate) fn record_node(&mut self, node: &Node, now: Timestamp) {
+        let reported = node_condition(node, "Ready").and_then(|ready| Some(ready.last_heartbeat_time.as_ref()?.0));
+        let heartbeat = self.entry(node.name(), now);
+        heartbeat.is_expected = !taints_of(node).iter().any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
+        if reported.is_some() && reported != heartbeat.status {
+            heartbeat.status = reported;
+            self.hear(node.name(), now);
+        }
+    }
+
+    pub(crate) fn forget(&mut self, node: &str) {
+        self.nodes.remove(node);
+    }
+
+    fn entry(&mut self, node: &str, now: Timestamp) -> &mut Heartbeat {
+        self.check_at.get_or_insert(now + self.grace / 4);
+        self.nodes.entry(node.to_owned()).or_insert(Heartbeat {
+            lease: None,
+            status: None,
+            seen_at: now,
+            renewed_at: now,
+            interval: Duration::ZERO,
+            standing: Standing::Unheard,
+            is_expected: false,
+        })
+    }
+
+    fn hear(&mut self, node: &str, now: Timestamp) {
+        // The first heartbeats after an outage may be retransmissions, whose sender is still stuck in a later attempt.
+        let is_steady = self.deaf_at.is_none_or(|deaf_at| now >= deaf_at + self.grace);
+        let Some(heartbeat) = self.nodes.get_mut(node) else { return };
+        heartbeat.seen_at = now;
+        if self.is_listed {
+            heartbeat.standing = if is_steady { Standing::Steady } else { Standing::Heard };
+        }
+    }
+
+    /// When to call [`Self::advance`] at the latest.
+    pub(crate) fn next_check(&self) -> Option<Timestamp> {
+        self.check_at
+    }
+
+    /// Checks whether we still hear. Call it before recording anything that has arrived at `now`.
+    pub(crate) fn advance(&mut self, now: Timestamp) {
+        let Some(due) = self.check_at.filter(|due| *due <= now) else { return };
+        let period = self.grace / 4;
+        let is_stalled = now > due + period;
+        if now >= due + self.grace {
+            self.stalled_at = Some(now);
+        }
+        if is_stalled {
+            self.nodes.values_mut().for_each(|heartbeat| heartbeat.standing = Standing::Unheard);
+        }
+        let hearing_until = self.hearing_until();
+        if is_stalled || hearing_until.is_some_and(|until| until <= now) {
+            self.deaf_at = Some(now);
+            if now >= *self.deaf_since.get_or_insert(due) + self.grace {
+                self.outage_at = Some(now);
+            }
+            self.nodes.values_mut().for_each(|heartbeat| heartbeat.standing = heartbeat.standing.min(Standing::Heard));
+        } else {
+            self.deaf_since = None;
+        }
+        let next = hearing_until.filter(|until| *until > now).unwrap_or(now + period);
+        self.check_at = (!self.nodes.is_empty()).then_some(next);
+    }
+
+    /// When more than half of the nodes will be overdue, unless we hear them again.
+    fn hearing_until(&self) -> Option<Timestamp> {
+        // Well before the grace period ends, or the first node of an outage would fail while the others still look fine.
+        let patience = |heartbeat: &Heartbeat| (heartbeat.interval * 5 / 4).clamp(self.grace / 2, self.grace * 7 / 8);
+        let voters = self.nodes.values().filter(|heartbeat| heartbeat.has_vote());
+        let mut due: Vec<Timestamp> = voters.map(|heartbeat| heartbeat.seen_at + patience(heartbeat)).collect();
+        let middle = due.len() / 2;
+        (!due.is_empty()).then(|| *due.select_nth_unstable(middle).1)
+    }
+
+    /// When the node was last heard, or else first seen.
+    pub(super) fn seen_at(&self, node: &str) -> Option<Timestamp> {
+        Some(self.nodes.get(node)?.seen_at)
+    }
+
+    /// Whether what the node has reported is current.
+    pub(super) fn is_steady(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|heartbeat| heartbeat.standing == Standing::Steady)
+    }
+
+    /// When the node stops being ready. A time after `now` means: ask again then.
+    ///
+    /// This is reversible, so it does not wait for the end of an outage. The only node of a cluster has no others to
+    /// compare with, and keeps the short grace period.
+    pub(super) fn silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
+        let heartbeat = self.nodes.get(node)?;
+        let is_alone = || self.nodes.iter().all(|(name, other)| name == node || !other.has_vote());
+        let is_prompt = heartbeat.standing == Standing::Steady || (heartbeat.standing == Standing::Heard && is_alone());
+        Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
+    }
+
+    /// When the node's silence starts to cost pods. A time after `now` means: ask again then.
+    pub(super) fn lost_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
+        let heartbeat = self.nodes.get(node)?;
+        let deadline = self.deadline(heartbeat, heartbeat.standing == Standing::Steady, self.outage_at, now);
+        Some(self.deaf_at.map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace)))
+    }
+
+    fn deadline(&self, heartbeat: &Heartbeat, is_prompt: bool, outage: Option<Timestamp>, now: Timestamp) -> Timestamp {
+        let deadline = if is_prompt {
+            heartbeat.seen_at + self.grace
+        } else {
+            heartbeat.seen_at.max(outage.unwrap_or(Timestamp::MIN)) + self.grace.max(limits::NODE_RETURN_GRACE)
+        };
+        // The caller has been busy, and heartbeats may be waiting for it.
+        if self.check_at.is_some_and(|due| due < now) {
+            return deadline.clamp(now + limits::RETRY_STALE_FIRST, now + self.grace);
+        }
+        // The node may become steady and fail before a later deadline.
+        deadline.min(now + self.grace)
+    }
+}
