@@ -19,6 +19,7 @@ spec:
     metadata: {labels: {app: db}}
     spec:
       terminationGracePeriodSeconds: 0
+      tolerations: [{operator: Exists, effect: NoExecute, tolerationSeconds: 0}]
       securityContext: {runAsUser: 1000, fsGroup: 2000}
       containers:
       - name: c
@@ -39,6 +40,7 @@ spec:
   template:
     metadata: {labels: {app: movable}}
     spec:
+      tolerations: [{operator: Exists, effect: NoExecute, tolerationSeconds: 0}]
       containers: [{name: c, image: busybox, imagePullPolicy: Never, command: [sleep, "1002"]}]
 "#;
 
@@ -73,7 +75,7 @@ fn a_database_keeps_its_data() {
     kubectl.await_field("statefulset/db", ".status.readyReplicas", "2");
     await_logs(&kubectl, "db-0", "db-0\ndb-0\n");
 
-    // Pods with local volumes outlast the node's lease, unlike other pods of StatefulSets.
+    // Pods with local volumes outlast the node's lease, unlike others that ask for fencing.
     kubectl.file("apply", MOVABLE);
     kubectl.await_field("statefulset/movable", ".status.readyReplicas", "1");
     let is_running = || text(&succeed(Command::new("busybox").arg("ps")).stdout).contains("sleep 1002");
@@ -88,6 +90,18 @@ fn a_database_keeps_its_data() {
     kubectl.await_field("pod/reader", ".status.phase", "Succeeded");
     assert_eq!(kubectl.run(&["logs", "reader"]), "db-0\ndb-0\nread-only\n");
     kubectl.run(&["delete", "pod", "reader"]);
+
+    // A volume that has lost its directory is not replaced by an empty one.
+    let volume = format!("persistentvolume/{}", kubectl.field("pvc/data-db-1", ".spec.volumeName"));
+    let directory = PathBuf::from(kubectl.field(&volume, ".spec.local.path"));
+    let elsewhere = directory.with_extension("moved");
+    std::fs::rename(&directory, &elsewhere).unwrap();
+    kubectl.run(&["delete", "pod", "db-1"]);
+    let failures = ["get", "events", "--field-selector=reason=FailedMount", "-o", "jsonpath={..message}"];
+    wait_for("FailedMount", TIMEOUT, || kubectl.run(&failures).contains(directory.to_str().unwrap()).then_some(()));
+    std::fs::rename(&elsewhere, &directory).unwrap();
+    kubectl.await_field("pod/db-1", ".status.phase", "Running");
+    await_logs(&kubectl, "db-1", "db-1\ndb-1\n");
 
     // The claims of removed pods are deleted, and their directories with them.
     let directories = || -> Vec<PathBuf> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::volumes::has_run;
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
@@ -68,6 +69,9 @@ impl Controller for PersistentVolumes {
                 let claims = change.new.iter().filter(is_stuck).flat_map(|pod| volumes::claims_of(pod));
                 let is_pending = |key: &Key| cluster.claims.get(key).is_some_and(|claim| !volumes::is_bound(claim));
                 keys.extend(claims.map(|(_, key)| key).filter(is_pending));
+                let used = change.new.iter().filter(|pod| has_run(pod)).flat_map(|pod| volumes::claims_of(pod));
+                let used = used.filter_map(|(_, claim)| volumes::bound_to(cluster, &claim));
+                keys.extend(used.filter(|volume| volume::is_unused(volume)).map(|volume| volume.key()));
             }
             // The node is new or gone, for claims that wait for a volume there and for volumes to be deleted.
             Changed::Node(change) if change.old.is_none() != change.new.is_none() => {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use kontiki_rules::annotations::VOLUME_USED;
 
 use super::csi::CsiVolume;
 
@@ -26,7 +27,11 @@ pub(crate) enum ClaimError {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Source {
     /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
-    Local(PathBuf),
+    Local {
+        path: PathBuf,
+        /// It was provisioned for the claim, and no pod has run with it. Only then may the directory be missing.
+        is_new: bool,
+    },
     HostPath {
         path: PathBuf,
         type_: String,
@@ -98,7 +103,11 @@ pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
         return unsupported("mount options");
     }
     match (spec.local, spec.host_path) {
-        (Some(local), _) => Ok(Source::Local(local.path.into())),
+        (Some(local), _) => {
+            let is_provisioned = name.strip_prefix("pvc-") == claim.metadata.uid.as_deref();
+            let is_used = volume.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(VOLUME_USED));
+            Ok(Source::Local { path: local.path.into(), is_new: is_provisioned && !is_used })
+        }
         (None, Some(host)) => Ok(Source::HostPath { path: host.path.into(), type_: host.type_.unwrap_or_default() }),
         (None, None) => unsupported("a source other than csi, local and hostPath"),
     }
@@ -152,7 +161,7 @@ mod tests {
             volume["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
             source(&claim, &serde_json::from_value(volume).unwrap())
         };
-        assert_eq!(found(json!({"local": {"path": "/x"}})), Ok(Source::Local("/x".into())));
+        assert_eq!(found(json!({"local": {"path": "/x"}})), Ok(Source::Local { path: "/x".into(), is_new: false }));
         let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
         assert_eq!(found(host), Ok(Source::HostPath { path: "/x".into(), type_: "Directory".into() }));
         let table = [

@@ -1,6 +1,7 @@
 //! Has a volume made for a claim: by the built-in provisioner, or by one that runs in the cluster.
 //!
-//! The built-in one only creates the PersistentVolume. The node's agent makes the directory when a pod first uses it.
+//! The built-in one only creates the PersistentVolume. The node's agent makes the directory when a pod first uses it,
+//! and never again.
 
 use std::sync::Arc;
 

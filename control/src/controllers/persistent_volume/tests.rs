@@ -311,3 +311,20 @@ fn a_claim_that_has_lost_its_volume_is_reported() {
     assert_eq!(settle(&mut simulation), [event]);
     assert_eq!(state(&simulation, "data"), "Lost gone");
 }
+
+#[test]
+fn a_local_volume_is_marked_once_a_pod_has_run_with_it() {
+    let mut claim = claim("data", &json!({"storageClassName": "local-path"}));
+    claim["metadata"]["annotations"] = json!({volumes::SELECTED_NODE: "n"});
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
+    let pod = json!({"kind": "Pod", "metadata": {"name": "p", "namespace": "a"}, "spec": spec});
+    let mut simulation = Simulation::new([local_class(), node("n"), claim, pod]);
+    let is_unused = |simulation: &Simulation| volume::is_unused(simulation.cluster.volumes.iter().next().unwrap());
+    settle(&mut simulation);
+    assert!(is_unused(&simulation));
+    let status = json!({"name": "c", "image": "i", "imageID": "", "ready": true, "restartCount": 0, "containerID": "kontiki://1"});
+    simulation.edit(&Resource::POD, &Key::new("a", "p"), &json!({"status": {"containerStatuses": [status]}}));
+    settle(&mut simulation);
+    assert!(!is_unused(&simulation));
+}

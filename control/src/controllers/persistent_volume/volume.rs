@@ -1,14 +1,17 @@
 //! What to do about a volume: follow its claim, and reclaim the volume when the claim is gone.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::volumes::has_run;
 use serde_json::{Value, json};
 
 use super::{CLAIM, VOLUME, claim_event, volume_event};
 use crate::controllers::cluster::Cluster;
 use crate::controllers::plan::{Action, Attempt, Failure, OutcomeEvents, Plan, Step};
 use crate::controllers::volumes;
+use crate::informers::cache::Index;
 use crate::informers::object::{self, Object};
-use crate::informers::resource::Target;
+use crate::informers::resource::{Key, Target};
 
 /// Keeps a volume until its data is deleted.
 pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
@@ -30,7 +33,10 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
         return release(cluster, volume, attempt, Some(absent));
     };
     match volumes::volume_name(claim) {
-        Some(name) if name == volume.name() => set_phase(volume, "Bound", "").map_or_else(Plan::nothing, Plan::one),
+        Some(name) if name == volume.name() => {
+            let step = set_phase(volume, "Bound", "").or_else(|| note_use(cluster, volume, key));
+            step.map_or_else(Plan::nothing, Plan::one)
+        }
         // The claim got another volume, so nobody needs this one.
         Some(_) if volume.annotation(volumes::PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
             release(cluster, volume, attempt, None)
@@ -39,6 +45,17 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
         None if volumes::has_volume_mode(volume, claim) => Plan::nothing(),
         None => report_mode(volume, claim),
     }
+}
+
+/// Whether the node's agent may still create the volume's directory.
+pub(super) fn is_unused(volume: &PersistentVolume) -> bool {
+    is_local(volume) && volume.annotation(VOLUME_USED).is_none()
+}
+
+/// Records that the volume may have data. Its node cannot: it would lose the record together with the data.
+fn note_use(cluster: &Cluster, volume: &PersistentVolume, claim: Key) -> Option<Step> {
+    let is_news = is_unused(volume) && cluster.pods.by(&Index::Claim(claim)).any(|pod| has_run(pod));
+    is_news.then(|| patch(volume, None, json!({"metadata": {"annotations": {VOLUME_USED: "true"}}})))
 }
 
 fn policy(volume: &PersistentVolume) -> &str {

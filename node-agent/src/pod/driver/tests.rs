@@ -517,6 +517,27 @@ async fn a_claims_volume_is_mounted_once_the_claim_is_bound() {
     assert!(path.is_dir());
 }
 
+#[tokio::test]
+async fn a_volume_whose_directory_is_gone_is_not_mounted_until_it_is_back() {
+    let used = json!({"name": "pvc-u", "annotations": {"kontiki/used": "true"}});
+    for metadata in [used, json!({"name": "made-by-hand"})] {
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "disk"}}]);
+        let fixture = fixture(json!({"containers": [{"name": "c", "image": "debian:12"}], "volumes": volumes}));
+        fixture.files.make_directories().unwrap();
+        let name = metadata["name"].as_str().unwrap();
+        let path = fixture.files.persistent_dir().join(name);
+        let volume = json!({"metadata": metadata, "spec": {"claimRef": {"uid": "u"}, "local": {"path": path}}});
+        fixture.fakes.volumes.lock().insert(name.to_owned(), serde_json::from_value(volume).unwrap());
+        let bound = json!({"uid": "u", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        let claim = json!({"metadata": bound, "spec": {"volumeName": name}});
+        fixture.fakes.claims.lock().insert("disk".to_owned(), serde_json::from_value(claim).unwrap());
+        fixture.fakes.wait_for(&format!("the volume's directory {} does not exist", path.display())).await;
+        assert!(!path.exists() && !fixture.fakes.log().contains("start c"), "{}", fixture.fakes.log());
+        std::fs::create_dir(path).unwrap();
+        fixture.fakes.wait_for("start c 0").await;
+    }
+}
+
 /// CVE-2024-10220, CVE-2025-1767: the kubelet ran git in a directory chosen by the pod, and git ran hooks from there.
 #[tokio::test]
 async fn volumes_that_would_run_programs_on_the_node_are_not_supported() {

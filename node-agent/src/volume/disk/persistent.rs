@@ -9,11 +9,15 @@ use std::path::{Path, PathBuf};
 
 use crate::io::directory::{Directory, SHARED_DIRECTORY};
 
-/// Checks that a volume is a directory. One in `own`, the agent's directory for them, is created if it does not exist,
-/// writable by all users.
-pub fn make(path: &Path, own: &Path) -> io::Result<()> {
+/// Checks that a volume is a directory. A new one in `own`, the agent's directory for them, is created, writable by all
+/// users.
+pub fn make(path: &Path, own: &Path, is_new: bool) -> io::Result<()> {
     match (path.parent(), path.file_name()) {
-        (Some(parent), Some(name)) if parent == own => Directory::open(parent)?.make(name, 0o777).map(drop),
+        (Some(parent), Some(name)) if is_new && parent == own => {
+            Directory::open(parent)?.make(name, 0o777)?;
+            // Nobody creates it again after a power loss.
+            path.ancestors().take(3).try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
+        }
         _ => Directory::open(path).map(drop),
     }
 }
@@ -80,8 +84,9 @@ mod tests {
     fn sharing_a_volume_reaches_every_file_in_it_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let (root, outside) = (dir.path().join("volume"), dir.path().join("outside"));
-        make(&root, dir.path()).unwrap();
-        assert!(make(&root.join("absent"), dir.path()).is_err(), "only the agent's own volumes are created");
+        assert!(make(&root, dir.path(), false).is_err(), "only new volumes are created");
+        make(&root, dir.path(), true).unwrap();
+        assert!(make(&root.join("absent"), dir.path(), true).is_err(), "only the agent's own volumes are created");
         std::fs::create_dir_all(root.join("a/b")).unwrap();
         for path in [&outside, &root.join("a/b/file")] {
             std::fs::write(path, "").unwrap();

@@ -1,6 +1,9 @@
 //! Volumes outside the pod's directory: those of claims, and those of CSI drivers.
 
+use std::io::ErrorKind;
+
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use kontiki_rules::volumes::has_run;
 
 use super::{CLAIMS, fs_group, with_path};
 use crate::io::blocking;
@@ -13,7 +16,7 @@ use crate::volume::disk;
 pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
         if let Some((name, _)) = claim::claim_of(pod, volume)
-            && let Source::Local(_) = claim_source(context, pod, volume, &name).await?
+            && let Source::Local { .. } = claim_source(context, pod, volume, &name).await?
         {
             return Ok(true);
         }
@@ -54,10 +57,17 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
             })
             .await?
         }
-        Source::Local(path) => {
-            let own = context.files.persistent_dir();
-            let make =
-                move || disk::make_persistent(&path, &own).map_err(|error| with_path(&path, &error)).map(|()| path);
+        Source::Local { path, is_new } => {
+            // The pod's own status counts too, because the volume is marked a moment later.
+            let (own, is_new) = (context.files.persistent_dir(), is_new && !has_run(pod));
+            let make = move || match disk::make_persistent(&path, &own, is_new) {
+                Ok(()) => Ok(path),
+                Err(error) if error.kind() == ErrorKind::NotFound => Err(format!(
+                    "the volume's directory {} does not exist. Restore it, or create it to start without data",
+                    path.display()
+                )),
+                Err(error) => Err(with_path(&path, &error)),
+            };
             (blocking(make).await?, fs_group(pod).filter(|_| !is_read_only))
         }
         Source::Csi(mut csi) => {
