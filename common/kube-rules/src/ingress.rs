@@ -3,7 +3,15 @@
 //! The node agents ask in order to serve them, the controller to set their status, and the API server to decide which
 //! Secrets an agent may read.
 
+mod hosts;
+
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+pub use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+pub use hosts::{HostOwners, by_age, hosts};
 
 /// `spec.controller` of the IngressClasses that belong to the proxy.
 pub const CONTROLLER: &str = "kontiki/ingress";
@@ -15,6 +23,29 @@ pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 pub const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 /// Annotation of a Node: the sockets at which its proxy listens, separated by commas.
 pub const SOCKETS_ANNOTATION: &str = "kontiki/ingress-sockets";
+
+/// Annotation of an IngressClass of the proxy: hosts that Ingresses of all namespaces may name, separated by commas.
+/// `*` stands for all.
+pub const SHARED_HOSTS_ANNOTATION: &str = "kontiki/shared-hosts";
+
+/// Reads the [`SOCKETS_ANNOTATION`].
+pub fn sockets(annotation: &str) -> impl Iterator<Item = SocketAddr> {
+    annotation.split(',').filter_map(|socket| socket.parse().ok())
+}
+
+/// The [`SHARED_HOSTS_ANNOTATION`] of each of the proxy's classes.
+pub fn shared_hosts<'a>(classes: impl IntoIterator<Item = &'a IngressClass>) -> impl Iterator<Item = &'a str> {
+    let own = classes.into_iter().filter(|class| controller(class) == CONTROLLER);
+    own.filter_map(|class| annotation(&class.metadata, SHARED_HOSTS_ANNOTATION))
+}
+
+fn controller(class: &IngressClass) -> &str {
+    class.spec.as_ref().and_then(|spec| spec.controller.as_deref()).unwrap_or_default()
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(key).map(String::as_str)
+}
 
 /// What matters of an IngressClass.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +77,22 @@ impl OwnClasses {
         }
         // Admission has named the default class in new Ingresses. For older ones, another controller may feel responsible.
         Self { names, is_default: has_default && !has_other_default }
+    }
+
+    /// Like [`new`](Self::new), from whole objects.
+    pub fn of<'a>(all: impl IntoIterator<Item = &'a IngressClass>) -> Self {
+        Self::new(all.into_iter().map(|class| Class {
+            name: class.metadata.name.as_deref().unwrap_or_default(),
+            controller: controller(class),
+            is_default: annotation(&class.metadata, DEFAULT_ANNOTATION) == Some("true"),
+        }))
+    }
+
+    /// Whether the Ingress belongs to the proxy.
+    #[must_use]
+    pub fn serve(&self, ingress: &Ingress) -> bool {
+        let class_name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+        self.include(class_name, annotation(&ingress.metadata, CLASS_ANNOTATION))
     }
 
     /// Whether an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`] belongs to the proxy.

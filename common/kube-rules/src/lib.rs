@@ -18,4 +18,5 @@ pub mod quantity;
 pub mod resources;
 pub mod sysctls;
 pub mod taints;
+pub mod text;
 pub mod volumes;

@@ -1,5 +1,7 @@
 //! IP networks, such as the range of a node's pods.
 
+pub mod limits;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
