@@ -3,7 +3,10 @@
 //!
 //! The members of an object in the field `json` become fields of the line. This allows more fields, and other types,
 //! than a tracing event supports.
+//!
+//! In every format, an event is one line without control characters, whatever its fields hold.
 
+mod escaping;
 mod outputs;
 mod queue;
 mod rotation;
@@ -11,6 +14,7 @@ mod rotation;
 use std::fmt;
 
 use anyhow::Result;
+use kontiki_rules::text::escaped;
 use kontiki_store::config::logs::{FATAL, LogFormat, LogLevel, LogOutput, LogSettings};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -20,6 +24,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use escaping::EscapedFields;
 use queue::Queue;
 pub use queue::flush;
 pub use rotation::LogFile;
@@ -57,6 +62,7 @@ pub fn etcd(settings: &LogSettings) -> Result<()> {
     let writer = Queue::of(outputs::Outputs::open(settings)?)?;
     let format = EtcdLine { format: settings.format };
     tracing_subscriber::fmt().with_env_filter(filter(level)).with_writer(writer).event_format(format).init();
+    escaping::escape_panics();
     if settings.outputs.contains(&LogOutput::Journal) {
         tracing::info!("--log-outputs=systemd/journal writes to standard error, which systemd collects");
     }
@@ -74,7 +80,9 @@ pub fn etcd_default() {
 pub fn text(level: &str) -> Result<()> {
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Queue::of(std::io::stderr())?;
-    tracing_subscriber::fmt().with_env_filter(filter(level)).with_writer(writer).with_ansi(colour).init();
+    let log = tracing_subscriber::fmt().with_ansi(colour).fmt_fields(EscapedFields);
+    log.with_env_filter(filter(level)).with_writer(writer).init();
+    escaping::escape_panics();
     Ok(())
 }
 
@@ -115,13 +123,13 @@ impl Line {
                     line.insert(name.to_owned(), value.into());
                 }
                 line.extend(self.fields);
-                Value::Object(line).to_string()
+                escaped(&Value::Object(line).to_string()).into_owned()
             }
             LogFormat::Console => {
-                let mut text = format!("{timestamp}\t{level}\t{caller}\t{}", self.message);
+                let mut text = format!("{timestamp}\t{level}\t{caller}\t{}", escaped(&self.message));
                 if !self.fields.is_empty() {
                     text.push('\t');
-                    text.push_str(&Value::Object(self.fields).to_string());
+                    text.push_str(&escaped(&Value::Object(self.fields).to_string()));
                 }
                 text
             }
@@ -264,5 +272,24 @@ mod tests {
         server.join().unwrap();
         let logged = String::from_utf8(memory.0.lock().unwrap().clone()).unwrap();
         assert!(!logged.contains("a secret"), "{logged}");
+    }
+
+    #[test]
+    fn an_event_is_one_plain_line_in_every_format() {
+        const TEXT: &str = "a\x1b[2J\u{9b}\r\nFORGED";
+        let log_event = || {
+            let _span = tracing::info_span!("work", name = %TEXT).entered();
+            tracing::warn!(shown = %TEXT, quoted = TEXT, "{TEXT}");
+        };
+        let memory = Memory::default();
+        let writer = memory.clone();
+        let log = tracing_subscriber::fmt().with_ansi(false).fmt_fields(EscapedFields);
+        tracing::subscriber::with_default(log.with_writer(move || writer.clone()).finish(), log_event);
+        let text = String::from_utf8(memory.0.lock().unwrap().clone()).unwrap();
+        let json = logged(LogFormat::Json, log_event);
+        assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["shown"], TEXT);
+        for line in [text, json, logged(LogFormat::Console, log_event).replace('\t', " ")] {
+            assert!(kontiki_rules::text::is_plain(line.trim_end()) && line.contains(r"\nFORGED"), "{line:?}");
+        }
     }
 }

@@ -139,7 +139,9 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("kontiki: {error:#}");
+            // An error may quote what a server, a registry or an archive has said.
+            let text = format!("{error:#}");
+            eprintln!("kontiki: {}", Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n"));
             ExitCode::FAILURE
         }
     }

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Endpoints, Secret};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_control::join::token::{Fingerprint, NAMESPACE, SECRET_TYPE, StoredToken, fingerprint, object_name};
 use kontiki_control::join::{JoinToken, Role};
+use kontiki_rules::text::escaped;
 use kontiki_store::config::duration;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 
@@ -165,7 +166,7 @@ fn table(tokens: &[StoredToken], now: Timestamp) -> String {
         };
         let (id, role) = (&token.id, token.role.to_string());
         // Writing to a string does not fail.
-        let _ = writeln!(text, "{id:<8}{role:<8}{expires:<22}{}", token.description);
+        let _ = writeln!(text, "{id:<8}{role:<8}{expires:<22}{}", escaped(&token.description));
     }
     text
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use kontiki_node_agent::pod::timeline::Timeline;
+use kontiki_rules::text::escaped;
 use kube::ResourceExt as _;
 use kube::api::Request;
 
@@ -35,7 +36,7 @@ fn draw(Timeline(stages): &Timeline) -> String {
     let line = |index: usize| {
         let start = column(index.saturating_sub(1));
         let bar = "█".repeat(column(index).saturating_sub(start));
-        format!("{:width$} {:>9.1} ms {:start$}{bar}▏", stages[index].0, ms(index), "")
+        format!("{:width$} {:>9.1} ms {:start$}{bar}▏", escaped(&stages[index].0), ms(index), "")
     };
     (0..stages.len()).map(line).collect::<Vec<_>>().join("\n")
 }

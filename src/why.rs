@@ -6,6 +6,7 @@ use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_control::scheduler::explain::explain;
 use kontiki_control::scheduler::io::read_cluster;
+use kontiki_rules::text::escaped;
 use kube::api::Api;
 
 use crate::{kubeconfig, net};
@@ -44,7 +45,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 /// Only the API server's message, without the whole Status.
 pub fn plain(error: kube::Error) -> anyhow::Error {
     match error {
-        kube::Error::Api(status) => anyhow!(status.message),
+        kube::Error::Api(status) => anyhow!(escaped(&status.message).into_owned()),
         other => other.into(),
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kontiki_rules::quantity::{Format, Quantity};
+use kontiki_rules::text::escaped;
 
 use super::NAME;
 use super::filter::{self, PodInfo, Refusal, untolerated};
@@ -41,7 +42,7 @@ impl fmt::Display for Explanation {
             write!(f, "\n  {name:width$}  ")?;
             match verdict {
                 Verdict::Possible { score } => write!(f, "can run the pod, with a score of {score}")?,
-                Verdict::Refused { reasons } => f.write_str(&reasons.join("; "))?,
+                Verdict::Refused { reasons } => f.write_str(&escaped(&reasons.join("; ")))?,
             }
         }
         Ok(())
@@ -52,7 +53,7 @@ impl fmt::Display for Explanation {
 pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
     view.displace(&pod.key());
     let view = &*view;
-    let mut summary = summary(pod);
+    let mut summary = escaped(&summary(pod)).into_owned();
     let mut pod = Pod::clone(pod);
     if let Some(spec) = &mut pod.spec {
         spec.node_name = None;
@@ -60,7 +61,7 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
     let mut incoming = match Incoming::of(&pod, view) {
         Ok(incoming) => incoming,
         Err(why) => {
-            summary += &format!("\nNo node can run it: {why}.");
+            summary += &format!("\nNo node can run it: {}.", escaped(&why.to_string()));
             return Explanation { summary, nodes: Vec::new() };
         }
     };
@@ -191,5 +192,13 @@ mod tests {
                   tainted  has the taint gpu:NoSchedule, which the pod does not tolerate
             "#]],
         );
+    }
+
+    #[test]
+    fn text_from_the_pod_is_escaped() {
+        let spec = serde_json::json!({"containers": [], "schedulerName": "a\x1b[2J\nb"});
+        let pod = serde_json::from_value(serde_json::json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        let text = super::explain(&mut super::ClusterView::default(), &pod).to_string();
+        assert!(text.contains(r"the scheduler a\u001b[2J\nb, which"), "{text}");
     }
 }
