@@ -1,6 +1,12 @@
 //! Name resolution in a pod: hostname, `/etc/hosts` and `/etc/resolv.conf`.
+//!
+//! These files have no escapes. A stored pod may be older than the validation of its fields, so text that would start a
+//! new line is left out.
 
-use k8s_openapi::api::core::v1::PodSpec;
+use std::collections::HashSet;
+
+use k8s_openapi::api::core::v1::{PodDNSConfigOption, PodSpec};
+use kontiki_rules::text::is_plain;
 
 use crate::limits::{HOSTNAME_BYTES_MAX, NAMESERVERS_MAX, SEARCH_CHARS_MAX, SEARCH_DOMAINS_MAX};
 
@@ -21,7 +27,7 @@ pub fn names(spec: &PodSpec, pod_name: &str, namespace: &str, node: &NodeNames) 
     if spec.host_network == Some(true) {
         return (node.hostname.clone(), None);
     }
-    if let Some(name) = spec.hostname_override.as_ref().filter(|name| !name.is_empty()) {
+    if let Some(name) = spec.hostname_override.as_ref().filter(|name| is_word(name)) {
         return (name.clone(), None);
     }
     let wanted = spec.hostname.as_deref().filter(|name| !name.is_empty()).unwrap_or(pod_name);
@@ -33,6 +39,10 @@ pub fn names(spec: &PodSpec, pod_name: &str, namespace: &str, node: &NodeNames) 
         (Some(fqdn), Some(true)) => (fqdn.clone(), full),
         _ => (short, full),
     }
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && is_plain(text) && !text.contains(' ')
 }
 
 /// `/etc/hosts`.
@@ -110,15 +120,23 @@ pub fn resolv_conf(
     if let Some(config) = &spec.dns_config {
         append_new(&mut resolver.nameservers, config.nameservers.iter().flatten());
         append_new(&mut resolver.searches, config.searches.iter().flatten());
-        for option in config.options.iter().flatten() {
-            let Some(name) = option.name.as_deref() else { continue };
-            resolver.options.retain(|existing| existing.split(':').next() != Some(name));
-            resolver
-                .options
-                .push(option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}")));
-        }
+        override_options(&mut resolver.options, config.options.as_deref().unwrap_or_default());
     }
     render(resolver)
+}
+
+/// The last option of a name counts.
+fn override_options(options: &mut Vec<String>, more: &[PodDNSConfigOption]) {
+    let (mut names, mut added) = (HashSet::new(), Vec::new());
+    for option in more.iter().rev() {
+        let Some(name) = option.name.as_deref() else { continue };
+        let text = option.value.as_ref().map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
+        if is_plain(&text) && names.insert(name) {
+            added.push(text);
+        }
+    }
+    options.retain(|existing| existing.split(':').next().is_none_or(|name| !names.contains(name)));
+    options.extend(added.into_iter().rev());
 }
 
 fn cluster_resolver(namespace: &str, node: &NodeNames, cluster_dns: &[String]) -> Resolver {
@@ -258,5 +276,15 @@ mod tests {
         assert!(is_only_local("nameserver 127.0.0.53\nnameserver ::1\n"));
         assert!(!is_only_local("nameserver 127.0.0.53\nnameserver 192.0.2.53\n"));
         assert!(!is_only_local("search example.org\n"));
+    }
+
+    #[test]
+    fn text_of_a_pod_starts_no_line() {
+        let options =
+            json!([{"name": "a\nnameserver 192.0.2.9"}, {"name": "b", "value": "1\nsearch c"}, {"name": "d"}]);
+        let spec =
+            spec(json!({"hostnameOverride": "a\n192.0.2.9 b", "dnsPolicy": "None", "dnsConfig": {"options": options}}));
+        assert_eq!(names(&spec, "web-0", "ns", &node()).0, "web-0");
+        assert_eq!(resolv_conf(&spec, "ns", &node(), &[]).0, "options d\n");
     }
 }

@@ -1,5 +1,7 @@
 //! Checks of single fields, which add upstream's errors to a list.
 
+use std::collections::HashSet;
+
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
@@ -58,6 +60,22 @@ pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldE
         if new != old {
             errors.push(FieldError::invalid(*field, new.unwrap_or(&Value::Null), "field is immutable"));
         }
+    }
+    errors
+}
+
+/// There must be at most `max` of something that is not the length of a single list.
+pub(crate) fn at_most(count: usize, max: usize, what: &str, path: &str) -> Option<FieldError> {
+    let message = format!("Too many: {count}: must have at most {max} {what}");
+    (count > max).then(|| FieldError { message, ..FieldError::too_many(path, count, max) })
+}
+
+/// The errors of `rule` that an update introduces. A stored object may be older than the rule, and must stay writable.
+pub(crate) fn introduced(rule: fn(&Value) -> Vec<FieldError>, new: &Value, old: &Value) -> Vec<FieldError> {
+    let mut errors = rule(new);
+    if !errors.is_empty() {
+        let known: HashSet<String> = rule(old).into_iter().map(|error| error.message).collect();
+        errors.retain(|error| !known.contains(&error.message));
     }
     errors
 }

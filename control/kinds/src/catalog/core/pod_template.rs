@@ -70,7 +70,10 @@ pub(crate) fn not_selected(template: &Value) -> FieldError {
 /// Returns the warnings about the template at `path`.
 #[must_use]
 pub(crate) fn warnings(template: &Value, path: &str) -> Vec<String> {
-    pod::warnings::pod_spec(&template["spec"], &format!("{path}.spec"))
+    let (spec, path) = (&template["spec"], format!("{path}.spec"));
+    let refusals = pod::validate::new_pod_spec(spec, &path).into_iter();
+    let refusals = refusals.map(|error| format!("its pods will be refused: {}: {}", error.field, error.message));
+    refusals.chain(pod::warnings::pod_spec(spec, &path)).collect()
 }
 
 /// Pods are named after the object, and their names are also host names.

@@ -14,12 +14,14 @@ mod containers;
 mod dns;
 mod environment;
 mod neighbours;
+mod new_pods;
 mod placement;
 mod probes;
 mod resources;
 mod security;
 mod volumes;
 
+pub(crate) use new_pods::new_pod_spec;
 pub(crate) use placement::{node_selector, tolerations};
 pub(crate) use volumes::volume_source;
 
@@ -88,7 +90,7 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates what only has to hold for new pods.
 #[must_use]
 pub(crate) fn pod_create(pod: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
+    let mut errors = new_pod_spec(&pod["spec"], "spec");
     if json_fields::is_set(pod, "/spec/ephemeralContainers") {
         errors.push(FieldError::forbidden("spec.ephemeralContainers", "cannot be set on create"));
     }
