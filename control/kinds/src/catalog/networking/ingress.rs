@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use kontiki_rules::ingress::CLASS;
 pub(crate) use kontiki_rules::ingress::CLASS_ANNOTATION;
 use kontiki_rules::names;
+use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
@@ -45,13 +46,18 @@ impl Strategy for Ingress {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let annotation = object["metadata"]["annotations"].get(CLASS_ANNOTATION).and_then(Value::as_str);
         let class = object["spec"].get("ingressClassName").and_then(Value::as_str);
-        match (annotation, class) {
-            (Some(annotation), Some(class)) if annotation != class => {
-                let detail = "must match `ingressClassName` when both are specified";
-                vec![FieldError::invalid(format!("annotations.{CLASS_ANNOTATION}"), &json!(annotation), detail)]
-            }
-            _ => Vec::new(),
+        let mut errors = size(object);
+        if let (Some(annotation), Some(class)) = (annotation, class)
+            && annotation != class
+        {
+            let detail = "must match `ingressClassName` when both are specified";
+            errors.push(FieldError::invalid(format!("annotations.{CLASS_ANNOTATION}"), &json!(annotation), detail));
         }
+        errors
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::introduced(size, new, old)
     }
 
     fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
@@ -107,6 +113,10 @@ impl Strategy for Ingress {
             age_cell(object, now),
         ]
     }
+}
+
+fn size(ingress: &Value) -> Vec<FieldError> {
+    Vec::from_iter(checks::at_most(items(ingress, "/spec/tls").len(), INGRESS_CERTIFICATES_MAX, "items", "spec.tls"))
 }
 
 fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -275,5 +285,14 @@ mod tests {
             "i | nginx | a,b,c + 1 more... | 10.0.0.2,a.b | 80, 443 | <unknown>"
         );
         assert_eq!(row(kind(GROUP, "ingresses"), "{metadata: {name: i}}"), "i | <none> | * |  | 80 | <unknown>");
+    }
+
+    #[test]
+    fn certificates_are_limited() {
+        let ingress = format!("{{spec: {{rules: [{{host: a}}], tls: [{}]}}}}", ["{}"; 1001].join(","));
+        assert_eq!(
+            invalid(kind(GROUP, "ingresses"), &ingress),
+            "spec.tls: Too many: 1001: must have at most 1000 items"
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! NetworkPolicy: which peers the selected pods may talk to.
 
 use kontiki_rules::names;
+use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, POLICY_RULES_MAX};
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
@@ -57,6 +58,14 @@ impl Strategy for NetworkPolicy {
         errors
     }
 
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        size(object)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::introduced(size, new, old)
+    }
+
     fn columns(&self) -> &[Column] {
         published("NetworkPolicy")
     }
@@ -64,6 +73,18 @@ impl Strategy for NetworkPolicy {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![name_cell(object), label_selector::shown(&object["spec"]["podSelector"]).into(), age_cell(object, now)]
     }
+}
+
+fn size(policy: &Value) -> Vec<FieldError> {
+    let rules = || items(policy, "/spec/ingress").iter().chain(items(policy, "/spec/egress"));
+    let peers = rules().flat_map(|rule| items(rule, "/from").iter().chain(items(rule, "/to")));
+    let entries = peers.map(|peer| 1 + items(peer, "/ipBlock/except").len());
+    let entries = entries.chain(rules().map(|rule| items(rule, "/ports").len())).sum();
+    let errors = [
+        checks::at_most(rules().count(), POLICY_RULES_MAX, "rules", "spec"),
+        checks::at_most(entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions", "spec"),
+    ];
+    errors.into_iter().flatten().collect()
 }
 
 fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -136,7 +157,7 @@ mod tests {
     use expect_test::expect;
 
     use crate::catalog::kind;
-    use crate::catalog::testing::{created, invalid, row};
+    use crate::catalog::testing::{created, invalid, invalid_update, row};
 
     const GROUP: &str = "networking.k8s.io";
 
@@ -182,5 +203,19 @@ mod tests {
     fn the_row_shows_the_selector() {
         let policy = "{metadata: {name: a}, spec: {podSelector: {matchLabels: {a: b}}}}";
         assert_eq!(row(kind(GROUP, "networkpolicies"), policy), "a | a=b | <unknown>");
+    }
+
+    #[test]
+    fn a_policy_cannot_grow_past_a_limit() {
+        let policies = kind(GROUP, "networkpolicies");
+        let rules = |count| format!("{{spec: {{ingress: [{{}}], egress: [{}]}}}}", vec!["{}"; count].join(","));
+        assert_eq!(invalid(policies, &rules(499)), "");
+        assert_eq!(invalid(policies, &rules(500)), "spec: Too many: 501: must have at most 500 rules");
+        assert_eq!(invalid_update(policies, &rules(500), &rules(500)), "");
+        assert_ne!(invalid_update(policies, &rules(500), &rules(499)), "");
+        let block = serde_json::json!({"ipBlock": {"except": vec![""; 19_999]}});
+        let large = serde_json::json!({"spec": {"egress": [{"to": [block], "ports": [{}]}]}});
+        let expected = "Too many: 20001: must have at most 20000 peers, ports and exceptions";
+        assert_eq!(policies.strategy.validate_create(&large)[0].message, expected);
     }
 }

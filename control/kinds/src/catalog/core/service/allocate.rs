@@ -148,6 +148,10 @@ fn node_ports(
         errors.push(FieldError::invalid(path, &json!(number), &detail));
     }
     used.extend(node_ports_of(&service["spec"]));
+    // These may be ports of the nodes' addresses as well.
+    let external =
+        others.iter().filter(|other| other["spec"]["type"] == "LoadBalancer" || is_set(other, "/spec/externalIPs"));
+    used.extend(external.flat_map(|other| items(other, "/spec/ports")).filter_map(|port| integer(port, "/port")));
     let mut free = probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !used.contains(&(*port as i64)));
     let mut fill = |object: &mut Value, field: &str| {
         if object[field].as_i64().unwrap_or(0) == 0 {

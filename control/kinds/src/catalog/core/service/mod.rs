@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, is_set, items, keep_field, or_none, text};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Ranges, Strategy};
-use crate::catalog::{age_cell, json_fields, name_cell};
+use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
 mod allocate;
 mod validate;
@@ -91,8 +91,12 @@ impl Strategy for Service {
         validate::service(object)
     }
 
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        validate::new_service(object)
+    }
+
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::service_update(new, old)
+        [validate::service_update(new, old), checks::introduced(validate::new_service, new, old)].concat()
     }
 
     fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use kontiki_rules::names;
+use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
 use crate::catalog::json_fields::{integer, is_set, items, text};
-use crate::catalog::{checks, json_fields};
+use crate::catalog::{addresses, checks, json_fields};
 
 const AFFINITY_S_MAX: i64 = 86_400;
 
@@ -52,6 +53,24 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
         } else if is_set(value, "") {
             let detail = "may only be set for externally-accessible services";
             errors.push(FieldError::invalid(format!("spec.{field}"), value, detail));
+        }
+    }
+    errors
+}
+
+/// The rules that a stored Service may break.
+pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
+    let count = |list| items(&service["spec"], list).len();
+    let (frontends, sources) = (1 + count("/externalIPs"), count("/loadBalancerSourceRanges"));
+    let sizes = [
+        (frontends, SERVICE_FRONTENDS_MAX, "ports times addresses (the cluster IP and externalIPs)"),
+        (sources, SERVICE_SOURCES_MAX, "ports times loadBalancerSourceRanges"),
+    ];
+    let excess = |(factor, max, what)| checks::at_most(count("/ports").max(1) * factor, max, what, "spec.ports");
+    let mut errors: Vec<FieldError> = sizes.into_iter().filter_map(excess).collect();
+    for (index, text) in checks::strings(service, "/spec/externalIPs").into_iter().enumerate() {
+        if let Some(why) = text.parse().ok().and_then(addresses::endpoint_error) {
+            errors.push(FieldError::invalid(format!("spec.externalIPs[{index}]"), &json!(text), &why));
         }
     }
     errors
@@ -319,5 +338,23 @@ mod tests {
         expect![[r#"
             status.loadBalancer.ingress[0].ip: Invalid value: "here": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
             status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'"#]].assert_eq(&[errors("LoadBalancer"), errors("ClusterIP")].join("\n"));
+    }
+
+    #[test]
+    fn a_service_cannot_gain_products_of_its_lists_or_special_addresses() {
+        let list = |count: u32, item: fn(u32) -> String| Vec::from_iter((1..=count).map(item)).join(",");
+        let ports = list(200, |n| format!("{{name: p{n}, port: {n}}}"));
+        for (field, expected) in [
+            (format!("externalIPs: [{}]", list(50, |n| format!("192.0.2.{n}"))), "10200: must have at most 10000"),
+            (format!("loadBalancerSourceRanges: [{}]", list(251, |n| format!("10.{n}.0.0/16"))), "at most 50000"),
+            ("externalIPs: [0.0.0.0]".to_owned(), "may not be unspecified"),
+            ("externalIPs: [127.0.0.1]".to_owned(), "may not be in the loopback range"),
+        ] {
+            let service = format!("{{spec: {{type: LoadBalancer, ports: [{ports}], {field}}}}}");
+            let services = kind("", "services");
+            assert!(invalid(services, &service).contains(expected), "{}", invalid(services, &service));
+            assert!(invalid_update(services, &service, "{spec: {}}").contains(expected));
+            assert_eq!(invalid_update(services, &service, &service), "");
+        }
     }
 }
