@@ -129,6 +129,7 @@ impl Settings {
         config.advertise.clone_from(&self.api_advertise);
         config.ranges.pods = Some(self.pod_network);
         config.ranges.services = self.service_network;
+        config.ranges.load_balancers.clone_from(&self.load_balancer_pool);
         config.controllers.load_balancer_pool.clone_from(&self.load_balancer_pool);
         config.providers = self.authentication_config.clone().unwrap_or_default();
         config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);

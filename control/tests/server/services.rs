@@ -1,4 +1,5 @@
-//! Calls of the API server to other servers: through Services that have no pods, and to one that hangs.
+//! Calls of the API server to other servers: through Services that have no pods, and to one that hangs. And
+//! claims to external addresses and hosts.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
@@ -98,4 +99,33 @@ fn a_request_that_waits_for_a_hanging_webhook_ends_at_its_timeout() {
     };
     cluster.wait("the webhook to be called", || create("200ms") != 201);
     assert_eq!((create("200ms"), create("soon")), (504, 400));
+}
+
+#[test]
+fn of_concurrent_claims_to_a_host_or_an_address_one_wins() {
+    let cluster = Cluster::start(false);
+    let client = Client::of(&cluster);
+    let namespaces = ["a", "b", "c", "d", "e", "f"];
+    for name in namespaces {
+        client.create("/api/v1/namespaces", &json!({"metadata": {"name": name}}));
+    }
+    let class = json!({"metadata": {"name": "own"}, "spec": {"controller": "kontiki/ingress"}});
+    client.create("/apis/networking.k8s.io/v1/ingressclasses", &class);
+    for (group, resource, spec) in [
+        ("apis/networking.k8s.io", "ingresses", json!({"ingressClassName": "own", "rules": [{"host": "shop.org"}]})),
+        ("api", "services", json!({"externalIPs": ["192.0.2.50"], "ports": [{"port": 80}]})),
+    ] {
+        let body = json!({"metadata": {"name": "claim"}, "spec": spec}).to_string();
+        let mut codes = std::thread::scope(|scope| {
+            let claim = |namespace| {
+                let (client, body) = (Client::of(&cluster), &body);
+                scope.spawn(move || {
+                    client.send("POST", &format!("/{group}/v1/namespaces/{namespace}/{resource}"), body).0
+                })
+            };
+            namespaces.map(claim).map(|thread| thread.join().unwrap())
+        });
+        codes.sort_unstable();
+        assert_eq!(codes, [201, 403, 403, 403, 403, 403], "{resource}");
+    }
 }

@@ -10,6 +10,7 @@ pub mod default_toleration_seconds;
 pub mod dynamic;
 pub mod host_image;
 pub mod limit_ranger;
+pub mod ownership;
 pub mod persistent_volume_claim_resize;
 pub mod pod_resize_validator;
 pub(crate) mod pod_resources;

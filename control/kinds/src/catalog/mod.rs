@@ -85,6 +85,8 @@ pub struct Ranges {
     pub node_ports: std::ops::RangeInclusive<u16>,
     /// Where nodes get the ranges of their pods from. Without it, another program assigns them.
     pub pods: Option<PodNetwork>,
+    /// The pool of the load balancer controller.
+    pub load_balancers: Vec<Network>,
 }
 
 impl Default for Ranges {
@@ -93,6 +95,7 @@ impl Default for Ranges {
             services: Networks { ipv4: Network::ipv4([10, 96, 0, 0], 16), ipv6: None },
             node_ports: 30_000..=32_767,
             pods: Some(PodNetwork::default()),
+            load_balancers: Vec::new(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The last stage of a write: quotas, allocation of addresses and ports, and the transaction.
+//! The last stage of a write: quotas, allocation and ownership of addresses, ports and hosts, and the transaction.
 //!
 //! Quotas and allocations depend on all other objects of the kind, which other requests and other servers create at the
 //! same time. Such writes share a fence key in the store. Each decides on an up-to-date watch cache, and commits only if
@@ -8,8 +8,8 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use kontiki_kinds::admission::resource_quota::{self, ResourceQuota};
-use kontiki_kinds::admission::{Attributes, Plugin as _};
-use kontiki_kinds::catalog::Context;
+use kontiki_kinds::admission::{Attributes, Plugin as _, ownership};
+use kontiki_kinds::catalog::{self, Context};
 use kontiki_kinds::verbs;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -87,7 +87,7 @@ impl Api {
 
     /// The fence of a write that competes with others. Scopes are hashed, so deleted namespaces leave no keys behind.
     fn fence(&self, write: &Attributes<'_>, object: &Value) -> Option<u8> {
-        let namespace = if write.kind.strategy.allocates(object) {
+        let namespace = if write.kind.strategy.allocates(object) || !ownership::reads(write, object).is_empty() {
             ""
         } else {
             write.namespace.filter(|_| resource_quota::applies(write, self))?
@@ -102,6 +102,10 @@ impl Api {
         cache.wait_for_latest().await?;
         let revision = cache.revision();
         ResourceQuota.validate(commit.write, object, self)?;
+        for (group, resource) in ownership::reads(commit.write, object) {
+            self.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+        }
+        ownership::check(commit.write, object, self, &self.inner.ranges)?;
         if kind.strategy.allocates(object) {
             let existing: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
             kind.strategy.allocate(object, &Vec::from_iter(&existing), &self.inner.ranges, commit.ctx)?;
