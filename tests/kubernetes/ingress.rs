@@ -32,6 +32,14 @@ fn a_charts_ingress_leads_to_its_application() {
         assert_eq!(get(url, "/api/", &certificate).unwrap(), "api\n200", "{url}");
     }
 
+    // A load balancer on the proxy's port waits.
+    let port = http.rsplit(':').next().unwrap();
+    kubectl.run(&["create", "service", "loadbalancer", "rival", &format!("--tcp={port}:8080")]);
+    let is_told = || kubectl.run(&["get", "events"]).contains("belongs to the Ingress proxy").then_some(());
+    wait_for("an Event", TIMEOUT, is_told);
+    assert_eq!(kubectl.field("service/rival", ".status.loadBalancer.ingress"), "");
+    kubectl.run(&["delete", "service", "rival"]);
+
     // Others may use the port when nobody needs it here.
     kubectl.run(&["delete", "ingress", "shop"]);
     wait_for("the port to be closed", TIMEOUT, || get(&http, "/", &certificate).is_none().then_some(()));

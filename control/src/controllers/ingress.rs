@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::ingress::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses, SOCKETS_ANNOTATION};
+use kontiki_rules::ingress::{self, OwnClasses, SOCKETS_ANNOTATION};
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
@@ -41,8 +40,8 @@ impl Controller for Ingresses {
         let Some(ingress) = cluster.ingresses.get(key).filter(|ingress| !ingress.is_terminating()) else {
             return Plan::nothing();
         };
-        let classes = OwnClasses::new(cluster.ingress_classes.iter().map(|class| describe(class)));
-        if !is_own(ingress, &classes) {
+        let classes = OwnClasses::of(cluster.ingress_classes.iter().map(AsRef::as_ref));
+        if !classes.serve(ingress) {
             return Plan::nothing();
         }
         let mut by_address: BTreeMap<IpAddr, BTreeSet<u16>> = BTreeMap::new();
@@ -66,24 +65,11 @@ impl Controller for Ingresses {
     }
 }
 
-fn describe(class: &IngressClass) -> Class<'_> {
-    Class {
-        name: class.name(),
-        controller: class.spec.as_ref().and_then(|spec| spec.controller.as_deref()).unwrap_or_default(),
-        is_default: class.annotation(DEFAULT_ANNOTATION) == Some("true"),
-    }
-}
-
-fn is_own(ingress: &Ingress, classes: &OwnClasses) -> bool {
-    let class_name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-    classes.include(class_name, ingress.annotation(CLASS_ANNOTATION))
-}
-
 /// Where a node serves Ingresses, if it is alive.
 fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
     let is_ready = node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
     let named = node.annotation(SOCKETS_ANNOTATION).filter(|_| is_ready).unwrap_or_default();
-    named.split(',').filter_map(|socket| socket.parse().ok()).collect()
+    ingress::sockets(named).collect()
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
 //! The load balancer of clusters without a cloud.
 //!
-//! With a [`pool`], each Service of type `LoadBalancer` gets an address of its own. Without one, it gets the addresses of
-//! the nodes, and the younger of two Services with the same port waits. Services with a `loadBalancerClass` belong to
-//! other controllers.
+//! With a [`pool`], each Service of type `LoadBalancer` gets an address of its own. Without one, it gets
+//! [`node_addresses`], and waits while one of its ports has another owner. Services with a `loadBalancerClass` belong
+//! to other controllers.
 
+mod node_addresses;
 mod pool;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::load_balancer::{ANNOUNCED, announced_by};
@@ -19,6 +20,8 @@ use serde_json::{Value, json};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
+use super::pods;
+use crate::informers::cache::Change;
 use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
 
@@ -40,11 +43,12 @@ impl Controller for LoadBalancers {
             Changed::Service(change) => {
                 keys.push(change.object().key());
                 // A port or an address may have become free for another Service.
-                if change.old.as_deref().is_some_and(is_ours) {
+                if change.old.as_deref().is_some_and(is_external) {
                     keys.extend(all);
                 }
             }
             Changed::Node(_) => keys.extend(all),
+            Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => keys.extend(all),
             Changed::EndpointSlice(change) if !self.pool.is_empty() => keys.extend(pool::service_of(change.object())),
             _ => {}
         }
@@ -102,17 +106,7 @@ impl LoadBalancers {
         if !self.pool.is_empty() {
             return Ok([pool::address(&self.pool, cluster, service)?.to_string()].into());
         }
-        if has_rival(cluster, service) {
-            return Err("an older Service has one of the ports");
-        }
-        let addresses = nodes(cluster).filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
-        let mut internal =
-            addresses.filter(|address| address.type_ == "InternalIP").map(|address| address.address.clone());
-        match requested(service) {
-            Some(wanted) if internal.any(|address| address == wanted) => Ok([wanted.to_owned()].into()),
-            Some(_) => Err("no ready node has spec.loadBalancerIP, and the servers have no --load-balancer-pool"),
-            None => Ok(internal.collect()),
-        }
+        node_addresses::addresses(cluster, service)
     }
 }
 
@@ -146,21 +140,20 @@ fn is_ours(service: &Service) -> bool {
     spec.is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
 }
 
+fn frees_host_ports(change: &Change<Pod>) -> bool {
+    let had_ports = change.old.iter().any(|pod| node_addresses::host_ports(pod).next().is_some());
+    had_ports && change.new.as_deref().is_none_or(pods::is_finished)
+}
+
+/// Whether the Service may have ports on the addresses of nodes.
+fn is_external(service: &Service) -> bool {
+    is_ours(service)
+        || service.spec.iter().any(|spec| spec.external_ips.is_some() || spec.type_.as_deref() == Some("NodePort"))
+}
+
 fn ingress(service: &Service) -> BTreeSet<String> {
     let status = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     status.iter().flat_map(|balancer| balancer.ingress.iter().flatten()).filter_map(|point| point.ip.clone()).collect()
-}
-
-/// Whether an older Service has one of the ports.
-fn has_rival(cluster: &Cluster, service: &Service) -> bool {
-    let wanted = ports(service);
-    let others = cluster.services.iter().filter(|other| is_ours(other) && !other.is_terminating());
-    others.filter(|other| age(other) < age(service)).any(|other| !ports(other).is_disjoint(&wanted))
-}
-
-fn ports(service: &Service) -> BTreeSet<(i32, Option<String>)> {
-    let ports = |spec: &ServiceSpec| spec.ports.clone().unwrap_or_default();
-    service.spec.iter().flat_map(ports).map(|port| (port.port, port.protocol)).collect()
 }
 
 /// The nodes that take part.
@@ -216,6 +209,39 @@ mod tests {
         let with = |other| planned([node("1", "True"), service("web", "LoadBalancer", 80, &Value::Null), other]);
         assert_eq!(with(older(80)), None);
         assert!(with(older(81)).is_some());
+    }
+
+    #[test]
+    fn the_owner_of_a_port_keeps_it() {
+        let (none, has) = (Value::Null, json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]));
+        let with = |mut object: Value, pointer: &str, field: &str, value: Value| {
+            object.pointer_mut(pointer).unwrap()[field] = value;
+            object
+        };
+        let proxy = json!({"kontiki/ingress-sockets": "192.0.2.1:80"});
+        let agent = json!({"kubeletEndpoint": {"Port": 80}});
+        let servers = json!({"namespace": "default", "name": "kubernetes"});
+        let container = json!({"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]});
+        let pod = json!({"nodeName": "1", "containers": [container]});
+        for owner in [
+            with(node("1", "True"), "/metadata", "annotations", proxy),
+            with(node("1", "True"), "/status", "daemonEndpoints", agent),
+            json!({"kind": "Endpoints", "metadata": servers, "subsets": [{"ports": [{"port": 80}]}]}),
+            json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": pod}),
+            service("younger", "LoadBalancer", 80, &has),
+            with(service("younger", "ClusterIP", 80, &none), "/spec", "externalIPs", json!(["192.0.2.1"])),
+            with(service("younger", "NodePort", 1, &none), "/spec/ports/0", "nodePort", json!(80)),
+        ] {
+            let node = (owner["kind"] != "Node").then(|| node("1", "True"));
+            let objects =
+                |port| node.clone().into_iter().chain([owner.clone(), service("web", "LoadBalancer", port, &none)]);
+            assert_eq!((planned(objects(80)), planned(objects(81))), (None, Some(has.clone())), "{owner}");
+        }
+        assert_eq!(
+            planned([node("1", "False"), service("web", "LoadBalancer", 80, &has)]),
+            None,
+            "without ready nodes"
+        );
     }
 
     #[test]

@@ -1,0 +1,102 @@
+//! Without a pool, a load balancer gets the addresses of the nodes on which all its ports are free.
+//!
+//! Agents trust the result: after a restart, they give a Service its ports before anything else can take them.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
+use kontiki_rules::load_balancer::PEER_PORT;
+
+use super::{age, ingress, is_ours, nodes, requested};
+use crate::controllers::cluster::Cluster;
+use crate::controllers::pods;
+use crate::informers::object::Object;
+use crate::informers::resource::Key;
+
+const OF_NODES: &str = "one of the ports belongs to the Ingress proxy, a node agent, a hostPort or an externalIP";
+
+/// Number and protocol.
+type Ports<'a> = BTreeSet<(i32, &'a str)>;
+
+/// The addresses that a Service should have, or why it has to wait.
+pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet<String>, &'static str> {
+    let (wanted, current) = (ports(service), ingress(service));
+    if server_ports(cluster).any(|port| wanted.contains(&(port, "TCP"))) {
+        return Err("one of the ports belongs to the servers");
+    }
+    let mut taken = BTreeSet::new();
+    for other in cluster.services.iter().filter(|other| other.uid() != service.uid() && !other.is_terminating()) {
+        let Some(spec) = &other.spec else { continue };
+        let mut node_ports =
+            spec.ports.iter().flatten().filter_map(|port| Some((port.node_port?, protocol(&port.protocol))));
+        if current.is_empty() && node_ports.any(|port| wanted.contains(&port)) {
+            return Err("one of the ports is a node port of another Service");
+        }
+        if (is_ours(other) || spec.external_ips.is_some()) && !ports(other).is_disjoint(&wanted) {
+            if is_ours(other) && rank(other) < rank(service) {
+                return Err("another Service has one of the ports");
+            }
+            taken.extend(spec.external_ips.iter().flatten().map(String::as_str));
+        }
+    }
+    let with_pods = cluster.pods.iter().filter(|pod| host_ports(pod).any(|port| wanted.contains(&port)));
+    let with_pods: BTreeSet<&str> =
+        with_pods.filter(|pod| !pods::is_finished(pod)).filter_map(|pod| pods::node_name(pod)).collect();
+    let (mut free, mut has_candidate) = (BTreeSet::new(), false);
+    for node in nodes(cluster) {
+        let is_listening = own_ports(node).any(|port| wanted.contains(&(port, "TCP")));
+        for address in internal(node).filter(|address| requested(service).is_none_or(|wanted| wanted == *address)) {
+            has_candidate = true;
+            // Pods and external IPs that came later do not have the port.
+            let is_taken = !current.contains(address) && (taken.contains(address) || with_pods.contains(node.name()));
+            free.extend((!is_listening && !is_taken).then(|| address.to_owned()));
+        }
+    }
+    match (has_candidate, requested(service)) {
+        (true, _) if free.is_empty() => Err(OF_NODES),
+        (true, _) => Ok(free),
+        // The addresses mark who has the ports, so they stay until a node is ready again.
+        (false, None) => Ok(current),
+        (false, Some(_)) => Err("no ready node has spec.loadBalancerIP, and the servers have no --load-balancer-pool"),
+    }
+}
+
+/// A Service that has its addresses keeps them, even if an older one starts to want its ports.
+fn rank(service: &Service) -> impl Ord {
+    (ingress(service).is_empty(), age(service))
+}
+
+fn ports(service: &Service) -> Ports<'_> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    ports.map(|port| (port.port, protocol(&port.protocol))).collect()
+}
+
+pub(super) fn host_ports(pod: &Pod) -> impl Iterator<Item = (i32, &str)> {
+    let containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers));
+    let ports = containers.flat_map(|container| container.ports.iter().flatten());
+    ports.filter_map(|port| Some((port.host_port?, protocol(&port.protocol))))
+}
+
+fn protocol(name: &Option<String>) -> &str {
+    name.as_deref().unwrap_or("TCP")
+}
+
+/// A server that is down is not among the endpoints, so these are kept free on all nodes.
+fn server_ports(cluster: &Cluster) -> impl Iterator<Item = i32> {
+    let servers = cluster.endpoints.get(&Key::new("default", "kubernetes"));
+    let subsets = servers.into_iter().flat_map(|servers| servers.subsets.iter().flatten());
+    subsets.flat_map(|subset| subset.ports.iter().flatten()).map(|port| port.port).chain([PEER_PORT.into()])
+}
+
+/// Where the node's agent and its Ingress proxy listen.
+fn own_ports(node: &Node) -> impl Iterator<Item = i32> {
+    let agent = node.status.iter().filter_map(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
+    let proxy = sockets(node.annotation(SOCKETS_ANNOTATION).unwrap_or_default());
+    proxy.map(|socket| socket.port().into()).chain(agent.map(|agent| agent.port))
+}
+
+fn internal(node: &Node) -> impl Iterator<Item = &str> {
+    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    addresses.filter(|address| address.type_ == "InternalIP").map(|address| address.address.as_str())
+}
