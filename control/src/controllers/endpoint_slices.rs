@@ -141,7 +141,7 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let pods = cluster.pods.in_namespace(service.namespace());
     let families = spec.ip_families.filter(|families| !families.is_empty()).unwrap_or_else(|| vec!["IPv4".into()]);
     for pod in pods.filter(|pod| selects(selector, pod.metadata.labels.as_ref()) && !pods::is_finished(pod)) {
-        let ports: Vec<_> = spec.ports.iter().flatten().filter_map(|port| resolve(port, pod)).collect();
+        let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
         for (family, address) in addresses(pod).into_iter().filter(|(family, _)| families.contains(family)) {
             let endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
             groups.entry((family, ports.clone())).or_default().endpoints.push(endpoint);
@@ -246,15 +246,13 @@ fn create(
     name: &str,
     labels: &BTreeMap<String, String>,
 ) -> Step {
-    let protocols = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    let app_protocol = |name: &Option<String>| {
-        protocols.clone().find(|port| port.name == *name).and_then(|port| port.app_protocol.clone())
-    };
+    let declared = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let app_protocols = BTreeMap::from_iter(declared.map(|port| (&port.name, &port.app_protocol)));
     let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
         name: Some(name.clone().unwrap_or_default()),
         port: Some(*port),
         protocol: Some(protocol.clone()),
-        app_protocol: app_protocol(name),
+        app_protocol: app_protocols.get(name).copied().cloned().flatten(),
     };
     let object = json!({
         "apiVersion": "discovery.k8s.io/v1",

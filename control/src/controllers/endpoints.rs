@@ -2,7 +2,7 @@
 //!
 //! It ignores Services without a selector, such as `default/kubernetes`, whose Endpoints are managed elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -126,7 +126,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
             return (finish(groups), true);
         }
         count += 1;
-        let ports: Ports = spec.ports.iter().flatten().filter_map(|port| resolve(port, pod)).collect();
+        let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
         let (yes, no) = groups.entry(ports).or_default();
         if ready { yes.push(address) } else { no.push(address) }
     }
@@ -172,23 +172,23 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     })
 }
 
-/// Name, number and protocol; a named target port is looked up. `None` if the pod has no such port.
-pub(super) fn resolve(port: &ServicePort, pod: &Pod) -> Option<(Option<String>, i32, String)> {
-    let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
-    let number = match &port.target_port {
-        None => port.port,
-        Some(IntOrString::Int(0)) => port.port,
-        Some(IntOrString::Int(number)) => *number,
-        Some(IntOrString::String(name)) => {
-            let containers = pod.spec.iter().flat_map(|s| &s.containers);
-            let mut ports = containers.flat_map(|c| c.ports.iter().flatten());
-            let named = |p: &&k8s_openapi::api::core::v1::ContainerPort| {
-                p.name.as_ref() == Some(name) && p.protocol.as_deref().unwrap_or("TCP") == protocol
-            };
-            ports.find(named)?.container_port
-        }
+/// Names, numbers and protocols; named target ports are looked up. Those that the pod lacks are left out.
+pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
+    let mut named = HashMap::new();
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+        named.entry((port.name.as_deref(), port.protocol.as_deref().unwrap_or("TCP"))).or_insert(port.container_port);
+    }
+    let resolve = |port: &ServicePort| {
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        let number = match &port.target_port {
+            None | Some(IntOrString::Int(0)) => port.port,
+            Some(IntOrString::Int(number)) => *number,
+            Some(IntOrString::String(name)) => *named.get(&(Some(name.as_str()), protocol))?,
+        };
+        Some((port.name.clone(), number, protocol.to_owned()))
     };
-    Some((port.name.clone(), number, protocol))
+    ports.iter().filter_map(resolve).collect()
 }
 
 #[cfg(test)]

@@ -72,6 +72,9 @@ pub(crate) const POD_END_TIME: Duration = Duration::from_millis(500);
 pub(crate) const ENDPOINTS_MAX: usize = 1000;
 /// Endpoints in one EndpointSlice; further ones go into another one.
 pub(crate) const ENDPOINTS_PER_SLICE_MAX: usize = 100;
+/// Size of an HTTPRoute or GRPCRoute with each rule repeated for every match and hostname. It is what the Secret of a
+/// Gateway can hold. A larger route is not accepted.
+pub(crate) const ROUTE_SIZE_MAX: usize = 1 << 20;
 /// Age at which a failed daemon pod is replaced, so that a pod that fails at once does not keep the cluster busy.
 pub(crate) const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 /// Objects listed and deleted at a time when a namespace is emptied.

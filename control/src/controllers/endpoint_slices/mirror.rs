@@ -7,22 +7,29 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions};
 
 use super::{Group, Pending, family, selector};
 use crate::controllers::cluster::Cluster;
+use crate::controllers::limits;
 use crate::informers::object::Object;
 
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 
-/// Empty if the Service has a selector.
+/// Empty if the Service has a selector. Like upstream, takes a limited number of addresses from each subset, because
+/// every slice repeats the ports.
 pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
     let source = cluster.endpoints.get(&service.key());
     let source = source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
     for subset in source.iter().flat_map(|source| source.subsets.iter().flatten()) {
         let ports: Vec<_> = subset.ports.iter().flatten().map(port).collect();
-        for (addresses, is_ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
-            for address in addresses.iter().flatten() {
-                let Some(family) = family(&address.ip) else { continue };
-                groups.entry((family, ports.clone())).or_default().endpoints.push(endpoint(address, is_ready));
-            }
+        let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+        let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+        // Grouped first, so that the ports are not copied for each address.
+        let mut by_family = BTreeMap::<String, Vec<Endpoint>>::new();
+        for (address, is_ready) in ready.chain(unready).take(limits::ENDPOINTS_MAX) {
+            let Some(family) = family(&address.ip) else { continue };
+            by_family.entry(family).or_default().push(endpoint(address, is_ready));
+        }
+        for (family, endpoints) in by_family {
+            groups.entry((family, ports.clone())).or_default().endpoints.extend(endpoints);
         }
     }
     groups

@@ -113,3 +113,11 @@ fn endpoints_are_mirrored_while_the_service_has_no_selector() {
         assert_eq!(Vec::from_iter(listed.flat_map(|endpoint| &endpoint.addresses)), [expected]);
     }
 }
+
+#[test]
+fn a_limited_number_of_addresses_is_mirrored() {
+    let addresses = Value::from_iter((0..1001).map(|n| json!({"ip": format!("10.9.{}.{}", n / 256, n % 256)})));
+    let subsets = json!([{"addresses": addresses, "ports": [{"port": 5432}]}]);
+    let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
+    assert_eq!(slices(&settled([service(&json!({"selector": null})), endpoints])), vec![(100, vec![5432]); 10]);
+}

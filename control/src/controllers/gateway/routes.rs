@@ -13,6 +13,7 @@ use super::{
     CONTROLLER, GATEWAY, GROUP, GRPC_ROUTE, Problem, ROUTES, Report, Verdict, all, get, is_ours, permit, referent,
 };
 use crate::controllers::cluster::Cluster;
+use crate::controllers::limits::ROUTE_SIZE_MAX;
 use crate::informers::object::{Custom, Object};
 
 const RULE_FIELDS: [&str; 5] = ["name", "matches", "filters", "backendRefs", "timeouts"];
@@ -121,6 +122,12 @@ impl<'a> Route<'a> {
     /// One rule for each match, without a hostname. One unsupported rule rejects the route, because its requests would
     /// otherwise fall through to another rule.
     fn rules(self) -> Result<Vec<Rule>, Problem> {
+        let size = expanded_size(&self.object.spec);
+        if size > ROUTE_SIZE_MAX {
+            let why =
+                format!("rules times matches times hostnames take {size} bytes, and the limit is {ROUTE_SIZE_MAX}");
+            return Err(("UnsupportedValue", why));
+        }
         let mut rules = Vec::new();
         for (index, rule) in items(&self.object.spec, "/rules").iter().enumerate() {
             rules.extend(self.rule(rule).map_err(|why| ("UnsupportedValue", format!("spec.rules[{index}]: {why}")))?);
@@ -170,6 +177,17 @@ impl<'a> Route<'a> {
             None => Err(("BackendNotFound", format!("there is no Service {name} with the port {}", reference["port"]))),
         }
     }
+}
+
+/// About how large a route becomes when its filters and backends are copied for each match, and all that for each
+/// hostname.
+fn expanded_size(spec: &Value) -> usize {
+    let of_rule = |rule: &Value| {
+        let [filters, backends, matches] =
+            ["filters", "backendRefs", "matches"].map(|part| rule[part].to_string().len());
+        (filters + backends) * items(rule, "/matches").len().max(1) + matches
+    };
+    items(spec, "/rules").iter().map(of_rule).sum::<usize>() * items(spec, "/hostnames").len().max(1)
 }
 
 /// gRPC calls have the path `/SERVICE/METHOD`.

@@ -39,7 +39,12 @@ fn reasons(namespace: &str, mut spec: Value, grant: (&str, Value)) -> String {
 #[test]
 fn a_route_says_why_it_is_not_served() {
     let regex = json!({"path": {"type": "RegularExpression", "value": ".*"}});
+    let header = json!({"set": [{"name": "a", "value": "a".repeat(4096)}]});
+    let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": header});
+    let large = json!({"matches": vec![json!({}); 64], "filters": [filter]});
     for (namespace, spec, expected) in [
+        ("a", json!({"rules": [large]}), "Accepted ResolvedRefs"),
+        ("a", json!({"rules": [large], "hostnames": vec!["a.shop.org"; 16]}), "UnsupportedValue ResolvedRefs"),
         ("a", json!({"hostnames": ["a.b.shop.org"]}), "Accepted ResolvedRefs"),
         ("a", json!({"hostnames": ["shop.org"]}), "NoMatchingListenerHostname ResolvedRefs"),
         ("b", json!({}), "NotAllowedByListeners ResolvedRefs"),
