@@ -18,6 +18,7 @@ use kontiki_node_agent::node::eviction::images::Policy;
 use kontiki_node_agent::node::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::runtime::limits::{LOG_FILE_SIZE_MAX, LOG_FILES_MAX, POD_PIDS_MAX};
 use kontiki_node_agent::runtime::plan::LogLimits;
+use kontiki_node_agent::supervision::essential;
 use kontiki_rules::network::Networks;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -311,7 +312,7 @@ impl Arguments {
         }
         let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
         let identity = (credentials.node_name.clone(), credentials.access());
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(credentials.keep()));
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(essential("credentials", credentials.keep())));
         Ok(identity)
     }
 }

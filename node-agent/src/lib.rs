@@ -12,6 +12,8 @@
 
 pub mod agent;
 mod client;
+#[cfg(test)]
+mod extremes;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod image;
@@ -23,4 +25,5 @@ pub mod network;
 pub mod node;
 pub mod pod;
 pub mod runtime;
+pub mod supervision;
 pub mod volume;

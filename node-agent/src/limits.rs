@@ -135,6 +135,13 @@ pub const MEASURED_DEPTH_MAX: usize = 128;
 
 /// Changes of Services and endpoints that are written to the kernel at once. Further ones follow in another transaction.
 pub const SERVICE_EVENTS_AT_ONCE: usize = 1024;
+/// Kernel entries for the endpoints of one Service, over all its ports and addresses. With more, each node uses a
+/// subset.
+pub const SERVICE_CHOICES_MAX: usize = 100_000;
+/// The same for one port and address. The kernel's rules number them with 16 bits.
+pub const FRONTEND_CHOICES_MAX: usize = 1 << 16;
+/// Chains that may be added to the rules of Services. Then the table is replaced, which drops the unused ones.
+pub const SERVICE_CHAINS_ADDED_MAX: usize = 4096;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
 /// Connections to one `healthCheckNodePort`. Further ones wait.
@@ -144,6 +151,8 @@ pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Changes of network policies and pods that are written to the kernel at once. Further ones follow in another transaction.
 pub const POLICY_EVENTS_AT_ONCE: usize = 1024;
+/// Ports of a pod that share a name. For further ones, network policies do not know the name.
+pub const POLICY_PORTS_PER_NAME_MAX: usize = 8;
 /// Delay before the rules of network policies are written again, after the kernel has refused them.
 pub const POLICY_RULES_RETRY: Duration = Duration::from_secs(5);
 
@@ -160,6 +169,8 @@ pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Longest DNS query or answer over UDP. The rest of a longer one is lost.
 pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
+/// `SRV` records in an answer. Further ones are left out; no DNS message has room for more.
+pub const DNS_TARGETS_MAX: usize = 4096;
 /// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask again.
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.
@@ -204,6 +215,8 @@ pub const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(10);
 pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
 /// Delay before the proxy tries again to listen on a port that another program has.
 pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);
+/// Ingresses that get an Event when the proxy cannot listen. The others have none, so that the queue keeps room.
+pub const INGRESS_EVENTS_MAX: usize = 100;
 /// How often the agent repeats where its proxy listens, because the Node may have been created anew.
 pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// How long a shutdown waits beyond the grace period, for the API to learn how pods have ended.

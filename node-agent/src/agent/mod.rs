@@ -19,6 +19,7 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::client::recorder::Recorder;
 use crate::client::{failover, recorder};
 use crate::image::Images;
 use crate::io::files::Files;
@@ -31,10 +32,12 @@ use crate::network::pod_rules::PodRules;
 use crate::network::routes::driver::Outcome;
 use crate::network::routes::table::Mode;
 use crate::network::routes::{Family, Networks};
-use crate::network::services::driver::{Router, Services};
+use crate::network::services::driver::Services;
+use crate::network::services::host_ports::HostPorts;
 use crate::network::services::kernel::ServiceRules;
+use crate::network::services::router::Router;
 use crate::network::services::routes::NodeView;
-use crate::network::{ingress, policies, routes, services};
+use crate::network::{ingress, policies, routes};
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
 use crate::node::reporter;
@@ -47,6 +50,7 @@ use crate::pod::driver::{pods, start, static_pods};
 use crate::pod::machine::{Note, Restored, RestoredContainer, RestoredState};
 use crate::pod::name_resolution::NodeNames;
 use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
+use crate::supervision::essential;
 use crate::volume::csi::Csi;
 
 pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
@@ -187,8 +191,8 @@ impl Agent {
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
-                    policies::driver::follow(self.client.clone(), &config.node_name, &config.bridge, own_pods),
-                    Box::pin(self.serve_network(&node, range, &network, &services, host_ports)),
+                    policies::driver::follow(self.client.clone(), config, own_pods, recorder.clone()),
+                    Box::pin(self.serve_network(&node, range, &network, &services, host_ports, &recorder)),
                 );
             };
             tokio::join!(
@@ -196,13 +200,19 @@ impl Agent {
                 pods,
                 Box::pin(reporter.keep_reporting()),
                 evictor.run(),
-                Box::pin(context.csi.follow_drivers()),
+                Box::pin(context.csi.follow_drivers(&recorder)),
                 self.static_pods(&pod_table, &shutdown)
             );
         };
         let serving = server.serve(Reviewer::new(self.client.clone(), &config.node_name));
+        let features = futures::future::join4(
+            essential("pods, node and network", Box::pin(work)),
+            essential("Events", recording),
+            essential("the agent's server", serving),
+            essential("usage", usage.keep_sampling()),
+        );
         tokio::select! {
-            _ = futures::future::join4(work, recording, serving, usage.keep_sampling()) => Ok(()),
+            _ = features => Ok(()),
             () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
         }
     }
@@ -255,7 +265,8 @@ impl Agent {
         ranges: Option<Networks>,
         outcome: &watch::Sender<Outcome>,
         services: &Arc<Services>,
-        host_ports: mpsc::Receiver<services::driver::Routes>,
+        host_ports: mpsc::Receiver<HostPorts>,
+        recorder: &Recorder,
     ) {
         let (config, client) = (&self.config, || self.client.clone());
         let (dns, view) = self.listen_for_dns().await;
@@ -265,8 +276,12 @@ impl Agent {
             |dns: DnsListener| dns.serve(services.clone(), &config.cluster_domain, config.resolv_conf.as_deref());
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
-            services.follow(client(), Router::new(view, self.service_rules(ranges)), host_ports),
-            Box::pin(ingress::driver::serve(client(), config, services.clone())),
+            services.follow(
+                client(),
+                Router::new(view, node, self.service_rules(ranges), recorder.clone()),
+                host_ports
+            ),
+            Box::pin(ingress::driver::serve(client(), config, node, services.clone(), recorder.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
             OptionFuture::from(dns.map(resolve)),
             OptionFuture::from(routed.map(|ranges| routes::driver::follow(client(), config, node, ranges, outcome))),
@@ -301,7 +316,15 @@ impl Agent {
             None
         });
         let dns = listener.as_ref().and_then(|listener| listener.backends().ok());
-        (listener, NodeView { name: self.config.node_name.clone(), dns, ..NodeView::default() })
+        (
+            listener,
+            NodeView {
+                name: self.config.node_name.clone(),
+                dns,
+                address: Some(self.config.address),
+                ..NodeView::default()
+            },
+        )
     }
 
     /// Sets up the range of addresses that the cluster has assigned to the node's pods, and returns it.

@@ -48,7 +48,7 @@ pub(crate) fn recorder(client: Client, node_name: String) -> (Recorder, impl Fut
 impl Recorder {
     pub(crate) fn record(&self, pod: &Pod, note: Note) {
         let meta = &pod.metadata;
-        self.enqueue(
+        self.record_object(
             ObjectReference {
                 api_version: Some("v1".to_owned()),
                 kind: Some("Pod".to_owned()),
@@ -65,10 +65,13 @@ impl Recorder {
     /// Records an Event about the Node, in the namespace `default`.
     pub(crate) fn record_node(&self, node_name: &str, note: Note) {
         let (name, uid) = (Some(node_name.to_owned()), Some(node_name.to_owned()));
-        self.enqueue(ObjectReference { kind: Some("Node".to_owned()), name, uid, ..ObjectReference::default() }, note);
+        self.record_object(
+            ObjectReference { kind: Some("Node".to_owned()), name, uid, ..ObjectReference::default() },
+            note,
+        );
     }
 
-    fn enqueue(&self, about: ObjectReference, note: Note) {
+    pub(crate) fn record_object(&self, about: ObjectReference, note: Note) {
         let Note { is_warning, reason, message, field_path: _ } = note;
         let record = EventRecord { about, component: COMPONENT, warning: is_warning, reason, message };
         if self.queue.try_send(Entry { record, at: Timestamp::now(), due: Instant::now() + EVENT_DELAY }).is_err() {

@@ -7,5 +7,6 @@ pub(crate) mod dns;
 pub(crate) mod ingress;
 pub mod pod_rules;
 pub mod policies;
+mod problems;
 pub mod routes;
 pub mod services;

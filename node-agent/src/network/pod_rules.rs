@@ -5,12 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt as _;
+use kube::{Resource as _, ResourceExt as _};
 use tokio::sync::{mpsc, oneshot};
 
 use super::services::ServiceName;
-use super::services::driver::Routes;
-use super::services::host_ports::host_ports;
+use super::services::host_ports::{HostPorts, host_ports};
 use crate::limits::{POLICY_EVENTS_AT_ONCE, SERVICE_EVENTS_AT_ONCE};
 
 pub type Secured = oneshot::Sender<Result<(), String>>;
@@ -31,11 +30,11 @@ pub enum OwnPod {
 pub struct PodRules {
     policies: mpsc::Sender<OwnPod>,
     /// Ports of the node that belong to pods.
-    services: mpsc::Sender<Routes>,
+    services: mpsc::Sender<HostPorts>,
 }
 
 impl PodRules {
-    pub fn new() -> (Self, mpsc::Receiver<OwnPod>, mpsc::Receiver<Routes>) {
+    pub fn new() -> (Self, mpsc::Receiver<OwnPod>, mpsc::Receiver<HostPorts>) {
         let (policies, own_pods) = mpsc::channel(POLICY_EVENTS_AT_ONCE);
         let (services, host_ports) = mpsc::channel(SERVICE_EVENTS_AT_ONCE);
         (Self { policies, services }, own_pods, host_ports)
@@ -58,7 +57,7 @@ impl PodRules {
 
     pub async fn disconnect(&self, uid: &str) {
         // Fails only if the agent is stopping.
-        let _ = self.services.send(vec![(owner(uid), Default::default())]).await;
+        let _ = self.services.send(HostPorts { owner: owner(uid), pod: None, routes: BTreeMap::new() }).await;
         self.tell(OwnPod::Disconnected(uid.to_owned())).await;
     }
 
@@ -69,7 +68,8 @@ impl PodRules {
     async fn open_ports(&self, pod: &Pod, addresses: &[IpAddr]) {
         let routes: BTreeMap<_, _> = addresses.iter().flat_map(|address| host_ports(pod, *address)).collect();
         if !routes.is_empty() {
-            let _ = self.services.send(vec![(owner(&pod.uid().unwrap_or_default()), routes)]).await;
+            let (owner, pod) = (owner(&pod.uid().unwrap_or_default()), Some(pod.object_ref(&())));
+            let _ = self.services.send(HostPorts { owner, pod, routes }).await;
         }
     }
 }

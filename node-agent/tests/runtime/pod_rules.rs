@@ -206,6 +206,25 @@ fn connections_survive_changes_that_do_not_concern_them() {
 }
 
 #[test]
+fn the_kernel_takes_thousands_of_peers_ports_and_exceptions() {
+    Cluster::run(|mut cluster| {
+        let hosts = || (0..2000).map(|n| format!("198.18.{}.{}/32", n / 256, n % 256));
+        let except = Value::from_iter(hosts().chain([format!("{}/32", cluster.address("api"))]));
+        let blocks = hosts().map(|cidr| json!({"cidr": cidr})).chain([json!({"cidr": "0.0.0.0/0", "except": except})]);
+        let from = Value::from_iter(blocks.map(|block| json!({"ipBlock": block})));
+        let policy = |first: u16| {
+            let ports = Value::from_iter((0..2000).map(|n| json!({"port": first + 2 * n})));
+            json!({"podSelector": {"matchLabels": {"app": "db"}}, "ingress": [{"from": from, "ports": ports}]})
+        };
+        cluster.set("db", Some(&policy(PORT - 100)));
+        cluster.reaches("web", "db");
+        cluster.is_cut_off("api", "db");
+        cluster.set("db", Some(&policy(PORT - 101)));
+        cluster.is_cut_off("web", "db");
+    });
+}
+
+#[test]
 fn policies_see_the_pods_behind_services() {
     Cluster::run(|mut cluster| {
         cluster.set("db", Some(&only("web")));

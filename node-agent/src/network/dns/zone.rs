@@ -1,12 +1,13 @@
 //! The records of the cluster's domain, derived from Services and EndpointSlices when someone asks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use super::message::{ANY, Data, Name, Record, SRV};
+use crate::limits::DNS_TARGETS_MAX;
 use crate::network::services::ServiceName;
 use crate::network::services::objects::{Entry, Objects};
 
@@ -172,21 +173,23 @@ impl Answerer<'_> {
     /// `SRV` records, and the addresses of their targets.
     fn ports(&self, spec: &ServiceSpec, is_wanted: impl Fn(&ServicePort) -> bool) -> Outcome {
         let mut targets: BTreeSet<(u16, String, IpAddr)> = BTreeSet::new();
-        for port in spec.ports.iter().flatten().filter(|port| is_wanted(port)) {
-            if !is_headless(spec) {
-                let number = u16::try_from(port.port).unwrap_or(0);
+        let wanted = spec.ports.iter().flatten().filter(|port| is_wanted(port));
+        if is_headless(spec) {
+            let names: HashSet<&str> = wanted.map(|port| port.name.as_deref().unwrap_or_default()).collect();
+            for slice in self.entry.slices.values() {
+                let ports = slice.ports.iter().flatten();
+                let ports = ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));
+                let endpoints = Vec::from_iter(ready_endpoints(slice));
+                let pairs = ports.filter_map(|port| u16::try_from(port.port?).ok()).flat_map(|number| {
+                    let target = |endpoint, address| format!("{}.{}", host_name(endpoint, address), self.base);
+                    endpoints.iter().map(move |&(endpoint, address)| (number, target(endpoint, address), address))
+                });
+                targets.extend(pairs.take(DNS_TARGETS_MAX - targets.len()));
+            }
+        } else {
+            for number in wanted.take(DNS_TARGETS_MAX).map(|port| u16::try_from(port.port).unwrap_or(0)) {
                 let addresses = cluster_addresses(spec).into_iter();
                 targets.extend(addresses.map(|address| (number, self.base.to_string(), address)));
-                continue;
-            }
-            for slice in self.entry.slices.values() {
-                let same = slice.ports.iter().flatten().find(|found| {
-                    found.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
-                });
-                let Some(number) = same.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
-                targets.extend(ready_endpoints(slice).map(|(endpoint, address)| {
-                    (number, format!("{}.{}", host_name(endpoint, address), self.base), address)
-                }));
             }
         }
         let services: BTreeSet<(u16, &str)> = targets.iter().map(|(port, name, _)| (*port, name.as_str())).collect();

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressTLS};
+use kontiki_rules::ingress::{HostOwners, by_age};
+use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kube::ResourceExt as _;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
@@ -12,7 +14,6 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
-use super::by_age;
 use super::host::{ByHost, HostPattern};
 
 /// Namespace and name.
@@ -29,18 +30,25 @@ impl Certificates {
     #[must_use]
     pub(crate) fn new<'a>(
         ingresses: impl IntoIterator<Item = &'a Ingress>,
+        owners: &HostOwners,
         secrets: &BTreeMap<SecretName, Arc<CertifiedKey>>,
         fallback: Arc<CertifiedKey>,
     ) -> Self {
         let mut by_host = ByHost::default();
+        // A certificate may have thousands of names, and thousands of entries may refer to it.
+        let mut read = BTreeSet::new();
         for ingress in by_age(ingresses) {
             let namespace = ingress.namespace().unwrap_or_default();
-            for tls in ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
-                let secret = tls.secret_name.clone().unwrap_or_default();
-                let Some(certificate) = secrets.get(&(namespace.clone(), secret)) else { continue };
-                let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty()).unwrap_or_else(|| names(certificate));
-                for host in hosts {
-                    by_host.entry(HostPattern::new(Some(&host))).or_insert_with(|| certificate.clone());
+            for tls in entries(ingress) {
+                let secret = (namespace.clone(), tls.secret_name.clone().unwrap_or_default());
+                let Some(certificate) = secrets.get(&secret) else { continue };
+                let hosts = match tls.hosts.as_ref().filter(|hosts| !hosts.is_empty()) {
+                    Some(hosts) => hosts.clone(),
+                    None if read.insert(secret) => names(certificate),
+                    None => continue,
+                };
+                for host in hosts.iter().filter(|host| owners.may_serve(&namespace, &host.to_ascii_lowercase())) {
+                    by_host.entry(HostPattern::new(Some(host))).or_insert_with(|| certificate.clone());
                 }
             }
         }
@@ -53,11 +61,14 @@ impl Certificates {
     }
 }
 
+fn entries(ingress: &Ingress) -> impl Iterator<Item = &IngressTLS> {
+    ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).take(INGRESS_CERTIFICATES_MAX)
+}
+
 /// The Secrets that Ingresses name.
 pub(crate) fn secret_names<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> BTreeSet<SecretName> {
     let of = |ingress: &'a Ingress| {
-        let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
-        let names = tls.filter_map(|tls| tls.secret_name.clone()).filter(|name| !name.is_empty());
+        let names = entries(ingress).filter_map(|tls| tls.secret_name.clone()).filter(|name| !name.is_empty());
         names.map(|name| (ingress.namespace().unwrap_or_default(), name))
     };
     ingresses.into_iter().flat_map(of).collect()
@@ -129,7 +140,12 @@ mod tests {
         assert_eq!(secret_names([&ingress]), ["shop", "wildcard", "named", "missing"].map(name).into());
         let secrets = [("shop", "shop.org"), ("wildcard", "*.shop.org"), ("named", "named.org")]
             .map(|(secret_name, host)| (name(secret_name), read(&secret(&[host])).unwrap()));
-        let certificates = Certificates::new([&ingress], &secrets.into(), read(&secret(&["fallback"])).unwrap());
+        let certificates = Certificates::new(
+            [&ingress],
+            &HostOwners::default(),
+            &secrets.into(),
+            read(&secret(&["fallback"])).unwrap(),
+        );
         for (host, expected) in [
             (Some("shop.org"), "shop.org"),
             (Some("www.shop.org"), "*.shop.org"),
@@ -139,6 +155,22 @@ mod tests {
         ] {
             assert_eq!(names(&certificates.find(host)), [expected], "{host:?}");
         }
+    }
+
+    #[test]
+    fn a_certificate_of_another_namespace_does_not_replace_that_of_a_host() {
+        let ingress = |namespace: &str, spec| {
+            serde_json::from_value::<Ingress>(json!({"metadata": {"namespace": namespace}, "spec": spec})).unwrap()
+        };
+        let all = [
+            ingress("other", json!({"tls": [{"secretName": "s"}]})),
+            ingress("shop", json!({"tls": [{"secretName": "s", "hosts": ["shop.org"]}]})),
+        ];
+        let secrets = [("other", &["Shop.org", "other.org"][..]), ("shop", &["shop.org"])]
+            .map(|(namespace, hosts)| ((namespace.to_owned(), "s".to_owned()), read(&secret(hosts)).unwrap()));
+        let (owners, fallback) = (HostOwners::new(&all, []), read(&secret(&["fallback"])).unwrap());
+        let certificates = Certificates::new(&all, &owners, &secrets.into(), fallback);
+        assert_eq!(["shop.org", "other.org"].map(|host| names(&certificates.find(Some(host))).len()), [1, 2]);
     }
 
     #[test]

@@ -11,15 +11,13 @@ mod forwarding;
 mod gateway;
 mod host;
 mod server;
-mod table;
+pub(crate) mod table;
 
 use std::time::Duration;
 
 use http::uri::Authority;
 use http::{HeaderMap, StatusCode};
-use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_rules::gateway::Filter;
-use kube::ResourceExt as _;
 
 use super::services::ServiceName;
 
@@ -71,12 +69,4 @@ impl From<table::AmbiguousPath> for Reply {
 pub(crate) enum Port {
     Number(i32),
     Name(String),
-}
-
-/// The oldest first. Of equal claims, that of the oldest Ingress counts, so that nobody can take over those of others.
-fn by_age<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Vec<&'a Ingress> {
-    let mut ingresses: Vec<&Ingress> = ingresses.into_iter().collect();
-    let created = |ingress: &Ingress| ingress.creation_timestamp().map(|created| created.0);
-    ingresses.sort_by_cached_key(|ingress| (created(ingress), ingress.namespace(), ingress.name_any()));
-    ingresses
 }

@@ -1,16 +1,18 @@
 //! The rules of all Ingresses as one table.
 //!
 //! An exact host is preferred to a wildcard, and that to no host. Among the paths of a host, exact ones come first, then the
-//! longest.
+//! longest. A host that has an owner is served only by the rules and default backends of that namespace.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
+use kontiki_rules::ingress::{HostOwners, by_age, hosts};
 use kube::ResourceExt as _;
 
 use super::host::{ByHost, HostPattern};
-use super::{Backend, Port, by_age};
+use super::{Backend, Port};
 use crate::network::services::ServiceName;
 
 #[derive(Debug, Clone, Default)]
@@ -18,13 +20,16 @@ pub(crate) struct Table(ByHost<Rules>);
 
 #[derive(Debug, Clone, Default)]
 struct Rules {
+    /// The only namespace whose rules count for this host; `None` for all.
+    owner: Option<String>,
     paths: Vec<Rule>,
-    /// `defaultBackend` of the oldest Ingress that has one and names this host.
-    default: Option<Backend>,
+    /// `defaultBackend` of the Ingresses that name this host, the oldest first, each with its namespace.
+    defaults: Vec<(String, Backend)>,
 }
 
 #[derive(Debug, Clone)]
 struct Rule {
+    namespace: String,
     path: String,
     is_exact: bool,
     backend: Backend,
@@ -36,22 +41,25 @@ pub(crate) struct AmbiguousPath;
 
 impl Table {
     #[must_use]
-    pub(crate) fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
+    pub(crate) fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>, owners: &HostOwners) -> Self {
         let mut table = ByHost::<Rules>::default();
         for ingress in by_age(ingresses) {
             let (namespace, Some(spec)) = (ingress.namespace().unwrap_or_default(), &ingress.spec) else { continue };
+            for host in hosts(ingress) {
+                table.entry(HostPattern::new(Some(host))).or_default().owner = owners.owner(host).map(str::to_owned);
+            }
             // Requests that match no rule at all go to the oldest default backend, whatever their host is.
-            let mut hosts = vec![HostPattern::Any];
+            let mut hosts = HashSet::from([HostPattern::Any]);
             for rule in spec.rules.iter().flatten() {
                 let host = HostPattern::new(rule.host.as_deref());
                 let paths = rule.http.iter().flat_map(|http| &http.paths);
                 let rules = paths.map(|path| Rule::new(path, &namespace));
                 table.entry(host.clone()).or_default().paths.extend(rules);
-                hosts.push(host);
+                hosts.insert(host);
             }
             if let Some(default) = &spec.default_backend {
                 for host in hosts {
-                    table.entry(host).or_default().default.get_or_insert_with(|| backend(default, &namespace));
+                    table.entry(host).or_default().defaults.push((namespace.clone(), backend(default, &namespace)));
                 }
             }
         }
@@ -63,9 +71,12 @@ impl Table {
     /// The backend for a request. `path` is as the client has sent it.
     pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Backend>, AmbiguousPath> {
         let path = plain_path(path)?;
+        let owner = self.0.matching(host).next().and_then(|rules| rules.owner.as_ref());
+        let counts = |namespace: &String| owner.is_none_or(|owner| owner == namespace);
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
-        let found = rules.find(|rule| rule.matches(&path)).map(|rule| &rule.backend);
-        Ok(found.or_else(|| self.0.matching(host).find_map(|rules| rules.default.as_ref())))
+        let found = rules.find(|rule| rule.matches(&path) && counts(&rule.namespace)).map(|rule| &rule.backend);
+        let mut defaults = self.0.matching(host).flat_map(|rules| &rules.defaults);
+        Ok(found.or_else(|| defaults.find(|(namespace, _)| counts(namespace)).map(|(_, backend)| backend)))
     }
 }
 
@@ -75,7 +86,12 @@ impl Rule {
         let is_exact = path.path_type == "Exact";
         let text = decode(path.path.as_deref().unwrap_or("/"));
         let text = if is_exact { &text } else { text.trim_end_matches('/') };
-        Self { path: text.to_owned(), is_exact, backend: backend(&path.backend, namespace) }
+        Self {
+            namespace: namespace.to_owned(),
+            path: text.to_owned(),
+            is_exact,
+            backend: backend(&path.backend, namespace),
+        }
     }
 
     /// A prefix ends at a slash: `/a` matches `/a/b`, but not `/ab`.

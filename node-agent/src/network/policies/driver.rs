@@ -3,6 +3,7 @@
 //! Other pods and namespaces are watched only while a policy of a pod on this node refers to them.
 
 use std::collections::{HashMap, HashSet};
+use std::future::ready;
 use std::io;
 use std::sync::Arc;
 
@@ -22,9 +23,13 @@ use super::kernel::PolicyRules;
 use super::objects::{self, Policy};
 use super::selector::Labels;
 use super::table::{Changes, Table};
+use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::recorder::Recorder;
 use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY, WATCH_TIMEOUT_S};
 use crate::network::pod_rules::{OwnPod, Secured};
+use crate::network::problems::Problem;
+use crate::supervision::contain;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Source {
@@ -55,10 +60,11 @@ enum Value {
 }
 
 /// Never returns.
-pub(crate) async fn follow(client: Client, node_name: &str, bridge: &str, own_pods: mpsc::Receiver<OwnPod>) {
+pub(crate) async fn follow(client: Client, config: &AgentConfig, own_pods: mpsc::Receiver<OwnPod>, recorder: Recorder) {
+    let (node_name, bridge) = (&config.node_name, &config.bridge);
     let mut sources: StreamMap<Source, BoxStream<'static, Change>> = StreamMap::new();
     sources.insert(Source::OwnPods, ReceiverStream::new(own_pods).map(Change::Own).boxed());
-    sources.insert(Source::Policies, watch_policies(&client));
+    sources.insert(Source::Policies, watch_policies(&client, recorder));
     let mut state = State::new(bridge);
     loop {
         let mut changes = Vec::new();
@@ -95,45 +101,57 @@ pub(crate) async fn follow(client: Client, node_name: &str, bridge: &str, own_po
     }
 }
 
-fn watch_policies(client: &Client) -> BoxStream<'static, Change> {
-    watch(Api::<NetworkPolicy>::all(client.clone()), watcher::Config::default(), |policy| Listed {
-        key: format!("{}/{}", policy.namespace().unwrap_or_default(), policy.name_any()),
-        value: Value::Policy(Policy::new(&policy)),
+fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Change> {
+    watch(Api::<NetworkPolicy>::all(client.clone()), watcher::Config::default(), move |policy, exists| {
+        let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy))) {
+            Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
+            Err(panic) => (Policy::closed(&policy), Some(panic.into())),
+        };
+        if let Some(problem) = problem.filter(|_| exists) {
+            problem.record(&recorder, policy.object_ref(&()));
+        }
+        let key = format!("{}/{}", policy.namespace().unwrap_or_default(), policy.name_any());
+        Listed { key, value: Value::Policy(kept) }
     })
 }
 
 fn watch_other_pods(client: &Client, node_name: &str) -> BoxStream<'static, Change> {
     let config = watcher::Config::default().fields(&format!("spec.nodeName!=,spec.nodeName!={node_name}"));
-    watch(Api::<Pod>::all(client.clone()), config, |pod| Listed {
+    watch(Api::<Pod>::all(client.clone()), config, |pod, _| Listed {
         key: pod.uid().unwrap_or_default(),
         value: Value::Pod(objects::Pod::elsewhere(&pod)),
     })
 }
 
 fn watch_namespaces(client: &Client) -> BoxStream<'static, Change> {
-    watch(Api::<Namespace>::all(client.clone()), watcher::Config::default(), |namespace| Listed {
+    watch(Api::<Namespace>::all(client.clone()), watcher::Config::default(), |namespace, _| Listed {
         key: namespace.name_any(),
         value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
     })
 }
 
-fn watch<K>(api: Api<K>, config: watcher::Config, keep: fn(K) -> Listed) -> BoxStream<'static, Change>
+/// `keep` also learns whether the object still exists.
+fn watch<K>(
+    api: Api<K>,
+    config: watcher::Config,
+    keep: impl Fn(K, bool) -> Listed + Send + 'static,
+) -> BoxStream<'static, Change>
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + 'static,
 {
     let events = watcher(api, config.timeout(WATCH_TIMEOUT_S)).backoff(ApiBackoff::default());
-    let kept = events.filter_map(move |event| async move {
-        Some(Change::Listed(match event {
+    let kept = events.filter_map(move |event| {
+        ready(Some(Change::Listed(match event {
             Ok(Event::Init) => Event::Init,
-            Ok(Event::InitApply(object)) => Event::InitApply(keep(object)),
+            Ok(Event::InitApply(object)) => Event::InitApply(keep(object, true)),
             Ok(Event::InitDone) => Event::InitDone,
-            Ok(Event::Apply(object)) => Event::Apply(keep(object)),
-            Ok(Event::Delete(object)) => Event::Delete(keep(object)),
+            Ok(Event::Apply(object)) => Event::Apply(keep(object, true)),
+            Ok(Event::Delete(object)) => Event::Delete(keep(object, false)),
             Err(error) => {
                 tracing::debug!(%error, "restarting a watch for network policies");
-                return None;
+                return ready(None);
             }
-        }))
+        })))
     });
     kept.boxed()
 }

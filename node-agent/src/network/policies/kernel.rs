@@ -11,8 +11,9 @@ use std::io;
 
 use kontiki_rules::network::octets;
 
-use super::rules::{Direction, Peers, Ports, Rule};
-use super::table::{Chain, Changes, Element, Set};
+use super::chains::{Action, Chain, Id, Kind, Match, Name};
+use super::rules::Direction;
+use super::table::{Changes, Element};
 use crate::network::services::kernel::{commit, port_key, protocol_and_port, protocol_number};
 use crate::runtime::network::kernel_families;
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
@@ -94,7 +95,7 @@ fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
     let entries = |all: &[Element]| Vec::from_iter(all.iter().filter(|element| element.family() == family).map(entry));
     transaction.delete_elements(&entries(&changes.removed));
     transaction.add_elements(&entries(&changes.added));
-    changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain)));
+    changes.old_chains.iter().for_each(|chain| transaction.delete_chain(&chain_name(chain.name)));
 }
 
 fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Side) {
@@ -122,70 +123,58 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
 }
 
 fn create_chain(transaction: &mut Transaction<'_>, chain: &Chain) {
-    let name = chain_name(chain);
+    let name = chain_name(chain.name);
     transaction.create_chain(&name, None);
-    match chain {
-        Chain::Pods(direction, rules) => {
-            rules.iter().for_each(|rule| add_rule(transaction, &name, *direction, rule));
-            transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
-        }
-        Chain::Ports(ports) => ports.iter().for_each(|ports| add_ports(transaction, &name, ports)),
-    }
+    chain.steps.iter().for_each(|(when, action)| add_step(transaction, &name, *when, *action));
 }
 
-fn add_rule(transaction: &mut Transaction<'_>, chain: &str, direction: Direction, rule: &Rule) {
-    let peer = match direction {
+fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action: Action) {
+    let verdict = E::Verdict(match action {
+        Action::Accept => Verdict::Accept,
+        Action::Drop => Verdict::Drop,
+        Action::Return => Verdict::Return,
+        Action::Jump(name) => Verdict::Jump(chain_name(name)),
+    });
+    let peer = |direction| match direction {
         Direction::Ingress => Source,
         Direction::Egress => Destination,
     };
-    let verdict = E::Verdict(match &rule.ports {
-        None => Verdict::Accept,
-        Some(ports) => Verdict::Jump(chain_name(&Chain::Ports(ports.clone()))),
-    });
-    match &rule.peers {
-        Peers::Anyone => transaction.add_rule(chain, &[verdict]),
-        Peers::Pods(group) => {
-            let id = Set::Pods(group.clone()).id().0;
+    match when {
+        Match::Always => transaction.add_rule(chain, &[verdict]),
+        Match::PeerWithin(_, block) if block.family() != transaction.family => {}
+        Match::PeerWithin(direction, block) => {
+            transaction.add_rule(chain, &[E::Within(peer(direction), block), verdict]);
+        }
+        Match::PeerIn(direction, Id(id)) => {
+            let key = [E::Constant { to: 0, value: &id }, E::Address(peer(direction), 4)];
             let lookup = E::Lookup { set: MEMBERS, from: 0, to: None };
-            transaction.add_rule(chain, &[E::Constant { to: 0, value: &id }, E::Address(peer, 4), lookup, verdict]);
+            transaction.add_rule(chain, &[&key[..], &[lookup, verdict]].concat());
         }
-        Peers::Block(block, _) if block.family() != transaction.family => {}
-        Peers::Block(block, except) => {
-            let outside = except.iter().map(|block| E::Outside(peer, *block));
-            let expressions: Vec<E<'_>> =
-                [E::Within(peer, *block)].into_iter().chain(outside).chain([verdict]).collect();
-            transaction.add_rule(chain, &expressions);
-        }
-    }
-}
-
-/// Accepts packets to these ports.
-fn add_ports(transaction: &mut Transaction<'_>, chain: &str, ports: &Ports) {
-    let accept = E::Verdict(Verdict::Accept);
-    match ports {
-        Ports::Range(protocol, first, last) => {
-            let (protocol, first, last) = (protocol_number(*protocol), first.to_be_bytes(), last.to_be_bytes());
+        Match::PortWithin(protocol, first, last) => {
+            let (protocol, first, last) = (protocol_number(protocol), first.to_be_bytes(), last.to_be_bytes());
             let [load_protocol, load_port] = protocol_and_port(0);
             let is_protocol = E::Equal { from: 0, value: &protocol[..1] };
             let is_in_range = E::InRange { from: 1, first: &first, last: &last };
-            transaction.add_rule(chain, &[load_protocol, is_protocol, load_port, is_in_range, accept]);
+            transaction.add_rule(chain, &[load_protocol, is_protocol, load_port, is_in_range, verdict]);
         }
-        Ports::Named(protocol, name) => {
-            let id = Set::Port(*protocol, name.clone()).id().0;
+        Match::PortIn(Id(id)) => {
             let [load_protocol, load_port] = protocol_and_port(4 + transaction.width());
             let key = [E::Constant { to: 0, value: &id }, E::Address(Destination, 4), load_protocol, load_port];
             let lookup = E::Lookup { set: NAMED_PORTS, from: 0, to: None };
-            transaction.add_rule(chain, &[&key[..], &[lookup, accept]].concat());
+            transaction.add_rule(chain, &[&key[..], &[lookup, verdict]].concat());
         }
     }
 }
 
-fn chain_name(chain: &Chain) -> String {
-    let kind = match chain {
-        Chain::Pods(direction, _) => map_of(*direction),
-        Chain::Ports(_) => "ports",
+fn chain_name(Name(kind, id): Name) -> String {
+    let kind = match kind {
+        Kind::Exceptions => "exceptions",
+        Kind::Peers => "peers",
+        Kind::Ports => "ports",
+        Kind::Policy => "policy",
+        Kind::Pod(direction) => map_of(direction),
     };
-    format!("{kind}-{:?}", chain.id())
+    format!("{kind}-{id:?}")
 }
 
 fn map_of(direction: Direction) -> &'static str {
@@ -200,7 +189,7 @@ fn entry(element: &Element) -> Entry {
     match element {
         Element::Isolated(direction, address, chain) => {
             let map = map_of(*direction);
-            let value = ElementValue::Verdict(Verdict::Goto(format!("{map}-{chain:?}")));
+            let value = ElementValue::Verdict(Verdict::Goto(chain_name(Name(Kind::Pod(*direction), *chain))));
             Entry { set: map, key: octets(*address), value }
         }
         Element::Itself(address) => new(ITSELF, octets(*address).repeat(2)),

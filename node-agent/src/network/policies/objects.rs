@@ -1,15 +1,18 @@
 //! What matters of pods and NetworkPolicies. The rest is not kept.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::networking::v1 as networking;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_rules::network::Network;
+use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, POLICY_RULES_MAX};
 
+use super::chains::{Chains, Name};
 use super::rules::{Direction, Namespaces, Peers, PodGroup, Ports, Rule};
 use super::selector::{Labels, Selector};
+use crate::limits::POLICY_PORTS_PER_NAME_MAX;
 use crate::network::services::Protocol;
 
 /// A pod with an address of its own.
@@ -18,14 +21,8 @@ pub struct Pod {
     pub namespace: String,
     pub labels: Labels,
     pub addresses: Vec<IpAddr>,
-    pub ports: Vec<NamedPort>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamedPort {
-    pub name: String,
-    pub protocol: Protocol,
-    pub number: u16,
+    /// The numbers of named ports. Several containers may use a name.
+    pub ports: BTreeMap<(Protocol, String), BTreeSet<u16>>,
 }
 
 impl Pod {
@@ -49,15 +46,19 @@ impl Pod {
         let restartable = |container: &&core::Container| container.restart_policy.as_deref() == Some("Always");
         let sidecars = spec.iter().flat_map(|spec| spec.init_containers.iter().flatten()).filter(restartable);
         let containers = spec.iter().flat_map(|spec| &spec.containers).chain(sidecars);
-        let named = containers.flat_map(|container| container.ports.iter().flatten()).filter_map(|port| {
-            let number = u16::try_from(port.container_port).ok()?;
-            Some(NamedPort { name: port.name.clone()?, protocol: Protocol::parse(port.protocol.as_deref()), number })
-        });
+        let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
+        for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+            let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.container_port)) else { continue };
+            let numbers = ports.entry((Protocol::parse(port.protocol.as_deref()), name.clone())).or_default();
+            if numbers.len() < POLICY_PORTS_PER_NAME_MAX {
+                numbers.insert(number);
+            }
+        }
         Self {
             namespace: pod.metadata.namespace.clone().unwrap_or_default(),
             labels: pod.metadata.labels.clone().unwrap_or_default(),
             addresses,
-            ports: named.collect(),
+            ports,
         }
     }
 }
@@ -66,80 +67,107 @@ impl Pod {
 pub struct Policy {
     pub namespace: String,
     pub selector: Selector,
-    /// `None` if the policy does not concern the direction. Without rules, nothing is allowed.
-    pub ingress: Option<BTreeSet<Rule>>,
-    pub egress: Option<BTreeSet<Rule>>,
+    /// For each direction that the policy concerns, the chain that accepts what it allows.
+    pub(super) entries: Vec<(Direction, Name)>,
+    pub(super) chains: Chains,
 }
 
+/// Peers and ports.
+type Written<'a> = (&'a [networking::NetworkPolicyPeer], &'a [networking::NetworkPolicyPort]);
+
 impl Policy {
+    /// A policy past a limit is [closed](Self::closed).
     #[must_use]
     pub fn new(policy: &networking::NetworkPolicy) -> Self {
-        let namespace = policy.metadata.namespace.clone().unwrap_or_default();
-        let spec = policy.spec.clone().unwrap_or_default();
-        let types = spec.policy_types.unwrap_or_default();
+        if excess(policy).is_some() {
+            return Self::closed(policy);
+        }
+        let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+        let rule = |(from, to): Written<'_>| Rule { peers: peers(namespace, from), ports: ports(to) };
+        Self::with_rules(policy, |direction| written(policy, direction).into_iter().map(rule).collect())
+    }
+
+    /// Isolates the same pods, but allows nothing.
+    pub(super) fn closed(policy: &networking::NetworkPolicy) -> Self {
+        Self::with_rules(policy, |_| BTreeSet::new())
+    }
+
+    fn with_rules(policy: &networking::NetworkPolicy, rules: impl Fn(Direction) -> BTreeSet<Rule>) -> Self {
+        let spec = policy.spec.as_ref();
+        let types = spec.and_then(|spec| spec.policy_types.as_deref()).unwrap_or_default();
         let has = |name: &str| types.iter().any(|each| each == name);
         // The defaults, which the API server usually fills in.
         let is_ingress = types.is_empty() || has("Ingress");
-        let is_egress = has("Egress") || (types.is_empty() && spec.egress.as_ref().is_some_and(|all| !all.is_empty()));
-        let ingress = spec.ingress.unwrap_or_default().into_iter();
-        let ingress = ingress.flat_map(|rule| rules(&namespace, rule.from.as_deref(), rule.ports.as_deref()));
-        let egress = spec.egress.unwrap_or_default().into_iter();
-        let egress = egress.flat_map(|rule| rules(&namespace, rule.to.as_deref(), rule.ports.as_deref()));
+        let is_egress = has("Egress") || (types.is_empty() && !written(policy, Direction::Egress).is_empty());
+        let directions = [is_ingress.then_some(Direction::Ingress), is_egress.then_some(Direction::Egress)];
+        let mut chains = Chains::default();
+        let entry = |direction| (direction, chains.add_policy(direction, rules(direction)));
+        let entries = directions.into_iter().flatten().map(entry).collect();
         Self {
-            selector: spec.pod_selector.as_ref().map(Selector::new).unwrap_or_default(),
-            ingress: is_ingress.then(|| ingress.collect()),
-            egress: is_egress.then(|| egress.collect()),
-            namespace,
-        }
-    }
-
-    #[must_use]
-    pub fn rules(&self, direction: Direction) -> Option<&BTreeSet<Rule>> {
-        match direction {
-            Direction::Ingress => self.ingress.as_ref(),
-            Direction::Egress => self.egress.as_ref(),
+            namespace: policy.metadata.namespace.clone().unwrap_or_default(),
+            selector: spec.and_then(|spec| spec.pod_selector.as_ref()).map(Selector::new).unwrap_or_default(),
+            entries,
+            chains,
         }
     }
 }
 
-/// One rule for each peer.
-fn rules(
-    namespace: &str,
-    peers: Option<&[networking::NetworkPolicyPeer]>,
-    ports: Option<&[networking::NetworkPolicyPort]>,
-) -> Vec<Rule> {
-    let ports = match ports {
-        None | Some([]) => None,
-        Some(ports) => Some(ports.iter().filter_map(port).collect::<BTreeSet<Ports>>()),
-    };
-    let peers = match peers {
-        None | Some([]) => vec![Peers::Anyone],
-        Some(peers) => peers.iter().filter_map(|each| peer(namespace, each)).collect(),
-    };
-    peers.into_iter().map(|peers| Rule { peers, ports: ports.clone() }).collect()
+/// Says which limit a policy exceeds.
+pub(super) fn excess(policy: &networking::NetworkPolicy) -> Option<String> {
+    let rules = [written(policy, Direction::Ingress), written(policy, Direction::Egress)].concat();
+    let blocks = rules.iter().flat_map(|(peers, _)| *peers).filter_map(|peer| peer.ip_block.as_ref());
+    let exceptions = blocks.flat_map(|block| block.except.iter().flatten()).count();
+    let entries = exceptions + rules.iter().map(|(peers, ports)| peers.len() + ports.len()).sum::<usize>();
+    let sizes =
+        [(rules.len(), POLICY_RULES_MAX, "rules"), (entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions")];
+    let (count, max, what) = sizes.into_iter().find(|(count, max, _)| count > max)?;
+    Some(format!("the policy allows nothing: it has {count} {what}, and the limit is {max}"))
 }
 
-fn peer(namespace: &str, peer: &networking::NetworkPolicyPeer) -> Option<Peers> {
-    if let Some(block) = &peer.ip_block {
-        let except = block.except.iter().flatten().filter_map(|text| Network::parse(text)).collect();
-        return Some(Peers::Block(Network::parse(&block.cidr)?, except));
+fn written(policy: &networking::NetworkPolicy, direction: Direction) -> Vec<Written<'_>> {
+    fn all<T>(list: &Option<Vec<T>>) -> &[T] {
+        list.as_deref().unwrap_or_default()
     }
-    let namespaces = match &peer.namespace_selector {
-        Some(selector) => Namespaces::Labelled(Selector::new(selector)),
-        None => Namespaces::One(namespace.to_owned()),
-    };
-    let pods = peer.pod_selector.as_ref().map(Selector::new).unwrap_or_default();
-    Some(Peers::Pods(PodGroup { namespaces, pods }))
+    let Some(spec) = &policy.spec else { return Vec::new() };
+    match direction {
+        Direction::Ingress => all(&spec.ingress).iter().map(|rule| (all(&rule.from), all(&rule.ports))).collect(),
+        Direction::Egress => all(&spec.egress).iter().map(|rule| (all(&rule.to), all(&rule.ports))).collect(),
+    }
 }
 
-fn port(port: &networking::NetworkPolicyPort) -> Option<Ports> {
-    let protocol = Protocol::parse(port.protocol.as_deref());
-    Some(match &port.port {
-        None => Ports::Range(protocol, 0, u16::MAX),
-        Some(IntOrString::String(name)) => Ports::Named(protocol, name.clone()),
-        Some(IntOrString::Int(first)) => {
-            let last = port.end_port.unwrap_or(*first);
-            Ports::Range(protocol, u16::try_from(*first).ok()?, u16::try_from(last).ok()?)
+fn peers(namespace: &str, written: &[networking::NetworkPolicyPeer]) -> Option<Peers> {
+    let mut peers = Peers::default();
+    for peer in written {
+        if let Some(block) = &peer.ip_block {
+            let except = block.except.iter().flatten().filter_map(|text| Network::parse(text)).collect();
+            peers.blocks.extend(Network::parse(&block.cidr).map(|block| (block, except)));
+            continue;
         }
-    })
+        let namespaces = match &peer.namespace_selector {
+            Some(selector) => Namespaces::Labelled(Selector::new(selector)),
+            None => Namespaces::One(namespace.to_owned()),
+        };
+        let pods = peer.pod_selector.as_ref().map(Selector::new).unwrap_or_default();
+        peers.groups.insert(PodGroup { namespaces, pods });
+    }
+    (!written.is_empty()).then_some(peers)
+}
+
+fn ports(written: &[networking::NetworkPolicyPort]) -> Option<Ports> {
+    let mut ports = Ports::default();
+    for port in written {
+        let protocol = Protocol::parse(port.protocol.as_deref());
+        match &port.port {
+            None => ports.ranges.extend([(protocol, 0, u16::MAX)]),
+            Some(IntOrString::String(name)) => ports.names.extend([(protocol, name.clone())]),
+            Some(IntOrString::Int(first)) => {
+                if let (Ok(first), Ok(last)) = (u16::try_from(*first), u16::try_from(port.end_port.unwrap_or(*first)))
+                    && first <= last
+                {
+                    ports.ranges.insert((protocol, first, last));
+                }
+            }
+        }
+    }
+    (!written.is_empty()).then_some(ports)
 }

@@ -1,10 +1,10 @@
-//! Which packets a pod may send and receive, by the policies that select it.
+//! The rules of a policy: which packets the pods that it selects may send and receive.
 
 use std::collections::BTreeSet;
 
 use kontiki_rules::network::Network;
 
-use super::objects::{Pod, Policy};
+use super::objects::Pod;
 use super::selector::{Labels, Selector};
 use crate::network::services::Protocol;
 
@@ -15,20 +15,20 @@ pub enum Direction {
     Egress,
 }
 
-/// Allows connections with some peers to some ports, which are always the receiver's.
+/// Allows connections with any of the peers to any of the ports, which are always the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rule {
-    pub peers: Peers,
+pub(super) struct Rule {
+    /// `None` allows anyone.
+    pub peers: Option<Peers>,
     /// `None` allows everything, also protocols without ports.
-    pub ports: Option<BTreeSet<Ports>>,
+    pub ports: Option<Ports>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Peers {
-    Anyone,
-    Pods(PodGroup),
-    /// A network, except for parts of it.
-    Block(Network, BTreeSet<Network>),
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Peers {
+    pub groups: BTreeSet<PodGroup>,
+    /// Networks, each except for parts of it.
+    pub blocks: BTreeSet<(Network, BTreeSet<Network>)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,26 +55,10 @@ impl PodGroup {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ports {
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ports {
     /// From the first to the last.
-    Range(Protocol, u16, u16),
-    /// Each pod has its own number for the name.
-    Named(Protocol, String),
-}
-
-/// What a pod may receive or send, which is everything if the result is `None`. Several policies add up.
-#[must_use]
-pub(crate) fn allowed<'a>(
-    policies: impl IntoIterator<Item = &'a Policy>,
-    pod: &Pod,
-    direction: Direction,
-) -> Option<BTreeSet<Rule>> {
-    let selects = |policy: &&Policy| policy.namespace == pod.namespace && policy.selector.matches(&pod.labels);
-    let rules = policies.into_iter().filter(selects).filter_map(|policy| policy.rules(direction));
-    rules.fold(None, |sum: Option<BTreeSet<Rule>>, rules| {
-        let mut sum = sum.unwrap_or_default();
-        sum.extend(rules.iter().cloned());
-        Some(sum)
-    })
+    pub ranges: BTreeSet<(Protocol, u16, u16)>,
+    /// Each pod has its own number for a name.
+    pub names: BTreeSet<(Protocol, String)>,
 }

@@ -2,12 +2,15 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, POLICY_RULES_MAX};
 use serde_json::{Value, json};
 
+use super::chains::{Action, Chain, Kind, Match, Name, Needs};
 use super::objects::{Pod, Policy};
-use super::rules::{Direction, Peers, Ports};
-use super::table::{Chain, Changes, Element, Id, Needs, Set, Table};
+use super::rules::Direction;
+use super::table::{Changes, Element, Table};
 use crate::network::services::Protocol;
 
 /// Namespace, name, node, address, and ports.
@@ -79,13 +82,13 @@ struct Packet {
 /// Does with the first packet of a connection what the kernel does with the contents of the table.
 struct Node {
     contents: Changes,
-    chains: HashMap<Id, Chain>,
+    chains: HashMap<Name, Arc<Chain>>,
 }
 
 impl Node {
     fn new(table: &Table) -> Self {
         let contents = table.contents();
-        Self { chains: contents.new_chains.iter().map(|chain| (chain.id(), chain.clone())).collect(), contents }
+        Self { chains: contents.new_chains.iter().map(|chain| (chain.name, chain.clone())).collect(), contents }
     }
 
     fn has(&self, element: Element) -> bool {
@@ -101,34 +104,46 @@ impl Node {
                     Element::Isolated(of, address, chain) if (*of, *address) == (direction, pod) => Some(chain),
                     _ => None,
                 });
-                chain.is_none_or(|chain| self.accepts(&self.chains[chain], packet))
+                chain.is_none_or(|chain| self.verdict(Name(Kind::Pod(direction), *chain), packet) != Some(false))
             })
     }
 
-    fn accepts(&self, chain: &Chain, packet: Packet) -> bool {
-        match chain {
-            Chain::Pods(direction, rules) => rules.iter().any(|rule| {
-                let peer = if *direction == Direction::Ingress { packet.source } else { packet.destination };
-                let is_peer = match &rule.peers {
-                    Peers::Anyone => true,
-                    Peers::Pods(group) => self.has(Element::Member(Set::Pods(group.clone()).id(), peer)),
-                    Peers::Block(block, except) => {
-                        block.contains(peer) && !except.iter().any(|block| block.contains(peer))
+    /// Whether the chain accepts or drops the packet. `None` if it returns.
+    fn verdict(&self, chain: Name, packet: Packet) -> Option<bool> {
+        for (_, action) in self.chains[&chain].steps.iter().filter(|(when, _)| self.matches(*when, packet)) {
+            match action {
+                Action::Accept => return Some(true),
+                Action::Drop => return Some(false),
+                Action::Return => return None,
+                Action::Jump(other) => {
+                    if let Some(verdict) = self.verdict(*other, packet) {
+                        return Some(verdict);
                     }
-                };
-                let ports = rule.ports.clone().map(|ports| &self.chains[&Chain::Ports(ports).id()]);
-                is_peer && ports.is_none_or(|ports| self.accepts(ports, packet))
-            }),
-            Chain::Ports(ports) => packet.port.is_some_and(|(protocol, port)| {
-                ports.iter().any(|ports| match ports {
-                    Ports::Range(of, first, last) => *of == protocol && (*first..=*last).contains(&port),
-                    Ports::Named(of, name) => {
-                        let id = Set::Port(*of, name.clone()).id();
-                        self.has(Element::Port(id, packet.destination, protocol, port))
-                    }
-                })
-            }),
+                }
+            }
         }
+        None
+    }
+
+    fn matches(&self, when: Match, Packet { source, destination, port }: Packet) -> bool {
+        let peer = |direction| if direction == Direction::Ingress { source } else { destination };
+        match when {
+            Match::Always => true,
+            Match::PeerWithin(direction, block) => block.contains(peer(direction)),
+            Match::PeerIn(direction, set) => self.has(Element::Member(set, peer(direction))),
+            Match::PortWithin(of, first, last) => {
+                port.is_some_and(|(protocol, port)| of == protocol && (first..=last).contains(&port))
+            }
+            Match::PortIn(set) => {
+                port.is_some_and(|(protocol, port)| self.has(Element::Port(set, destination, protocol, port)))
+            }
+        }
+    }
+
+    /// The steps that the kernel visits when it checks a chain: those of another one again for each jump to it.
+    fn visited(&self, chain: Name) -> usize {
+        let below = |(_, action): &(Match, Action)| if let Action::Jump(to) = action { self.visited(*to) } else { 0 };
+        self.chains[&chain].steps.iter().map(|step| 1 + below(step)).sum()
     }
 }
 
@@ -531,4 +546,68 @@ fn only_pods_with_an_address_of_their_own_are_peers() {
     assert_eq!(address(json!({"/spec": {"containers": [], "hostNetwork": true}})), None);
     assert_eq!(address(json!({"/status": {"podIP": "10.1.0.2", "phase": "Succeeded"}})), None);
     assert_eq!(address(json!({"/status": {}})), None);
+}
+
+#[test]
+fn gaps_between_ports_stay_closed() {
+    let ports = json!([
+        {"port": 10, "endPort": 30}, {"port": 15}, {"port": 31}, {"port": 33}, {"port": 65535},
+        {"port": 32, "protocol": "UDP"}, {"port": "http"},
+    ]);
+    check(
+        &[("shop", json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": app("db")}], "ports": ports}]}))],
+        "db       web      9       no
+         db       web      20      yes
+         db       web      31      yes
+         db       web      32      no
+         db       web      32/UDP  yes
+         db       web      33      yes
+         db       web      34      no
+         db       web      80      yes
+         db       api      80      no
+         db       web      65535   yes
+         card     web      20      no
+         card     web      80      no",
+    );
+}
+
+#[test]
+fn an_exception_concerns_only_its_own_block() {
+    let most = json!({"ipBlock": {"cidr": "192.0.0.0/8", "except": ["192.0.2.0/24"]}});
+    let from = json!([most, {"ipBlock": {"cidr": "192.0.2.0/25"}}]);
+    check(
+        &[("shop", json!({"podSelector": {}, "ingress": [{"from": from}]}))],
+        "office   web      80      yes
+         guest    web      80      no",
+    );
+}
+
+/// Allows `office` and further hosts to reach odd ports of `web`.
+fn large(peers: usize, ports: usize) -> Value {
+    let peers = (1..peers).map(|n| format!("198.18.{}.{}/32", n / 256, n % 256)).chain(["192.0.2.10/32".to_owned()]);
+    let from = Value::from_iter(peers.map(|cidr| json!({"ipBlock": {"cidr": cidr}})));
+    let ports = Value::from_iter((0..ports).map(|n| json!({"port": 2 * n + 1})));
+    json!({"podSelector": app("web"), "ingress": [{"from": from, "ports": ports}]})
+}
+
+#[test]
+fn a_rule_costs_the_sum_of_its_peers_and_ports() {
+    let node = Node::new(&table(1, &[("shop", large(1000, 1000))]));
+    let of_pod = node.chains.keys().find(|name| matches!(name.0, Kind::Pod(_))).unwrap();
+    assert!((2000..2010).contains(&node.visited(*of_pod)), "{}", node.visited(*of_pod));
+}
+
+#[test]
+fn a_policy_past_a_limit_allows_nothing_and_leaves_others_in_force() {
+    let other = json!({"podSelector": app("web"), "ingress": [{"from": [{"podSelector": app("db")}]}]});
+    let many_rules = |count| json!({"podSelector": app("web"), "ingress": vec![json!({}); count]});
+    for (spec, verdict) in [
+        (large(1, POLICY_ENTRIES_MAX - 1), "yes"),
+        (large(1, POLICY_ENTRIES_MAX), "no"),
+        (many_rules(POLICY_RULES_MAX), "yes"),
+        (many_rules(POLICY_RULES_MAX + 1), "no"),
+    ] {
+        let expected = format!("office web 81 {verdict}\ndb web 81 yes\noffice api 81 yes");
+        check(&[("shop", spec), ("shop", other.clone())], &expected);
+    }
 }

@@ -8,7 +8,7 @@ pub(crate) mod driver;
 pub mod echo;
 pub mod kernel;
 mod link;
-mod objects;
+pub(crate) mod objects;
 pub mod table;
 
 pub use kontiki_rules::annotations::LINK;

@@ -67,12 +67,18 @@ pub(crate) struct Location {
 }
 
 impl Node {
+    /// Its first `InternalIP` of IPv4.
+    #[must_use]
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
+        addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)
+    }
+
     /// `None` until the node has a range of pods and an IPv4 address.
     #[must_use]
     pub(crate) fn location(&self) -> Option<Location> {
-        let addresses = self.status.addresses.iter().filter(|address| address.kind == "InternalIP");
         let node = table::Node {
-            address: addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).find(IpAddr::is_ipv4)?,
+            address: self.address()?,
             pods: self.spec.pod_cidrs.join(",").parse().ok()?,
             key: self.annotations().get(WIREGUARD_KEY).and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
             link: self.annotations().get(LINK).and_then(|link| Network::parse(link)),

@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::ServiceName;
 use crate::limits::{HEALTH_CHECK_TIMEOUT, HEALTH_CHECKS_AT_ONCE, SERVICE_RULES_RETRY};
+use crate::supervision::essential;
 
 #[derive(Debug, Default)]
 pub(crate) struct HealthPorts(BTreeMap<ServiceName, Open>);
@@ -33,7 +34,8 @@ impl HealthPorts {
         let Some((port, endpoints)) = health else { return };
         let open = old.filter(|open| open.port == port).unwrap_or_else(|| {
             let (response, current) = watch::channel(response(name, endpoints));
-            Open { port, response, _serving: AbortOnDropHandle::new(tokio::spawn(keep_serving(port, current))) }
+            let serving = tokio::spawn(essential("health checks", keep_serving(port, current)));
+            Open { port, response, _serving: AbortOnDropHandle::new(serving) }
         });
         open.response.send_replace(response(name, endpoints));
         self.0.insert(name.clone(), open);

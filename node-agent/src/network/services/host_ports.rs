@@ -3,11 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use kontiki_rules::network::Family;
 
 use super::routes::{Owner, Route};
-use super::{Backend, Frontend, Origin, Protocol};
+use super::{Backend, Frontend, Origin, Protocol, ServiceName};
+
+/// The ports of one pod. Without any routes, it is gone.
+#[derive(Debug)]
+pub struct HostPorts {
+    pub(crate) owner: ServiceName,
+    pub(crate) pod: Option<ObjectReference>,
+    pub(crate) routes: BTreeMap<Frontend, Route>,
+}
 
 /// The routes to a pod with this address. It sees its clients' addresses.
 #[must_use]

@@ -15,6 +15,7 @@ use kontiki_rules::network::{Family, Network, octets};
 use super::conntrack;
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
+use crate::limits::SERVICE_CHAINS_ADDED_MAX;
 use crate::runtime::network::nftables::Side::{Destination, Source};
 use crate::runtime::network::nftables::{
     ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, Socket, Transaction,
@@ -50,6 +51,8 @@ pub struct ServiceRules {
     is_open: bool,
     /// Existing chains. They stay, because other Services are likely to need them.
     chains: BTreeSet<(Family, Target)>,
+    /// How many of them the last replacement has created.
+    chains_at_first: usize,
     socket: Option<Socket>,
 }
 
@@ -58,7 +61,7 @@ impl ServiceRules {
     #[must_use]
     pub fn new(bridge: &str, families: &[Family]) -> Self {
         let (table, bridge, families) = (table_name(bridge), bridge.to_owned(), families.to_vec());
-        Self { table, bridge, families, is_open: false, chains: BTreeSet::new(), socket: None }
+        Self { table, bridge, families, is_open: false, chains: BTreeSet::new(), chains_at_first: 0, socket: None }
     }
 
     /// For pods that a CNI plugin connects, by interfaces that the agent does not know.
@@ -82,7 +85,13 @@ impl ServiceRules {
             add(&mut transaction, elements, &mut self.chains);
             commit(transaction, &mut self.socket)?;
         }
+        self.chains_at_first = self.chains.len();
         Ok(())
+    }
+
+    /// Whether it is time to [`replace`](Self::replace) the tables, because chains that nobody uses have piled up.
+    pub(crate) fn is_cluttered(&self) -> bool {
+        self.chains.len() > self.chains_at_first + SERVICE_CHAINS_ADDED_MAX
     }
 
     /// # Errors
@@ -108,8 +117,9 @@ impl ServiceRules {
         let kept: BTreeSet<(Frontend, Backend)> = changes.added.iter().filter_map(choice).collect();
         let gone = changes.removed.iter().filter_map(choice).filter(|choice| !kept.contains(choice));
         let Some(socket) = &self.socket else { return };
-        for (frontend, backend) in gone {
-            if let Err(error) = conntrack::forget_datagrams(socket, &frontend, &backend) {
+        for family in &self.families {
+            let gone = gone.clone().filter(|(frontend, _)| Family::of(frontend.address) == *family);
+            if let Err(error) = conntrack::forget_datagrams(socket, *family, gone) {
                 tracing::warn!(%error, "cannot forget the datagrams to an endpoint that is gone");
             }
         }

@@ -32,13 +32,12 @@ fn announcement(service: &Service) -> Option<&str> {
     Some(&conditions.iter().find(|condition| condition.type_ == ANNOUNCED)?.message)
 }
 
-/// The clients that may connect to an address of the Service; `None` for all.
+/// The clients that may connect to the load balancer's addresses of a family; `None` for all.
 #[must_use]
-pub(crate) fn sources(service: &Service, address: IpAddr) -> Option<BTreeSet<Network>> {
+pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Network>> {
     let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref().filter(|ranges| !ranges.is_empty())?;
     let ranges = ranges.iter().filter_map(|range| Network::parse(range));
-    let of_family = ranges.filter(|range| range.family() == Family::of(address));
-    addresses(service).any(|balanced| balanced == address).then(|| of_family.collect())
+    Some(ranges.filter(|range| range.family() == family).collect())
 }
 
 /// The `healthCheckNodePort`, and the number of ready endpoints on the node.

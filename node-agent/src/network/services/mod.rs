@@ -2,21 +2,25 @@
 //!
 //! [`objects`] holds the Services and EndpointSlices of the cluster. [`routes`] decides where the traffic of one Service
 //! goes, [`host_ports`] does the same for a pod, and [`table`] says which elements of the kernel's tables change for
-//! that. These are pure. [`driver`] watches the API, and [`kernel`] writes the elements.
+//! that. These are pure. [`driver`] watches the API, [`router`] puts the parts together, and [`kernel`] writes the
+//! elements.
 
 pub(crate) mod conntrack;
 pub(crate) mod driver;
+mod endpoints;
 mod health_ports;
 pub mod host_ports;
 pub mod kernel;
 mod load_balancer;
+mod machines;
 mod node_ports;
 pub(crate) mod objects;
+pub(crate) mod router;
 pub mod routes;
 pub mod table;
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Namespace and name of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +71,13 @@ pub struct Frontend {
     pub address: IpAddr,
     pub protocol: Protocol,
     pub port: u16,
+}
+
+impl fmt::Display for Frontend {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let protocol = format!("{:?}", self.protocol).to_uppercase();
+        write!(formatter, "{}/{protocol}", SocketAddr::new(self.address, self.port))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -4,46 +4,103 @@
 //! of SSH or of the API server. The agent therefore listens on the port itself: if another program has it, the Service
 //! does not get it, and programs that start later are told that the port is taken.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 
+use kontiki_rules::network::limits::HELD_PORTS_MAX;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
+use rustix::process::{Resource, getrlimit};
 
 use super::routes::{Owner, Route};
 use super::{Frontend, Protocol, ServiceName};
+use crate::network::problems::Problem;
 
 type Port = (IpAddr, Protocol, u16);
 
 /// Nothing arrives at these sockets.
 type Held = Option<OwnedFd>;
 
-#[derive(Debug, Default)]
-pub(crate) struct NodePorts(BTreeMap<ServiceName, BTreeMap<Port, Held>>);
+#[derive(Debug)]
+pub(crate) struct NodePorts {
+    by_owner: BTreeMap<ServiceName, BTreeMap<Port, Held>>,
+    /// How many more ports may be held.
+    room: usize,
+    each_max: usize,
+}
 
 impl NodePorts {
-    /// Holds the ports that a Service needs now, and removes the routes of those that it cannot have.
-    pub(crate) fn claim(&mut self, name: &ServiceName, routes: &mut BTreeMap<Frontend, Route>) {
-        let mut old = self.0.remove(name).unwrap_or_default();
-        let of_node = routes.iter().filter(|(_, route)| route.owner == Owner::Node);
-        let wanted: BTreeSet<Port> = of_node.map(|(frontend, _)| port(frontend)).collect();
-        let mut held = BTreeMap::new();
-        for wanted in wanted {
-            match old.remove(&wanted).map_or_else(|| hold(wanted), Ok) {
-                Ok(socket) => drop(held.insert(wanted, socket)),
-                Err(error) => {
-                    let (address, _, number) = wanted;
-                    // Usual for the addresses of other nodes, which lead to the Service there.
-                    tracing::debug!(service = %name, %address, port = number, %error, "not the Service's on this node");
-                    routes.retain(|frontend, _| port(frontend) != wanted);
+    pub(crate) fn for_this_process() -> Self {
+        let descriptors = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+        Self::new(descriptors.unwrap_or(usize::MAX))
+    }
+
+    /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the others.
+    fn new(descriptors: usize) -> Self {
+        Self { by_owner: BTreeMap::new(), room: descriptors / 2, each_max: HELD_PORTS_MAX.min(descriptors / 4) }
+    }
+
+    /// Closes the ports of a Service that are not among its new routes.
+    pub(crate) fn release(&mut self, name: &ServiceName, routes: &BTreeMap<Frontend, Route>) {
+        let Some(held) = self.by_owner.get_mut(name) else { return };
+        let wanted: BTreeSet<Port> = routes.keys().map(port).collect();
+        self.room += held.extract_if(.., |port, _| !wanted.contains(port)).count();
+    }
+
+    /// Holds the ports that a Service needs, and removes the routes of those that it cannot have. `reserved` are TCP
+    /// ports whose owners may be restarting. Returns the first reason.
+    pub(crate) fn claim(
+        &mut self,
+        name: &ServiceName,
+        routes: &mut BTreeMap<Frontend, Route>,
+        reserved: &BTreeSet<u16>,
+    ) -> Option<Problem> {
+        let mut held = self.by_owner.remove(name).unwrap_or_default();
+        let (mut problem, mut is_own) = (None, HashMap::new());
+        routes.retain(|frontend, route| {
+            if matches!(route.owner, Owner::Service | Owner::Others) || held.contains_key(&port(frontend)) {
+                return true;
+            }
+            if !*is_own.entry(frontend.address).or_insert_with(|| is_of_this_machine(frontend.address)) {
+                return route.owner == Owner::Unknown;
+            }
+            match self.take(frontend, held.len(), reserved) {
+                Ok(socket) => held.insert(port(frontend), socket).is_none(),
+                Err(why) => {
+                    problem.get_or_insert(why);
+                    false
                 }
             }
-        }
+        });
         if !held.is_empty() {
-            self.0.insert(name.clone(), held);
+            self.by_owner.insert(name.clone(), held);
         }
+        problem
     }
+
+    /// For an owner that has `count` ports already.
+    fn take(&mut self, frontend: &Frontend, count: usize, reserved: &BTreeSet<u16>) -> Result<Held, Problem> {
+        let refusal = |why: &str| format!("{frontend} is not served: {why}");
+        if frontend.protocol == Protocol::Tcp && reserved.contains(&frontend.port) {
+            return Err(Problem::conflict(refusal("the port belongs to the node's Ingress proxy or server")));
+        }
+        if count >= self.each_max {
+            return Err(Problem::limit(refusal(&format!("one object may have {} ports of the node", self.each_max))));
+        }
+        if self.room == 0 {
+            return Err(Problem::limit(refusal("ports have taken half of the node agent's file descriptors")));
+        }
+        let socket = hold(port(frontend)).map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
+        self.room -= 1;
+        Ok(socket)
+    }
+}
+
+/// If the kernel cannot tell, it counts as one: then the port has to be held, or is not served.
+fn is_of_this_machine(address: IpAddr) -> bool {
+    let is_foreign = |error: io::Error| matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT));
+    !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
 }
 
 fn port(frontend: &Frontend) -> Port {
@@ -90,15 +147,49 @@ mod tests {
         let all: BTreeMap<Frontend, Route> =
             frontends.into_iter().map(|(address, port)| (frontend(address, port), route.clone())).collect();
         let name = ServiceName { namespace: "n".to_owned(), name: "s".to_owned() };
-        let mut ports = NodePorts::default();
+        let mut ports = NodePorts::new(1024);
         // The second time, the agent itself has the port.
         for _ in 0..2 {
             let mut routes = all.clone();
-            ports.claim(&name, &mut routes);
+            let problem = ports.claim(&name, &mut routes, &BTreeSet::new()).unwrap();
+            assert!(problem.message.starts_with(&format!("127.0.0.1:{taken_port}/TCP is not served: ")), "{problem:?}");
             assert_eq!(routes.keys().collect::<Vec<_>>(), [&frontend(IpAddr::from([127, 0, 0, 1]), free)]);
             assert!(TcpListener::bind(("127.0.0.1", free)).is_err());
         }
-        ports.claim(&name, &mut BTreeMap::new());
+        ports.release(&name, &BTreeMap::new());
         assert!(TcpListener::bind(("127.0.0.1", free)).is_ok());
+    }
+
+    fn name(name: &str) -> ServiceName {
+        ServiceName { namespace: "n".to_owned(), name: name.to_owned() }
+    }
+
+    /// Those of the wanted ports of an `externalIP` that are served.
+    fn claim(ports: &mut NodePorts, owner: &str, address: [u8; 4], protocol: Protocol, wanted: &[u16]) -> Vec<u16> {
+        let origin = crate::network::services::Origin::Outside;
+        let route = Route { owner: Owner::Unknown, ..Route::default() };
+        let claim = |&port: &u16| (Frontend { origin, address: address.into(), protocol, port }, route.clone());
+        let mut routes = wanted.iter().map(claim).collect();
+        let problem = ports.claim(&name(owner), &mut routes, &BTreeSet::from([1]));
+        assert_eq!(problem.is_some(), routes.len() < wanted.len());
+        routes.keys().map(|frontend| frontend.port).collect()
+    }
+
+    #[test]
+    fn an_external_ip_of_this_machine_gets_no_taken_or_reserved_port() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (wanted, mut ports) = ([1, listener.local_addr().unwrap().port()], NodePorts::new(1024));
+        assert!(claim(&mut ports, "a", [127, 0, 0, 1], Protocol::Tcp, &wanted).is_empty());
+        assert_eq!(claim(&mut ports, "a", [192, 0, 2, 77], Protocol::Tcp, &wanted), wanted);
+    }
+
+    #[test]
+    fn one_owner_cannot_take_all_descriptors() {
+        let mut ports = NodePorts::new(8);
+        // These are counted, but need no socket.
+        let mut count = |owner| claim(&mut ports, owner, [127, 0, 0, 1], Protocol::Sctp, &[2, 3, 4]).len();
+        assert_eq!(["a", "a", "b", "c"].map(&mut count), [2, 2, 2, 0]);
+        ports.release(&name("a"), &BTreeMap::new());
+        assert_eq!(claim(&mut ports, "c", [127, 0, 0, 1], Protocol::Sctp, &[2]), [2]);
     }
 }

@@ -4,10 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_rules::network::{Family, Network};
 
+use super::endpoints::{Endpoints, Slices, is_private};
 use super::{Backend, Frontend, Origin, Protocol, ServiceName, load_balancer};
+use crate::limits::{FRONTEND_CHOICES_MAX, SERVICE_CHOICES_MAX};
+use crate::network::problems::Problem;
 
 const AFFINITY_DEFAULT_S: i32 = 10_800;
 
@@ -19,20 +24,27 @@ pub struct NodeView {
     /// This node's DNS server, over UDP and TCP.
     pub dns: Option<(Backend, Backend)>,
     pub gateways: GatewayPorts,
+    /// This node's `InternalIP`.
+    pub address: Option<IpAddr>,
+    /// The addresses of nodes and servers.
+    pub machines: BTreeSet<IpAddr>,
 }
 
 /// Where the proxy of this node listens for the ports of Services that belong to Gateways.
 pub type GatewayPorts = BTreeMap<(ServiceName, u16), Backend>;
 
-/// Whose address a [`Frontend`] has.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// Whose address a [`Frontend`] has. Of two claims to a frontend, the one that is listed first here has precedence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// The Service alone, so its other ports are refused.
     Service,
-    /// A node, whose programs have ports as well.
-    Node,
+    /// The control plane has assigned it: a node port, or an address from the pool.
     #[default]
     Others,
+    /// A node, whose programs have ports as well.
+    Node,
+    /// The Service's author has chosen it. It may be one of this machine's.
+    Unknown,
 }
 
 /// Where the connections to a [`Frontend`] go.
@@ -49,6 +61,8 @@ pub struct Route {
     pub hides_client: bool,
     /// The clients that may connect; `None` for all.
     pub sources: Option<BTreeSet<Network>>,
+    /// When the Service was created.
+    pub created: Option<Timestamp>,
 }
 
 /// The routes of a Service. Headless Services and those of type `ExternalName` have none.
@@ -59,42 +73,84 @@ pub fn routes<'a>(
     slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
     node: &NodeView,
 ) -> BTreeMap<Frontend, Route> {
-    let Some(spec) = &service.spec else { return BTreeMap::new() };
-    let mut out = BTreeMap::new();
+    plan(name, service, slices, node).0
+}
+
+/// Like [`routes`], and says which limits the Service exceeds.
+pub(crate) fn plan<'a>(
+    name: &ServiceName,
+    service: &Service,
+    slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
+    node: &NodeView,
+) -> (BTreeMap<Frontend, Route>, Vec<Problem>) {
+    let (mut out, mut problems) = (BTreeMap::new(), Vec::new());
+    let Some(spec) = &service.spec else { return (out, problems) };
+    let ports = spec.ports.as_deref().unwrap_or_default();
+    if ports.len() > SERVICE_FRONTENDS_MAX {
+        let message = format!("not routed: it has {} ports, and the limit is {SERVICE_FRONTENDS_MAX}", ports.len());
+        return (out, vec![Problem::limit(message)]);
+    }
     let cluster_ips = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten().skip(1));
-    let cluster_ips = cluster_ips.filter_map(|address| address.parse::<IpAddr>().ok());
-    for (cluster_ip, port) in cluster_ips.flat_map(|ip| spec.ports.iter().flatten().map(move |port| (ip, port))) {
+    let cluster_ips: Vec<IpAddr> = cluster_ips.filter_map(|address| address.parse().ok()).collect();
+    let external = external_addresses(service, spec, node, &mut problems);
+    let node_ports = ports.iter().filter_map(node_port).count();
+    // All but the cluster IP have one frontend for each origin.
+    let frontends = (ports.len() + 2 * node_ports) * cluster_ips.len() + 2 * ports.len() * external.len();
+    let share = (SERVICE_CHOICES_MAX / frontends.max(1)).clamp(1, FRONTEND_CHOICES_MAX);
+    let mut is_subset = false;
+    for cluster_ip in cluster_ips {
         let family = Family::of(cluster_ip);
-        let protocol = Protocol::parse(port.protocol.as_deref());
-        let Ok(number) = u16::try_from(port.port) else { continue };
-        let endpoints = match (node.dns, node.gateways.get(&(name.clone(), number))) {
-            (_, Some(proxy)) if family == Family::V4 && protocol == Protocol::Tcp => Endpoints::own(Some(*proxy)),
-            (Some(dns), _) if family == Family::V4 && is_cluster_dns(name, spec) => own_dns(dns, protocol, port.port),
-            _ => Endpoints::of(name, port, family, slices.clone(), node).nearest(spec),
-        };
-        let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
-        let affinity_s = affinity_s(spec);
-        let of_cluster = |is_local| Route { affinity_s, ..endpoints.route(is_local) };
-        let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-        let inside = Route { owner: Owner::Service, ..of_cluster(is_local) };
-        out.insert(frontend(Origin::Inside, cluster_ip, number), inside);
-        let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
-        let node_port = port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0);
-        let external = external_addresses(service, spec).into_iter().filter(|(ip, _)| Family::of(*ip) == family);
-        let addresses = external.map(|(address, owner)| (address, number, owner));
-        for (address, port, owner) in addresses.chain(node_port.map(|port| (family.unspecified(), port, Owner::Others)))
-        {
-            let sources = load_balancer::sources(service, address);
-            // Clients in the cluster reach all endpoints, whatever the policy for others is.
-            out.insert(
-                frontend(Origin::Inside, address, port),
-                Route { owner, sources: sources.clone(), ..of_cluster(false) },
-            );
-            let outside = Route { owner, sources, hides_client: !is_local, ..of_cluster(is_local) };
-            out.insert(frontend(Origin::Outside, address, port), outside);
+        let slices = Slices::new(name, family, slices.clone(), node);
+        let external = Vec::from_iter(external.iter().filter(|external| Family::of(external.address) == family));
+        for port in ports {
+            let endpoints = own_endpoints(name, spec, port, node).filter(|_| family == Family::V4);
+            let endpoints = endpoints.unwrap_or_else(|| slices.of(port, Some(spec), share));
+            is_subset |= endpoints.is_subset;
+            add_port(&mut out, service, port, (cluster_ip, &external), &endpoints);
         }
     }
-    out
+    if is_subset {
+        let limit = format!("ports times addresses times endpoints exceed {SERVICE_CHOICES_MAX}");
+        problems.push(Problem::limit(format!("each node uses only {share} endpoints for a port: {limit}")));
+    }
+    (out, problems)
+}
+
+/// An address of a Service besides its cluster IP.
+struct External {
+    address: IpAddr,
+    owner: Owner,
+    sources: Option<BTreeSet<Network>>,
+}
+
+fn add_port(
+    out: &mut BTreeMap<Frontend, Route>,
+    service: &Service,
+    port: &ServicePort,
+    (cluster_ip, external): (IpAddr, &[&External]),
+    endpoints: &Endpoints,
+) {
+    let (Some(spec), Ok(number)) = (&service.spec, u16::try_from(port.port)) else { return };
+    let protocol = Protocol::parse(port.protocol.as_deref());
+    let frontend = |origin, address, port| Frontend { origin, address, protocol, port };
+    let (affinity_s, created) = (affinity_s(spec), service.metadata.creation_timestamp.as_ref().map(|time| time.0));
+    let route = |owner, is_local| Route { owner, affinity_s, created, ..endpoints.route(is_local) };
+    let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
+    out.insert(frontend(Origin::Inside, cluster_ip, number), route(Owner::Service, is_local));
+    let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let any = External { address: Family::of(cluster_ip).unspecified(), owner: Owner::Others, sources: None };
+    let addresses = external.iter().map(|external| (*external, number));
+    for (External { address, owner, sources }, port) in addresses.chain(node_port(port).map(|port| (&any, port))) {
+        // Clients in the cluster reach all endpoints, whatever the policy for others is.
+        let inside = Route { sources: sources.clone(), ..route(*owner, false) };
+        out.entry(frontend(Origin::Inside, *address, port)).or_insert(inside);
+        let outside = Route { sources: sources.clone(), hides_client: !is_local, ..route(*owner, is_local) };
+        out.insert(frontend(Origin::Outside, *address, port), outside);
+    }
+}
+
+fn node_port(port: &ServicePort) -> Option<u16> {
+    port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0)
 }
 
 /// Where the Ingress proxy connects to for a port of a Service.
@@ -103,7 +159,10 @@ pub fn ready_backends<'a>(
     port: &ServicePort,
     slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
 ) -> BTreeSet<Backend> {
-    let of = |family| Endpoints::of(name, port, family, slices.clone(), &NodeView::default()).all;
+    let of = |family| {
+        let slices = Slices::new(name, family, slices.clone(), &NodeView::default());
+        slices.of(port, None, FRONTEND_CHOICES_MAX).route(false).backends
+    };
     Family::BOTH.into_iter().map(of).find(|backends| !backends.is_empty()).unwrap_or_default()
 }
 
@@ -113,11 +172,42 @@ pub fn uses_affinity(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| affinity_s(spec).is_some())
 }
 
-fn external_addresses(service: &Service, spec: &ServiceSpec) -> BTreeMap<IpAddr, Owner> {
+/// Those that this node serves. Past a limit, they admit nobody.
+fn external_addresses(
+    service: &Service,
+    spec: &ServiceSpec,
+    node: &NodeView,
+    problems: &mut Vec<Problem>,
+) -> Vec<External> {
+    // Only that machine knows whether the port is free.
+    let is_elsewhere = |address: &IpAddr| node.address.is_some_and(|own| own != *address);
     let owner = if load_balancer::uses_node_addresses(service) { Owner::Node } else { Owner::Others };
-    let external =
-        spec.external_ips.iter().flatten().filter_map(|address| Some((address.parse().ok()?, Owner::Others)));
-    load_balancer::addresses(service).map(|address| (address, owner)).chain(external).collect()
+    let balanced = load_balancer::addresses(service).filter(|address| owner != Owner::Node || !is_elsewhere(address));
+    let balanced: BTreeSet<IpAddr> = balanced.collect();
+    let chosen = spec.external_ips.iter().flatten().filter_map(|address| address.parse().ok());
+    let chosen = chosen.filter(|address| !is_private(*address) && !balanced.contains(address));
+    let chosen = chosen.filter(|address| !(node.machines.contains(address) && is_elsewhere(address)));
+    let chosen: BTreeSet<IpAddr> = chosen.collect();
+    let ports = spec.ports.as_ref().map_or(0, Vec::len).max(1);
+    if ports * (balanced.len() + chosen.len()) > SERVICE_FRONTENDS_MAX {
+        let limit = format!("ports times addresses exceed {SERVICE_FRONTENDS_MAX}");
+        problems.push(Problem::limit(format!("its external addresses are not routed: {limit}")));
+        return Vec::new();
+    }
+    let ranges = spec.load_balancer_source_ranges.as_ref().map_or(0, Vec::len);
+    let is_closed = ports * balanced.len() * ranges > SERVICE_SOURCES_MAX;
+    if is_closed {
+        let limit = format!("ports times source ranges exceed {SERVICE_SOURCES_MAX}");
+        problems.push(Problem::limit(format!("its load balancer admits no client: {limit}")));
+    }
+    let balanced = balanced.into_iter().map(|address| {
+        let sources =
+            if is_closed { Some(BTreeSet::new()) } else { load_balancer::sources(service, Family::of(address)) };
+        External { address, owner, sources }
+    });
+    balanced
+        .chain(chosen.into_iter().map(|address| External { address, owner: Owner::Unknown, sources: None }))
+        .collect()
 }
 
 fn affinity_s(spec: &ServiceSpec) -> Option<u32> {
@@ -134,125 +224,15 @@ fn is_cluster_dns(name: &ServiceName, spec: &ServiceSpec) -> bool {
         && spec.selector.as_ref().is_none_or(BTreeMap::is_empty)
 }
 
-fn own_dns((udp, tcp): (Backend, Backend), protocol: Protocol, port: i32) -> Endpoints {
-    const DNS_PORT: i32 = 53;
-    let backend = match protocol {
-        Protocol::Udp => udp,
-        _ => tcp,
-    };
-    Endpoints::own((port == DNS_PORT).then_some(backend))
-}
-
-/// The endpoints that get connections.
-#[derive(Default)]
-struct Endpoints {
-    all: BTreeSet<Backend>,
-    in_zone: BTreeSet<Backend>,
-    local: BTreeSet<Backend>,
-}
-
-impl Endpoints {
-    /// A server in the agent itself.
-    fn own(backend: Option<Backend>) -> Self {
-        Self { all: BTreeSet::from_iter(backend), local: BTreeSet::from_iter(backend), ..Self::default() }
+/// The agent's own server, for the Service of a Gateway or of cluster DNS.
+fn own_endpoints(name: &ServiceName, spec: &ServiceSpec, port: &ServicePort, node: &NodeView) -> Option<Endpoints> {
+    const DNS_PORT: u16 = 53;
+    let (protocol, number) = (Protocol::parse(port.protocol.as_deref()), u16::try_from(port.port).ok()?);
+    if let Some(proxy) = node.gateways.get(&(name.clone(), number)).filter(|_| protocol == Protocol::Tcp) {
+        return Some(Endpoints::own(Some(*proxy)));
     }
-
-    fn of<'a>(
-        name: &ServiceName,
-        port: &ServicePort,
-        family: Family,
-        slices: impl Iterator<Item = &'a EndpointSlice>,
-        node: &NodeView,
-    ) -> Self {
-        let (mut ready, mut ending) = (Self::default(), Self::default());
-        let protocol = Protocol::parse(port.protocol.as_deref());
-        let wanted = port.name.as_deref().unwrap_or_default();
-        for slice in slices.filter(|slice| slice.address_type == family.name()) {
-            let same = slice.ports.iter().flatten().find(|port| {
-                port.name.as_deref().unwrap_or_default() == wanted
-                    && Protocol::parse(port.protocol.as_deref()) == protocol
-            });
-            let Some(port) = same.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
-            for endpoint in slice.endpoints.iter().flatten() {
-                let backend =
-                    address(endpoint).filter(|address| Family::of(*address) == family && is_allowed(name, *address));
-                let Some(backend) = backend.map(|address| Backend { address, port }) else { continue };
-                let group = match State::of(endpoint) {
-                    State::Ready => &mut ready,
-                    State::Ending => &mut ending,
-                    State::Unready => continue,
-                };
-                group.all.insert(backend);
-                if node.zone.is_some() && endpoint.zone == node.zone {
-                    group.in_zone.insert(backend);
-                }
-                if endpoint.node_name.as_ref() == Some(&node.name) {
-                    group.local.insert(backend);
-                }
-            }
-        }
-        // While all endpoints end, those that still serve are better than none.
-        let local = if ready.local.is_empty() { ending.local } else { ready.local };
-        let all = if ready.all.is_empty() { ending.all } else { ready.all };
-        Self { all, in_zone: ready.in_zone, local }
-    }
-
-    /// Applies `trafficDistribution`. Endpoints further away are used when there are no near ones.
-    fn nearest(self, spec: &ServiceSpec) -> Self {
-        let preferred = match spec.traffic_distribution.as_deref() {
-            Some("PreferSameNode") => vec![&self.local, &self.in_zone],
-            Some("PreferSameZone" | "PreferClose") => vec![&self.in_zone],
-            _ => Vec::new(),
-        };
-        match preferred.into_iter().map(|near| near & &self.all).find(|near| !near.is_empty()) {
-            Some(all) => Self { all, ..self },
-            None => self,
-        }
-    }
-
-    fn route(&self, is_local: bool) -> Route {
-        let backends = if is_local { &self.local } else { &self.all };
-        Route {
-            backends: backends.clone(),
-            local: self.local.intersection(backends).copied().collect(),
-            is_excluded: backends.is_empty() && !self.all.is_empty(),
-            ..Route::default()
-        }
-    }
-}
-
-/// The addresses of an endpoint are interchangeable, so clients use the first one.
-fn address(endpoint: &Endpoint) -> Option<IpAddr> {
-    endpoint.addresses.first()?.parse().ok()
-}
-
-/// Only the API server may be at an address that other programs rely on to be private.
-fn is_allowed(name: &ServiceName, address: IpAddr) -> bool {
-    let is_link_local = match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
-    };
-    let is_private = address.is_loopback() || is_link_local || address.is_unspecified();
-    !is_private || (name.namespace == "default" && name.name == "kubernetes")
-}
-
-enum State {
-    Ready,
-    /// Terminates, but serves until then.
-    Ending,
-    Unready,
-}
-
-impl State {
-    fn of(endpoint: &Endpoint) -> Self {
-        let conditions = endpoint.conditions.clone().unwrap_or_default();
-        let is_ready = conditions.ready.unwrap_or(true);
-        match (is_ready, conditions.serving.unwrap_or(is_ready), conditions.terminating.unwrap_or(false)) {
-            (true, ..) => Self::Ready,
-            (false, true, true) => Self::Ending,
-            _ => Self::Unready,
-        }
-    }
+    let (udp, tcp) = node.dns.filter(|_| is_cluster_dns(name, spec))?;
+    Some(Endpoints::own((number == DNS_PORT).then_some(if protocol == Protocol::Udp { udp } else { tcp })))
 }
 
 #[cfg(test)]

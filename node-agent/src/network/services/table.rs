@@ -52,7 +52,7 @@ impl Changes {
 #[derive(Debug, Default)]
 pub struct Table {
     services: HashMap<ServiceName, BTreeMap<Frontend, Route>>,
-    /// Services may claim the same external address and port. The first by name has it.
+    /// Services may claim the same external address and port. See [`Self::winner`].
     claims: HashMap<Frontend, BTreeSet<ServiceName>>,
     /// How many frontends need an element.
     uses: HashMap<Element, u32>,
@@ -118,10 +118,21 @@ impl Table {
         elements
     }
 
+    /// A frontend that a Service claims in vain.
+    pub(crate) fn lost_by(&self, name: &ServiceName) -> Option<Frontend> {
+        let is_lost = |frontend: &&Frontend| self.winner(frontend).is_some_and(|(winner, _)| winner != name);
+        self.services.get(name)?.keys().find(is_lost).copied()
+    }
+
+    /// The claim with the best [`Owner`], and of those the oldest.
+    fn winner(&self, frontend: &Frontend) -> Option<(&ServiceName, &Route)> {
+        let claims = self.claims.get(frontend)?.iter();
+        let routes = claims.filter_map(|name| Some((name, self.services.get(name)?.get(frontend)?)));
+        routes.min_by_key(|(_, route)| (route.owner, route.created))
+    }
+
     fn elements_of(&self, frontend: &Frontend) -> Vec<Element> {
-        let owner = self.claims.get(frontend).and_then(BTreeSet::first);
-        let route = owner.and_then(|owner| self.services.get(owner)?.get(frontend));
-        route.map(|route| elements(*frontend, route)).unwrap_or_default()
+        self.winner(frontend).map(|(_, route)| elements(*frontend, route)).unwrap_or_default()
     }
 }
 

@@ -14,6 +14,7 @@ mod leftovers;
 pub mod pod_table;
 pub(crate) mod pods;
 pub(crate) mod probes;
+mod quarantine;
 pub(crate) mod sandbox;
 pub(crate) mod start;
 pub(crate) mod static_pods;

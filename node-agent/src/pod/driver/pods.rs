@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use super::context::Context;
 use super::label_check::LabelCheck;
 use super::leftovers;
+use super::quarantine;
 use super::worker::{Message, Worker};
 use crate::client::api_backoff::ApiBackoff;
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
@@ -30,6 +31,7 @@ use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, r
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
 use crate::runtime::RuntimeEvent;
+use crate::supervision::{Panic, contain_async};
 
 struct Handle {
     inbox: mpsc::Sender<Message>,
@@ -93,7 +95,9 @@ impl Pods {
                 }
                 (pods, node) = self.label_check.next(|| self.node.clone().read()) => {
                     for (uid, pod) in pods {
-                        self.add(&uid, pod, node.as_ref()).await;
+                        if let Err(panic) = contain_async(self.add(&uid, pod.clone(), node.as_ref())).await {
+                            self.quarantine(uid, pod, panic);
+                        }
                     }
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
@@ -132,6 +136,31 @@ impl Pods {
         pod.metadata.managed_fields = None;
         let Some(uid) = pod.metadata.uid.clone() else { return };
         let pod = Arc::new(pod);
+        if let Err(panic) = contain_async(self.dispatch(uid.clone(), pod.clone())).await {
+            self.quarantine(uid, pod, panic);
+        }
+    }
+
+    /// After a panic over this pod. If it has a worker, that carries on.
+    fn quarantine(&mut self, uid: String, pod: Arc<Pod>, panic: Panic) {
+        if let Some(handle) = self.workers.get(&uid) {
+            quarantine::report(&self.context, &pod, &panic);
+            // Or the pod could not be deleted.
+            if pod.metadata.deletion_timestamp.is_some() {
+                let _ = handle.inbox.try_send(Message::Pod(pod));
+            }
+            return;
+        }
+        let ((inbox, messages), context) = (mpsc::channel(POD_QUEUE_LEN), self.context.clone());
+        let handle = Handle { inbox, grant: Grant::default(), is_deleted: false, is_rejected: false };
+        self.workers.insert(uid.clone(), handle);
+        self.tasks.spawn(async move {
+            quarantine::run(&context, pod, messages, &panic).await;
+            uid
+        });
+    }
+
+    async fn dispatch(&mut self, uid: String, pod: Arc<Pod>) {
         if self.workers.contains_key(&uid) {
             self.context.pod_rules.tell(OwnPod::Updated(pod.clone())).await;
             // A node that shuts down is not ready indeed.
@@ -276,7 +305,9 @@ impl Pods {
             // In the background: there may be many files, and a CSI driver may run in a pod that has yet to start.
             let context = self.context.clone();
             self.tasks.spawn(async move {
-                leftovers::remove(&context, &uid).await;
+                if let Err(panic) = contain_async(leftovers::remove(&context, &uid)).await {
+                    tracing::error!(pod = uid, %panic, "cannot remove an orphan");
+                }
                 uid
             });
         }

@@ -16,11 +16,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::Context;
-use super::{grpc_probe, http_probe};
+use super::{grpc_probe, http_probe, quarantine};
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
 use crate::pod::environment::{Budget, TooLarge, expand};
 use crate::pod::machine::{Machine, Note, RunState, Verdict};
 use crate::pod::probe::{Counter, ProbeSeries, initial_delay};
+use crate::supervision::contain_async;
 
 /// Container, attempt and verdict.
 type Update = (usize, u32, Verdict);
@@ -67,7 +68,13 @@ impl Probes {
                 sender: self.sender.clone(),
                 ending: self.ending.clone(),
             };
-            self.tasks.insert((*container, *attempt), AbortOnDropHandle::new(tokio::spawn(task.run())));
+            let (context, pod) = (context.clone(), machine.pod.clone());
+            let probing = async move {
+                if let Err(panic) = contain_async(task.run()).await {
+                    quarantine::report(&context, &pod, &panic);
+                }
+            };
+            self.tasks.insert((*container, *attempt), AbortOnDropHandle::new(tokio::spawn(probing)));
         }
     }
 

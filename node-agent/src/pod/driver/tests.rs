@@ -216,6 +216,7 @@ impl Containers for Fakes {
         containers: Vec<(String, CgroupLimits)>,
     ) -> Result<(), RuntimeError> {
         let quotas: Vec<_> = containers.iter().map(|(_, limits)| limits.cpu_quota_us).collect();
+        assert_ne!(pod.cpu_quota_us, Some(1_300_000), "a bug");
         self.push_log(format!("resize {:?} {quotas:?}", pod.cpu_quota_us));
         Ok(())
     }
@@ -617,4 +618,25 @@ async fn failed_exec_probes_are_reported_with_their_output() {
     let expected = "event Unhealthy: Startup probe failed: command timed out: \"forever\" timed out after 1s";
     hanging.fakes.wait_for(expected).await;
     hanging.fakes.wait_for("stop c 3").await;
+}
+
+#[tokio::test]
+async fn after_a_panic_a_pod_runs_until_it_ends_and_can_be_deleted() {
+    let with_cpu = |cpu: &str| {
+        let mut spec = debian("Always");
+        spec["containers"][0]["resources"] = json!({"limits": {"cpu": cpu}, "requests": {"cpu": cpu}});
+        spec
+    };
+    let fixture = fixture(with_cpu("1"));
+    fixture.fakes.wait_for("status Running running").await;
+    // The fake runtime panics over this size.
+    fixture.inbox.send(Message::Pod(Arc::new(pod(with_cpu("13"))))).await.unwrap();
+    fixture.fakes.wait_for("the node agent has hit a bug").await;
+    assert!(!fixture.fakes.log().contains("remove sandbox"), "{}", fixture.fakes.log());
+    fixture.exit(1).await;
+    fixture.fakes.wait_for("status Failed").await;
+    assert!(fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("status Failed"));
+    fixture.delete().await;
+    fixture.fakes.wait_for("worker ended").await;
+    assert!(fixture.fakes.log().contains("delete u1") && !fixture.files.pod_dir("u1").exists());
 }

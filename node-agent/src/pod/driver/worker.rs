@@ -21,9 +21,9 @@ use super::context::Context;
 use super::hooks::Hooks;
 use super::image_pull::{ensure_image, image_ref};
 use super::probes::Probes;
-use super::sandbox;
 use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
+use super::{quarantine, sandbox};
 use crate::client::api_backoff::retry;
 use crate::image::Image;
 use crate::io::blocking;
@@ -38,6 +38,7 @@ use crate::pod::termination::{self, Termination};
 use crate::pod::timeline;
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{ContainerKey, Exit};
+use crate::supervision::contain_async;
 use crate::volume;
 use crate::volume::plan::is_refreshed;
 
@@ -113,6 +114,14 @@ impl Worker {
     /// Runs until the pod is removed from node and API. If the inbox closes, returns early and leaves containers
     /// running.
     pub async fn run(mut self) {
+        if let Err(panic) = contain_async(self.drive()).await {
+            let (context, pod) = (self.context, self.machine.pod.clone());
+            drop((self.in_flight, self.probes, self.evicted));
+            quarantine::run(&context, pod, self.inbox, &panic).await;
+        }
+    }
+
+    async fn drive(&mut self) {
         loop {
             let now = Timestamp::now();
             let next = self.machine.next(now);

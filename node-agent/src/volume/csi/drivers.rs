@@ -19,9 +19,12 @@ use tonic::transport::Endpoint;
 
 use super::Csi;
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
+use crate::client::recorder::Recorder;
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, CSI_REGISTRATION_TIMEOUT,
 };
+use crate::pod::machine::Note;
+use crate::supervision::{Panic, contain_async};
 
 const REGISTRATION: &str = "/pluginregistration.Registration";
 const NODE: &str = "/csi.v1.Node";
@@ -70,7 +73,7 @@ impl Csi {
     }
 
     /// Follows the drivers that come and go. Never returns.
-    pub async fn follow_drivers(&self) {
+    pub(crate) async fn follow_drivers(&self, recorder: &Recorder) {
         // The manifests of drivers mount these.
         for dir in ["plugins_registry", "plugins", "pods"].map(|name| self.kubelet_dir.join(name)) {
             if let Err(error) = super::create_private(&dir) {
@@ -85,7 +88,8 @@ impl Csi {
             errors.retain(|registrar, _| present.contains(registrar));
             let mut is_changed = gone > 0;
             for registrar in present.iter().filter(|registrar| !self.drivers.lock().contains_key(*registrar)) {
-                let registered = timeout(CSI_REGISTRATION_TIMEOUT, self.register(registrar)).await;
+                let registered =
+                    timeout(CSI_REGISTRATION_TIMEOUT, self.contained(recorder, self.register(registrar))).await;
                 match registered.unwrap_or_else(|_| Err("timed out".to_owned())) {
                     Ok(()) => is_changed = true,
                     Err(error) if errors.get(registrar) == Some(&error) => {}
@@ -96,7 +100,7 @@ impl Csi {
                 }
             }
             if is_changed || announce_at.is_some_and(|at| at <= Instant::now()) {
-                announce_at = match self.announce().await.and(self.report_in_use().await) {
+                announce_at = match self.contained(recorder, self.announce()).await.and(self.report_in_use().await) {
                     Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
                     Err(error) => {
                         tracing::warn!(error, "cannot announce the CSI drivers, retrying");
@@ -106,6 +110,20 @@ impl Csi {
             }
             tokio::time::sleep(CSI_POLL_INTERVAL).await;
         }
+    }
+
+    /// A driver may answer anything. A panic over that is an error like any other, and an Event about the Node.
+    async fn contained(
+        &self,
+        recorder: &Recorder,
+        work: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), String> {
+        contain_async(work).await.unwrap_or_else(|panic| {
+            let message = format!("CSI drivers: {panic}");
+            let note = Note { is_warning: true, reason: Panic::REASON, message, field_path: None };
+            recorder.record_node(&self.node_name, note);
+            Err(panic.to_string())
+        })
     }
 
     async fn register(&self, registrar: &Registrar) -> Result<(), String> {

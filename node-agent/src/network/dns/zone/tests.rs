@@ -105,3 +105,17 @@ fn addresses_have_names() {
     let address = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
     assert_eq!(reversed(&address), Some("2001:db8::1".parse().unwrap()));
 }
+
+#[test]
+fn an_answer_is_not_the_product_of_ports_and_endpoints() {
+    let (mut objects, mut changed) = (Objects::default(), BTreeSet::new());
+    let ports = Value::from_iter((1..=200).map(|port| json!({"name": format!("p{port}"), "port": port})));
+    let metadata = json!({"namespace": "shop", "name": "db", "labels": {"kubernetes.io/service-name": "db"}});
+    let service = json!({"metadata": metadata, "spec": {"clusterIP": "None", "ports": ports}});
+    let endpoints = Value::from_iter((1..=200).map(|n| json!({"addresses": [format!("10.1.0.{n}")]})));
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
+    objects.apply_service(Event::Apply(serde_json::from_value(service).unwrap()), &mut changed);
+    objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    let outcome = Zone::new("cluster.local").find(&objects, &Name::new("db.shop.svc.cluster.local"), SRV);
+    assert!(matches!(outcome, Outcome::Found { answers, .. } if answers.len() == DNS_TARGETS_MAX));
+}

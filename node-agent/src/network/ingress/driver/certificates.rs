@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Served;
 use crate::limits::{INGRESS_SECRET_REFRESH, INGRESS_SECRET_RETRY, INGRESS_SECRETS_AT_ONCE};
 use crate::network::ingress::certificates::{Certificates, SecretName, parse, secret_names};
+use crate::supervision::contain;
 
 pub(crate) struct Keeper {
     client: Client,
@@ -38,11 +39,11 @@ impl Keeper {
     }
 
     /// Never returns.
-    pub(crate) async fn keep(mut self, mut served: watch::Receiver<Served>) {
+    pub(super) async fn keep(mut self, mut served: watch::Receiver<Arc<Served>>) {
         let mut refresh_at = Instant::now() + INGRESS_SECRET_REFRESH;
         loop {
-            let ingresses = served.borrow_and_update().clone();
-            let ingresses = || ingresses.iter().map(|ingress| &**ingress);
+            let current = served.borrow_and_update().clone();
+            let ingresses = || current.ingresses.iter().map(|ingress| &**ingress);
             let names = secret_names(ingresses());
             self.known.retain(|name, _| names.contains(name));
             self.problems.retain(|name, _| names.contains(name));
@@ -55,7 +56,8 @@ impl Keeper {
             let fetched = stream::iter(wanted).map(|name| fetch(&self.client, name));
             let fetched: Vec<_> = fetched.buffer_unordered(INGRESS_SECRETS_AT_ONCE).collect().await;
             fetched.into_iter().for_each(|(name, result)| self.apply(name, result));
-            self.published.send_replace(Arc::new(Certificates::new(ingresses(), &self.known, self.fallback.clone())));
+            let certificates = Certificates::new(ingresses(), &current.owners, &self.known, self.fallback.clone());
+            self.published.send_replace(Arc::new(certificates));
             let retry_at = Instant::now() + INGRESS_SECRET_RETRY;
             let next = if self.problems.is_empty() { refresh_at } else { refresh_at.min(retry_at) };
             tokio::select! {
@@ -95,7 +97,10 @@ enum Problem {
 async fn fetch(client: &Client, name: SecretName) -> (SecretName, Result<CertifiedKey, Problem>) {
     let secret = Api::<Secret>::namespaced(client.clone(), &name.0).get_opt(&name.1).await;
     let certificate = match secret {
-        Ok(Some(secret)) => parse(&secret, &default_provider()).map_err(Problem::Unusable),
+        Ok(Some(secret)) => {
+            let parsed = contain(|| parse(&secret, &default_provider()));
+            parsed.unwrap_or_else(|panic| Err(panic.to_string())).map_err(Problem::Unusable)
+        }
         Ok(None) => Err(Problem::Unusable("the Secret does not exist".to_owned())),
         Err(error) => Err(Problem::Unavailable(error.to_string())),
     };

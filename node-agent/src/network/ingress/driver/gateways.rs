@@ -23,6 +23,7 @@ use crate::network::ingress::gateway::GatewayPort;
 use crate::network::ingress::server::{self, Proxy, Rules, gateway_tls};
 use crate::network::services::driver::Services;
 use crate::network::services::{Backend, ServiceName};
+use crate::supervision::{contain, essential};
 
 struct Open {
     backend: Backend,
@@ -44,7 +45,9 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
         }
         let mut old = std::mem::take(&mut ports);
         has_failed = false;
-        for (key, rules) in secrets.state().iter().flat_map(|secret| read(secret)).collect::<Vec<_>>() {
+        for (key, rules) in
+            secrets.state().iter().flat_map(|secret| contain(|| read(secret)).unwrap_or_default()).collect::<Vec<_>>()
+        {
             let kept = old.remove(&key).filter(|open| open.rules.borrow().is_encrypted() == rules.is_encrypted());
             match listen(kept, address, rules, &services).await {
                 Ok(open) => drop(ports.insert(key, open)),
@@ -84,6 +87,7 @@ async fn listen(kept: Option<Open>, address: IpAddr, rules: GatewayPort, service
     let rules = watch::Sender::new(rules);
     let tls = is_encrypted.then(|| gateway_tls(rules.subscribe()));
     let proxy = Proxy::new(Rules::Gateway(rules.subscribe()), services.clone(), shutdown.clone());
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(server::serve(listener, tls, proxy)));
+    let serving = essential("Gateway port", server::serve(listener, tls, proxy));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
     Ok(Open { backend, rules, _ends_connections: shutdown.drop_guard() })
 }

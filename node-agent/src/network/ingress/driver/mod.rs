@@ -6,12 +6,15 @@ mod certificates;
 pub(crate) mod gateways;
 mod sockets;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::stream::{self, Stream, StreamExt as _};
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kontiki_rules::ingress::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
+use kontiki_rules::ingress::{HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts};
+use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
 use kube::runtime::watcher::{self, watcher};
@@ -25,41 +28,60 @@ use super::server::{Proxy, Rules, fallback_certificate, tls};
 use super::table::Table;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::recorder::Recorder;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
+use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
+use crate::supervision::{Panic, build_without_culprits, essential};
 use certificates::Keeper;
 use sockets::Sockets;
 
 /// The Ingresses that belong to the proxy. Changes for the first time when they are known.
-type Served = Arc<Vec<Arc<Ingress>>>;
+#[derive(Default)]
+struct Served {
+    ingresses: Vec<Arc<Ingress>>,
+    owners: HostOwners,
+}
 
 /// Returns only if the proxy is switched off or cannot work.
-pub(crate) async fn serve(client: Client, config: &AgentConfig, services: Arc<Services>) {
+pub(crate) async fn serve(
+    client: Client,
+    config: &AgentConfig,
+    node: &Node,
+    services: Arc<Services>,
+    recorder: Recorder,
+) {
     if config.ingress_http.is_none() && config.ingress_https.is_none() {
-        return;
+        return sockets::withdraw(&client, node).await;
     }
     let fallback = match fallback_certificate() {
         Ok(fallback) => fallback,
         Err(error) => return tracing::error!(%error, "cannot serve Ingresses"),
     };
-    let served = watch::Sender::<Served>::default();
+    let served = watch::Sender::<Arc<Served>>::default();
     let table = watch::Sender::<Arc<Table>>::default();
-    let certificates = watch::Sender::new(Arc::new(Certificates::new([], &Default::default(), fallback.clone())));
+    let none = Certificates::new([], &HostOwners::default(), &Default::default(), fallback.clone());
+    let certificates = watch::Sender::new(Arc::new(none));
     let shutdown = CancellationToken::new();
     let _ends_connections = shutdown.clone().drop_guard();
     let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services.clone(), shutdown);
-    let sockets = Sockets::new(client.clone(), config, proxy, tls(certificates.subscribe()));
+    let sockets = Sockets::new(client.clone(), config, proxy, tls(certificates.subscribe()), recorder.clone());
     let keeper = Keeper::new(client.clone(), fallback, certificates);
-    // Requests that arrive earlier would get an error.
-    services.complete().await;
+    // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
+    services.ports_are_held().await;
     tokio::join!(
-        follow(client, &served, &table),
+        essential("Ingresses", follow(client, &served, &table, Problems::new(recorder))),
         keeper.keep(served.subscribe()),
         sockets.keep_open(served.subscribe()),
     );
 }
 
-async fn follow(client: Client, served: &watch::Sender<Served>, table: &watch::Sender<Arc<Table>>) {
+async fn follow(
+    client: Client,
+    served: &watch::Sender<Arc<Served>>,
+    table: &watch::Sender<Arc<Table>>,
+    mut problems: Problems,
+) {
     let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(client.clone()), "");
     let (classes, class_changes) = mirror(Api::<IngressClass>::all(client), "");
     let changes = stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
@@ -70,19 +92,38 @@ async fn follow(client: Client, served: &watch::Sender<Served>, table: &watch::S
             continue;
         }
         let classes = classes.state();
-        let classes = OwnClasses::new(classes.iter().map(|class| Class {
-            name: class.metadata.name.as_deref().unwrap_or_default(),
-            controller: class.spec.as_ref().and_then(|spec| spec.controller.as_deref()).unwrap_or_default(),
-            is_default: class.annotations().get(DEFAULT_ANNOTATION).is_some_and(|value| value == "true"),
-        }));
-        let is_own = |ingress: &Arc<Ingress>| {
-            let class_name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-            classes.include(class_name, ingress.annotations().get(CLASS_ANNOTATION).map(String::as_str))
+        let classes = || classes.iter().map(|class| &**class);
+        let own_classes = OwnClasses::of(classes());
+        let own = Vec::from_iter(ingresses.state().into_iter().filter(|ingress| own_classes.serve(ingress)));
+        let build = |ingresses: &[Arc<Ingress>]| {
+            let all = ingresses.iter().map(|ingress| &**ingress);
+            let owners = HostOwners::new(all.clone(), shared_hosts(classes()));
+            (Table::new(all, &owners), Served { ingresses: ingresses.to_vec(), owners })
         };
-        let own: Vec<Arc<Ingress>> = ingresses.state().into_iter().filter(is_own).collect();
-        table.send_replace(Arc::new(Table::new(own.iter().map(|ingress| &**ingress))));
-        served.send_replace(Arc::new(own));
+        let report = |ingress: &Arc<Ingress>, panic: Panic| problems.set(&ingress.object_ref(&()), vec![panic.into()]);
+        let (rules, now) = build_without_culprits(&own, build, report);
+        for ingress in &now.ingresses {
+            problems.set(&ingress.object_ref(&()), problems_of(ingress, &now.owners));
+        }
+        let uids: HashSet<&str> = own.iter().filter_map(|ingress| ingress.metadata.uid.as_deref()).collect();
+        problems.retain(|uid| uids.contains(uid));
+        table.send_replace(Arc::new(rules));
+        served.send_replace(Arc::new(now));
     }
+}
+
+fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
+    let namespace = ingress.namespace().unwrap_or_default();
+    let lost = hosts(ingress).find(|host| !owners.may_serve(&namespace, host)).map(|host| {
+        Problem::conflict(format!(
+            "the host {host} belongs to another namespace; an administrator can list it in the annotation \
+             {SHARED_HOSTS_ANNOTATION} of the IngressClass"
+        ))
+    });
+    let certificates = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).count();
+    let excess = (certificates > INGRESS_CERTIFICATES_MAX)
+        .then(|| Problem::limit(format!("only the first {INGRESS_CERTIFICATES_MAX} entries of spec.tls are used")));
+    lost.into_iter().chain(excess).collect()
 }
 
 fn is_complete<K>(store: &Store<K>) -> bool

@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
-use kontiki_rules::ingress::SOCKETS_ANNOTATION;
+use kontiki_rules::ingress::{SOCKETS_ANNOTATION, by_age};
 use kube::api::{Patch, PatchParams};
-use kube::{Api, Client};
+use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -19,8 +19,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Served;
 use crate::agent::AgentConfig;
-use crate::limits::{INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
+use crate::client::api_backoff::retry;
+use crate::client::recorder::Recorder;
+use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::ingress::server::{self, Proxy};
+use crate::network::problems::{Problem, Problems};
+use crate::supervision::essential;
 
 pub(crate) struct Sockets {
     client: Client,
@@ -29,6 +33,7 @@ pub(crate) struct Sockets {
     proxy: Arc<Proxy>,
     ports: Vec<Port>,
     reported: Option<(Option<String>, Instant)>,
+    problems: Problems,
 }
 
 struct Port {
@@ -45,26 +50,43 @@ struct Open {
 }
 
 impl Sockets {
-    pub(crate) fn new(client: Client, config: &AgentConfig, proxy: Arc<Proxy>, tls: TlsAcceptor) -> Self {
+    pub(crate) fn new(
+        client: Client,
+        config: &AgentConfig,
+        proxy: Arc<Proxy>,
+        tls: TlsAcceptor,
+        recorder: Recorder,
+    ) -> Self {
         let port =
             |address: Option<SocketAddr>, tls| address.map(|address| Port { address, tls, open: None, failure: None });
         let ports = [port(config.ingress_http, None), port(config.ingress_https, Some(tls))];
         let (node_name, node_address) = (config.node_name.clone(), config.address);
-        Self { client, node_name, node_address, proxy, ports: ports.into_iter().flatten().collect(), reported: None }
+        Self {
+            client,
+            node_name,
+            node_address,
+            proxy,
+            ports: ports.into_iter().flatten().collect(),
+            reported: None,
+            problems: Problems::new(recorder),
+        }
     }
 
     /// Never returns.
-    pub(crate) async fn keep_open(mut self, mut served: watch::Receiver<Served>) {
+    pub(super) async fn keep_open(mut self, mut served: watch::Receiver<Arc<Served>>) {
         // Until then, the Node says what an earlier agent has served.
         let _ = served.changed().await;
         loop {
-            let is_needed = !served.borrow_and_update().is_empty();
+            let current = served.borrow_and_update().clone();
+            let is_needed = !current.ingresses.is_empty();
             for port in &mut self.ports {
-                match is_needed {
-                    true => port.open(&self.proxy).await,
-                    false => port.open = None,
+                if is_needed {
+                    port.open(&self.proxy).await;
+                } else {
+                    (port.open, port.failure) = (None, None);
                 }
             }
+            self.tell_failures(&current);
             let is_reported = self.report().await;
             let is_done = is_reported && self.ports.iter().all(|port| port.open.is_some() == is_needed);
             let pause = if is_done { INGRESS_REPORT_INTERVAL } else { INGRESS_LISTEN_RETRY };
@@ -75,6 +97,18 @@ impl Sockets {
         }
     }
 
+    fn tell_failures(&mut self, served: &Served) {
+        let failure = |port: &Port| {
+            let why = port.failure.as_ref()?;
+            Some(Problem::conflict(format!("the proxy cannot listen on {}: {why}", port.address)))
+        };
+        let failures = Vec::from_iter(self.ports.iter().filter_map(failure));
+        let ingresses = by_age(served.ingresses.iter().map(|ingress| &**ingress));
+        let told = &ingresses[..ingresses.len().min(INGRESS_EVENTS_MAX)];
+        told.iter().for_each(|ingress| self.problems.set(&ingress.object_ref(&()), failures.clone()));
+        self.problems.retain(|uid| told.iter().any(|ingress| ingress.metadata.uid.as_deref() == Some(uid)));
+    }
+
     /// Writes the open sockets to the Node, unless it has them. Returns whether it has them now.
     async fn report(&mut self) -> bool {
         let open = self.ports.iter().filter_map(|port| port.open.as_ref());
@@ -83,10 +117,8 @@ impl Sockets {
         if self.reported.as_ref().is_some_and(|(old, at)| *old == sockets && at.elapsed() < INGRESS_REPORT_INTERVAL) {
             return true;
         }
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {SOCKETS_ANNOTATION: sockets}}}));
-        let nodes = Api::<Node>::all(self.client.clone());
-        match nodes.patch_metadata(&self.node_name, &PatchParams::default(), &patch).await {
-            Ok(_) => self.reported = Some((sockets, Instant::now())),
+        match annotate(&self.client, &self.node_name, sockets.as_deref()).await {
+            Ok(()) => self.reported = Some((sockets, Instant::now())),
             Err(error) => {
                 tracing::warn!(%error, "cannot report where Ingresses are served, retrying");
                 self.reported = None;
@@ -94,6 +126,19 @@ impl Sockets {
         }
         self.reported.is_some()
     }
+}
+
+/// Removes what an earlier agent has reported, which would keep the ports from Services.
+pub(super) async fn withdraw(client: &Client, node: &Node) {
+    if node.annotations().contains_key(SOCKETS_ANNOTATION) {
+        let name = node.name_any();
+        retry("report that Ingresses are not served", || annotate(client, &name, None)).await;
+    }
+}
+
+async fn annotate(client: &Client, node_name: &str, sockets: Option<&str>) -> Result<(), kube::Error> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {SOCKETS_ANNOTATION: sockets}}}));
+    Api::<Node>::all(client.clone()).patch_metadata(node_name, &PatchParams::default(), &patch).await.map(drop)
 }
 
 impl Port {
@@ -105,7 +150,8 @@ impl Port {
         match listener.and_then(|listener| Ok((listener.local_addr()?, listener))) {
             Ok((address, listener)) => {
                 tracing::info!(%address, "serving Ingresses");
-                let serving = tokio::spawn(server::serve(listener, self.tls.clone(), proxy.clone()));
+                let serving =
+                    tokio::spawn(essential("Ingress port", server::serve(listener, self.tls.clone(), proxy.clone())));
                 self.open = Some(Open { address, _serving: AbortOnDropHandle::new(serving) });
                 self.failure = None;
             }

@@ -50,8 +50,9 @@ impl World {
         .unwrap();
         let certificate = certificate("shop.org");
         let secrets = BTreeMap::from([(("default".to_owned(), "shop".to_owned()), certificate.clone())]);
-        let certificates = Certificates::new([&ingress], &secrets, fallback_certificate().unwrap());
-        let table = watch::Sender::new(Arc::new(Table::new([&ingress])));
+        let certificates =
+            Certificates::new([&ingress], &Default::default(), &secrets, fallback_certificate().unwrap());
+        let table = watch::Sender::new(Arc::new(Table::new([&ingress], &Default::default())));
         let services = Services::of(objects(port, pods, app_protocol));
         let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services, CancellationToken::new());
         let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());

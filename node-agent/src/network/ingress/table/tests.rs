@@ -20,6 +20,10 @@ fn ingress(name: &str, created: &str, default: Option<&str>, rules: &str) -> Ing
     .unwrap()
 }
 
+fn table(ingresses: &[Ingress]) -> Table {
+    Table::new(ingresses, &HostOwners::new(ingresses, []))
+}
+
 const OLD: &str = "2026-01-01T00:00:00Z";
 const NEW: &str = "2026-02-02T00:00:00Z";
 
@@ -61,7 +65,7 @@ fn the_most_specific_host_and_the_longest_path_win() {
         free.example.org   -           ImplementationSpecific  free
     ";
     check(
-        &Table::new(&[ingress("a", OLD, None, rules)]),
+        &table(&[ingress("a", OLD, None, rules)]),
         "
         shop.example.com/                web
         shop.example.com/apis            web
@@ -101,7 +105,7 @@ fn encoded_paths_do_not_get_around_a_rule() {
         - /a%20b   Exact  space
     ";
     check(
-        &Table::new(&[ingress("a", OLD, None, rules)]),
+        &table(&[ingress("a", OLD, None, rules)]),
         "
         h/%61dmin            admin
         h/admin%2Fusers      admin
@@ -124,13 +128,31 @@ fn default_backends_get_what_no_rule_matches() {
         shop.org/x     shop-default
         else.org/x     fallback
     ";
-    check(&Table::new(&[shop.clone(), fallback]), expected);
-    check(&Table::new(&[shop]), "else.org/x shop-default");
+    check(&table(&[shop.clone(), fallback]), expected);
+    check(&table(&[shop]), "else.org/x shop-default");
 }
 
 #[test]
 fn the_oldest_of_equal_rules_wins() {
     let [new, old] = [("a", NEW, "thief"), ("b", OLD, "owner")]
         .map(|(name, created, service)| ingress(name, created, None, &format!("a.org / Prefix {service}")));
-    check(&Table::new(&[new, old]), "a.org/x owner");
+    check(&table(&[new, old]), "a.org/x owner");
+}
+
+#[test]
+fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
+    let rules = "
+        shop.org /api/login Prefix longer
+        *.org    /wild      Prefix wildcard
+        -        /any       Prefix any
+    ";
+    let mut other = ingress("other", NEW, Some("default"), rules);
+    other.metadata.namespace = Some("other".to_owned());
+    let all = [ingress("shop", OLD, None, "shop.org /api Prefix api \n - /own Prefix own"), other];
+    let answers = |shared| {
+        let table = Table::new(&all, &HostOwners::new(&all, [shared]));
+        ["api/login", "wild", "any", "else", "own"].map(|path| answer(&table, &format!("shop.org/{path}")))
+    };
+    assert_eq!(answers(""), ["api", "404", "404", "404", "own"]);
+    assert_eq!(answers("shop.org"), ["longer", "wildcard", "any", "default", "own"]);
 }

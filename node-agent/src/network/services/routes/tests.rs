@@ -12,10 +12,12 @@ fn shown((namespace, name): (&str, &str), service: Value, slices: &[Value]) -> S
         slices.iter().map(|slice| serde_json::from_value(slice.clone()).unwrap()).collect();
     let dns = |port| Backend { address: IpAddr::from([10, 1, 0, 1]), port };
     let node = NodeView {
-        gateways: GatewayPorts::new(),
         name: "a".to_owned(),
         zone: Some("east".to_owned()),
         dns: Some((dns(53), dns(5353))),
+        address: Some(IpAddr::from([192, 0, 2, 1])),
+        machines: [[192, 0, 2, 1], [192, 0, 2, 3]].map(IpAddr::from).into(),
+        ..NodeView::default()
     };
     let routes = routes(&name, &serde_json::from_value(service).unwrap(), slices.iter(), &node);
     let line = |(frontend, route): (&Frontend, &Route)| {
@@ -155,4 +157,60 @@ fn traffic_distribution_prefers_the_nearest_ready_endpoints() {
         let service = json!({"spec": spec(json!({"trafficDistribution": preference}))});
         assert_eq!(shown(NAME, service, &[slice]), format!("Inside 10.96.0.7:80 Tcp -> [{expected}]"));
     }
+}
+
+#[test]
+fn external_ips_take_nothing_from_other_machines_or_private_addresses() {
+    let addresses = ["192.0.2.1", "192.0.2.3", "0.0.0.0", "127.0.0.1", "169.254.0.9", "10.96.0.7"];
+    check(
+        spec(json!({"externalIPs": addresses, "internalTrafficPolicy": "Local"})),
+        &two_nodes(),
+        &expect![[r#"
+            Inside 10.96.0.7:80 Tcp -> [10.1.0.2:8080]
+            Inside 192.0.2.1:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080]
+            Outside 10.96.0.7:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080] hidden
+            Outside 192.0.2.1:80 Tcp -> [10.1.0.2:8080 10.2.0.2:8080] hidden"#]],
+    );
+}
+
+/// The plan of a load balancer on a node, with so many ports, `externalIPs`, source ranges and endpoints.
+fn large(node: &str, [ports, addresses, ranges, endpoints]: [u32; 4]) -> (BTreeMap<Frontend, Route>, String) {
+    let ip = |n: u32| std::net::Ipv4Addr::from_bits(0xc612_0000 + n).to_string();
+    let ports = Value::from_iter((1..=ports).map(|port| json!({"name": format!("p{port}"), "port": port})));
+    let service = json!({
+        "spec": {
+            "clusterIP": "10.96.0.7", "ports": ports, "externalIPs": Value::from_iter((0..addresses).map(ip)),
+            "loadBalancerSourceRanges": Value::from_iter((0..ranges).map(|n| ip(n) + "/32")),
+        },
+        "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+    });
+    let endpoints = Value::from_iter((0..endpoints).map(|n| json!({"addresses": [ip(n)]})));
+    let slice = serde_json::from_value(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints})).unwrap();
+    let name = ServiceName { namespace: NAME.0.to_owned(), name: NAME.1.to_owned() };
+    let node = NodeView { name: node.to_owned(), ..NodeView::default() };
+    let (routes, problems) = plan(&name, &serde_json::from_value(service).unwrap(), [&slice].into_iter(), &node);
+    (routes, problems.into_iter().map(|problem| problem.message).collect())
+}
+
+#[test]
+fn nodes_use_different_subsets_of_too_many_endpoints() {
+    let [(here, problem), (there, _)] = ["a", "b"].map(|node| large(node, [1000, 0, 0, 1000]));
+    assert_eq!(
+        problem,
+        "each node uses only 33 endpoints for a port: ports times addresses times endpoints exceed 100000"
+    );
+    assert!(here.len() == 3000 && here.values().all(|route| route.backends.len() == 33));
+    assert_ne!(here.values().next(), there.values().next());
+}
+
+#[test]
+fn a_service_past_a_limit_admits_nobody_where_it_exceeds_it() {
+    let (routes, problem) = large("a", [10_001, 0, 0, 1]);
+    assert_eq!((routes.len(), &*problem), (0, "not routed: it has 10001 ports, and the limit is 10000"));
+    let (routes, problem) = large("a", [100, 100, 0, 1]);
+    assert_eq!(problem, "its external addresses are not routed: ports times addresses exceed 10000");
+    assert!(routes.len() == 100 && routes.values().all(|route| route.owner == Owner::Service));
+    let (routes, problem) = large("a", [100, 0, 501, 1]);
+    assert_eq!(problem, "its load balancer admits no client: ports times source ranges exceed 50000");
+    assert_eq!(routes.values().filter(|route| route.sources == Some(BTreeSet::new())).count(), 200);
 }

@@ -51,3 +51,16 @@ fn the_first_service_has_an_address_that_several_claim() {
     let returned = table.update([(name("a"), BTreeMap::new())]);
     assert!(returned.added.contains(&choice(3)) && returned.removed.contains(&choice(2)), "{returned:?}");
 }
+
+#[test]
+fn a_cluster_ip_beats_an_external_ip_and_an_old_service_a_young_one() {
+    let claim = |owner, second| {
+        let created = k8s_openapi::jiff::Timestamp::from_second(second).ok();
+        BTreeMap::from([(frontend(80), Route { owner, created, ..Route::default() })])
+    };
+    for (a, b) in [((Owner::Unknown, 1), (Owner::Service, 2)), ((Owner::Unknown, 2), (Owner::Unknown, 1))] {
+        let mut table = Table::default();
+        table.update([(name("a"), claim(a.0, a.1)), (name("b"), claim(b.0, b.1))]);
+        assert_eq!(["a", "b"].map(|each| table.lost_by(&name(each))), [Some(frontend(80)), None]);
+    }
+}

@@ -18,6 +18,8 @@ pub(crate) enum Verdict {
     Goto(String),
     /// Comes back if no rule of the chain has a verdict.
     Jump(String),
+    /// Goes back to the chain that has jumped here.
+    Return,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -243,6 +245,7 @@ pub(crate) fn encode_verdict(out: &mut Encoder, verdict: &Verdict) {
     let (code, chain) = match verdict {
         Verdict::Accept => (libc::NF_ACCEPT, None),
         Verdict::Drop => (libc::NF_DROP, None),
+        Verdict::Return => (libc::NFT_RETURN, None),
         Verdict::Goto(chain) => (libc::NFT_GOTO, Some(chain)),
         Verdict::Jump(chain) => (libc::NFT_JUMP, Some(chain)),
     };

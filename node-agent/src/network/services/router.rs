@@ -1,0 +1,214 @@
+//! Turns changed Services and host ports into held ports, kernel rules and Events.
+
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
+use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
+use kontiki_rules::load_balancer::PEER_PORT;
+use kube::{Resource as _, ResourceExt as _};
+use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::health_ports::HealthPorts;
+use super::host_ports::HostPorts;
+use super::kernel::ServiceRules;
+use super::machines::{Nodes, servers};
+use super::node_ports::NodePorts;
+use super::objects::{Entry, Objects};
+use super::routes::{GatewayPorts, NodeView, Route, plan};
+use super::table::{Changes, Table};
+use super::{Frontend, ServiceName, load_balancer};
+use crate::client::recorder::Recorder;
+use crate::limits::SERVICE_RULES_RETRY;
+use crate::network::problems::{Problem, Problems};
+use crate::runtime::announce;
+use crate::supervision::{contain, essential};
+
+/// Keeps the kernel's rules.
+pub(crate) struct Router {
+    node: NodeView,
+    /// What the next update has to look at.
+    stale: BTreeSet<ServiceName>,
+    are_all_stale: bool,
+    host_ports: Vec<HostPorts>,
+    /// The ports of the Ingress proxy, by the Node's annotation, which outlives a restart of the agent.
+    proxy_ports: BTreeSet<u16>,
+    /// The ports of a server on this machine. They are kept while it restarts.
+    server_ports: BTreeSet<u16>,
+    table: Table,
+    rules: Arc<Mutex<ServiceRules>>,
+    ports: NodePorts,
+    health_ports: HealthPorts,
+    /// Addresses of load balancers for which this node answers ARP.
+    announced: BTreeMap<ServiceName, (IpAddr, AbortOnDropHandle<()>)>,
+    recorder: Recorder,
+    problems: Problems,
+    /// Whether the kernel has what `table` says.
+    is_current: bool,
+}
+
+/// The new routes of a Service, or of a pod's host ports.
+struct Update {
+    name: ServiceName,
+    routes: BTreeMap<Frontend, Route>,
+    /// `None` if the object is gone.
+    about: Option<ObjectReference>,
+    problems: Vec<Problem>,
+}
+
+impl Router {
+    pub(crate) fn new(view: NodeView, node: &Node, rules: ServiceRules, recorder: Recorder) -> Self {
+        let mut router = Self {
+            node: view,
+            stale: BTreeSet::new(),
+            are_all_stale: false,
+            host_ports: Vec::new(),
+            proxy_ports: BTreeSet::new(),
+            server_ports: BTreeSet::new(),
+            table: Table::default(),
+            rules: Arc::new(Mutex::new(rules)),
+            ports: NodePorts::for_this_process(),
+            health_ports: HealthPorts::default(),
+            announced: BTreeMap::new(),
+            problems: Problems::new(recorder.clone()),
+            recorder,
+            is_current: false,
+        };
+        router.set_node(node);
+        router
+    }
+
+    pub(super) fn node_name(&self) -> &str {
+        &self.node.name
+    }
+
+    pub(super) fn is_current(&self) -> bool {
+        self.is_current
+    }
+
+    pub(super) fn set_node(&mut self, node: &Node) {
+        let zone = node.labels().get("topology.kubernetes.io/zone").cloned();
+        let proxy = node.annotations().get(SOCKETS_ANNOTATION).into_iter().flat_map(|text| sockets(text));
+        let proxy_ports: BTreeSet<u16> = proxy.map(|socket| socket.port()).collect();
+        self.are_all_stale |= zone != self.node.zone || proxy_ports != self.proxy_ports;
+        (self.node.zone, self.proxy_ports) = (zone, proxy_ports);
+    }
+
+    pub(super) fn set_gateways(&mut self, gateways: GatewayPorts) {
+        if gateways != self.node.gateways {
+            let old = std::mem::replace(&mut self.node.gateways, gateways);
+            self.stale.extend(old.keys().chain(self.node.gateways.keys()).map(|(name, _)| name.clone()));
+        }
+    }
+
+    pub(super) fn set_machines(&mut self, objects: &Objects, nodes: &Nodes) {
+        let servers = servers(objects);
+        let own = servers.iter().filter(|server| Some(server.ip()) == self.node.address);
+        self.server_ports.extend(own.flat_map(|server| [server.port(), PEER_PORT]));
+        let machines = servers.iter().map(|server| server.ip()).chain(nodes.addresses()).collect();
+        self.are_all_stale |= machines != self.node.machines;
+        self.node.machines = machines;
+    }
+
+    pub(super) fn set_host_ports(&mut self, ports: HostPorts) {
+        self.host_ports.retain(|waiting| waiting.owner != ports.owner);
+        self.host_ports.push(ports);
+    }
+
+    pub(super) fn mark_stale(&mut self, services: BTreeSet<ServiceName>) {
+        self.stale.extend(services);
+    }
+
+    /// Decides about everything that is stale, and returns what that changes in the kernel.
+    pub(super) fn update(&mut self, objects: &Objects) -> Changes {
+        let mut stale = std::mem::take(&mut self.stale);
+        if std::mem::take(&mut self.are_all_stale) {
+            stale.extend(objects.iter().map(|(name, _)| name.clone()));
+        }
+        let mut updates = Vec::from_iter(stale.into_iter().map(|name| self.plan(objects.get(&name), name)));
+        // After a restart, the oldest gets a port that several want.
+        updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
+        let of_pod =
+            |HostPorts { owner, pod, routes }| Update { name: owner, routes, about: pod, problems: Vec::new() };
+        let services = updates.len();
+        updates.extend(std::mem::take(&mut self.host_ports).into_iter().map(of_pod));
+        // First, because a port may move from one to another.
+        updates.iter().for_each(|update| self.ports.release(&update.name, &update.routes));
+        let reserved = &self.proxy_ports | &self.server_ports;
+        for update in &mut updates {
+            update.problems.extend(self.ports.claim(&update.name, &mut update.routes, &reserved));
+        }
+        let routes = updates.iter_mut().map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
+        let changes = self.table.update(routes);
+        if updates[..services].iter().any(|update| update.about.is_none()) {
+            let uids = HashSet::<&str>::from_iter(objects.services().filter_map(|each| each.metadata.uid.as_deref()));
+            self.problems.retain(|uid| uids.contains(uid));
+        }
+        for (index, Update { name, about, mut problems, .. }) in updates.into_iter().enumerate() {
+            let Some(about) = about else { continue };
+            let lost = self.table.lost_by(&name);
+            problems.extend(lost.map(|frontend| Problem::conflict(format!("{frontend} belongs to another Service"))));
+            if index < services {
+                self.problems.set(&about, problems);
+            } else {
+                // A pod's ports come only once.
+                problems.into_iter().for_each(|problem| problem.record(&self.recorder, about.clone()));
+            }
+        }
+        changes
+    }
+
+    /// A Service that causes a panic has no routes.
+    fn plan(&mut self, entry: Option<&Entry>, name: ServiceName) -> Update {
+        let service = entry.and_then(|entry| entry.service.as_deref());
+        let planned = contain(|| {
+            self.update_load_balancer(&name, entry);
+            let planned = entry.zip(service).map(|(entry, of)| plan(&name, of, entry.slices.values(), &self.node));
+            planned.unwrap_or_default()
+        });
+        let (routes, problems) = planned.unwrap_or_else(|panic| (BTreeMap::new(), vec![panic.into()]));
+        Update { name, routes, about: service.map(|service| service.object_ref(&())), problems }
+    }
+
+    fn update_load_balancer(&mut self, name: &ServiceName, entry: Option<&Entry>) {
+        self.health_ports.set(name, entry.and_then(|entry| load_balancer::health(entry, &self.node.name)));
+        let old = self.announced.remove(name);
+        let service = entry.and_then(|entry| entry.service.as_deref());
+        if let Some(address) = service.and_then(|service| load_balancer::announced(service, &self.node.name)) {
+            let spawn = || tokio::spawn(essential("ARP", keep_announcing(address)));
+            let start = || (address, AbortOnDropHandle::new(spawn()));
+            self.announced.insert(name.clone(), old.filter(|(old, _)| *old == address).unwrap_or_else(start));
+        }
+    }
+
+    pub(super) async fn write(&mut self, changes: Changes) {
+        if self.is_current && changes.is_empty() {
+            return;
+        }
+        let is_replaced = !self.is_current || self.rules.lock().is_cluttered();
+        let elements = is_replaced.then(|| self.table.elements());
+        let rules = self.rules.clone();
+        let write = move || match elements {
+            Some(elements) => rules.lock().replace(&elements),
+            None => rules.lock().change(&changes),
+        };
+        let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        if let Err(error) = &written {
+            tracing::warn!(%error, "cannot change the rules of Services, retrying");
+        }
+        self.is_current = written.is_ok();
+    }
+}
+
+async fn keep_announcing(address: IpAddr) {
+    loop {
+        let Err(error) = announce(address).await;
+        tracing::warn!(%error, %address, "cannot answer ARP for a load balancer, retrying");
+        tokio::time::sleep(SERVICE_RULES_RETRY).await;
+    }
+}
