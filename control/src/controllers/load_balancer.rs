@@ -224,7 +224,8 @@ mod tests {
         let container = json!({"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]});
         let pod = json!({"nodeName": "1", "containers": [container]});
         for owner in [
-            with(node("1", "True"), "/metadata", "annotations", proxy),
+            with(node("1", "True"), "/metadata", "annotations", proxy.clone()),
+            with(with(node("1", "True"), "/metadata", "annotations", proxy), "/metadata", "name", json!("twin")),
             with(node("1", "True"), "/status", "daemonEndpoints", agent),
             json!({"kind": "Endpoints", "metadata": servers, "subsets": [{"ports": [{"port": 80}]}]}),
             json!({"kind": "Pod", "metadata": {"namespace": "b", "name": "p"}, "spec": pod}),
@@ -232,7 +233,7 @@ mod tests {
             with(service("younger", "ClusterIP", 80, &none), "/spec", "externalIPs", json!(["192.0.2.1"])),
             with(service("younger", "NodePort", 1, &none), "/spec/ports/0", "nodePort", json!(80)),
         ] {
-            let node = (owner["kind"] != "Node").then(|| node("1", "True"));
+            let node = (owner["metadata"]["name"] != "1").then(|| node("1", "True"));
             let objects =
                 |port| node.clone().into_iter().chain([owner.clone(), service("web", "LoadBalancer", port, &none)]);
             assert_eq!((planned(objects(80)), planned(objects(81))), (None, Some(has.clone())), "{owner}");

@@ -43,16 +43,22 @@ pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet
     let with_pods = cluster.pods.iter().filter(|pod| host_ports(pod).any(|port| wanted.contains(&port)));
     let with_pods: BTreeSet<&str> =
         with_pods.filter(|pod| !pods::is_finished(pod)).filter_map(|pod| pods::node_name(pod)).collect();
-    let (mut free, mut has_candidate) = (BTreeSet::new(), false);
-    for node in nodes(cluster) {
-        let is_listening = own_ports(node).any(|port| wanted.contains(&(port, "TCP")));
-        for address in internal(node).filter(|address| requested(service).is_none_or(|wanted| wanted == *address)) {
-            has_candidate = true;
-            // Pods and external IPs that came later do not have the port.
-            let is_taken = !current.contains(address) && (taken.contains(address) || with_pods.contains(node.name()));
-            free.extend((!is_listening && !is_taken).then(|| address.to_owned()));
+    // By address, because several nodes may be on one machine.
+    let mut listening = BTreeSet::new();
+    for node in cluster.nodes.iter() {
+        if own_ports(node).any(|port| wanted.contains(&(port, "TCP"))) {
+            listening.extend(internal(node));
+        } else if with_pods.contains(node.name()) {
+            taken.extend(internal(node));
         }
     }
+    let is_requested = |address: &&str| requested(service).is_none_or(|wanted| wanted == *address);
+    let candidates: Vec<&str> = nodes(cluster).flat_map(|node| internal(node)).filter(is_requested).collect();
+    let has_candidate = !candidates.is_empty();
+    // Pods and external IPs that came later do not have the port.
+    let is_free =
+        |address: &&str| !listening.contains(*address) && (current.contains(*address) || !taken.contains(*address));
+    let free: BTreeSet<String> = candidates.into_iter().filter(is_free).map(str::to_owned).collect();
     match (has_candidate, requested(service)) {
         (true, _) if free.is_empty() => Err(OF_NODES),
         (true, _) => Ok(free),
