@@ -47,11 +47,14 @@ impl Endpoints {
 /// The endpoints of a Service that have addresses of one family.
 pub(super) struct Slices<'a> {
     slices: Vec<Slice>,
-    /// By protocol and name: the slices that have such a port, and its number there.
-    ports: HashMap<Protocol, HashMap<&'a str, Vec<(usize, u16)>>>,
+    /// By protocol and name.
+    ports: HashMap<Protocol, HashMap<&'a str, Numbers>>,
     /// Where a subset starts. It differs between nodes, so that all endpoints get connections.
     offset: usize,
 }
+
+/// The slices that have a port, each with its number there.
+type Numbers = Vec<(usize, u16)>;
 
 /// Each with whether it is on this node.
 type Addresses = Vec<(IpAddr, bool)>;
