@@ -5,8 +5,8 @@
 //! are overdue, we count ourselves as deaf. Nodes that were found dead earlier have no vote.
 //!
 //! The short grace period applies to a node that we have heard since our start and since we were last deaf. All others
-//! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the grace period
-//! do not start that time again, or an overloaded server would never find a node dead.
+//! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the
+//! grace period do not start that time again, or an overloaded server would never find a node dead.
 //!
 //! All times are of our clock, because those of the agents may be wrong.
 
