@@ -40,6 +40,8 @@ pub const INLINE_BATCH_BYTES: usize = 2 << 20;
 pub const INLINE_MESSAGE_BYTES: usize = 64 << 10;
 /// Offloaded requests that use a thread at the same time; more wait.
 pub const OFFLOADED_RUNNING: usize = 4;
+/// Heavy ranges and read-only transactions whose results are in memory before a connection has them; more wait.
+pub const HEAVY_READS_AT_ONCE: usize = 1;
 /// Bytes written to RocksDB between two checks whether it is about to throttle writes.
 pub const STALL_CHECK_BYTES: usize = 256 << 10;
 

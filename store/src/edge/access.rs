@@ -104,6 +104,10 @@ pub(crate) fn split<T>(request: Request<T>) -> (Sender, T) {
 }
 
 impl Sender {
+    pub(super) fn is_embedded(&self) -> bool {
+        self.extensions.get::<Embedded>().is_some()
+    }
+
     /// Builds another request from the same sender.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
@@ -132,7 +136,7 @@ impl Edge {
     /// # Errors
     /// `InvalidToken`.
     pub(crate) async fn caller(&self, sender: &Sender) -> Result<Caller, StoreError> {
-        if sender.extensions.get::<Embedded>().is_some() {
+        if sender.is_embedded() {
             return Ok(Caller::Internal);
         }
         let reader = self.member.reader();

@@ -6,8 +6,8 @@ use kontiki_api::etcdserverpb::kv_server::Kv;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::access::split;
-use super::offloading::respond;
+use super::access::{Sender, split};
+use super::offloading::{Turn, in_turn, respond};
 use super::range_stream;
 use super::{Edge, response};
 use crate::auth::{AuthState, Caller};
@@ -15,7 +15,6 @@ use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::Revision;
 use crate::io::clock::Stopwatch;
-use crate::io::offload::offload;
 use crate::metrics::RequestKind;
 use crate::state::check;
 
@@ -27,22 +26,30 @@ impl Edge {
         Ok(())
     }
 
-    pub(super) async fn read_range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
+    async fn read_range(
+        &self,
+        sender: &Sender,
+        request: &pb::RangeRequest,
+    ) -> Result<(pb::RangeResponse, Option<Turn>), StoreError> {
         let reader = self.member.reader();
         if !reader.is_heavy_range(request) {
-            return reader.range(request);
+            return Ok((reader.range(request)?, None));
         }
         let (reader, request) = (reader.clone(), request.clone());
-        offload(async move { reader.range(&request) }).boxed().await
+        in_turn(sender, move || reader.range(&request)).boxed().await
     }
 
-    async fn read_txn(&self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
+    async fn read_txn(
+        &self,
+        sender: &Sender,
+        request: &pb::TxnRequest,
+    ) -> Result<(pb::TxnResponse, Option<Turn>), StoreError> {
         let reader = self.member.reader();
         if !reader.is_heavy_txn(request) {
-            return reader.txn(request);
+            return Ok((reader.txn(request)?, None));
         }
         let (reader, request) = (reader.clone(), request.clone());
-        offload(async move { reader.txn(&request) }).boxed().await
+        in_turn(sender, move || reader.txn(&request)).boxed().await
     }
 
     /// Reads after the read barrier, unless the read is serializable, and records the latency.
@@ -72,12 +79,12 @@ impl Kv for Edge {
         self.refuse_quarantined()?;
         let (sender, request) = split(request);
         check::range(&request)?;
-        let read = self.read_range(&request);
+        let read = self.read_range(&sender, &request);
         let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &request.key, &request.range_end);
         let read = self.read_settled(RequestKind::Range, request.serializable, self.read_as(&sender, may, read));
-        let mut answer = read.await?;
+        let (mut answer, turn) = read.await?;
         answer.header = self.complete(answer.header);
-        Ok(respond(answer))
+        Ok(respond(answer, turn))
     }
 
     type RangeStreamStream = range_stream::Parts;
@@ -110,7 +117,7 @@ impl Kv for Edge {
         let command = Command::DeleteRange(request);
         let mut answer = response!(self.member.propose_as(&caller, command).await, DeleteRange);
         answer.header = self.complete(answer.header);
-        Ok(respond(answer))
+        Ok(respond(answer, None))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
@@ -118,17 +125,17 @@ impl Kv for Edge {
         let (sender, request) = split(request);
         check::txn(&request, self.config.max_txn_ops)?;
         self.check_size(request.encoded_len())?;
-        let mut answer = if check::is_read_only(&request) {
+        let (mut answer, turn) = if check::is_read_only(&request) {
             let (reader, serializable) = (self.member.reader(), check::is_serializable(&request));
             let may = |auth: &AuthState, caller: &Caller| reader.may_txn(auth, caller, &request);
-            let read = self.read_as(&sender, may, self.read_txn(&request));
+            let read = self.read_as(&sender, may, self.read_txn(&sender, &request));
             self.read_settled(RequestKind::ReadonlyTxn, serializable, read).await?
         } else {
             let caller = self.caller(&sender).await?;
-            response!(self.member.propose_as(&caller, Command::Txn(request)).await, Txn)
+            (response!(self.member.propose_as(&caller, Command::Txn(request)).await, Txn), None)
         };
         answer.header = self.complete(answer.header);
-        Ok(respond(answer))
+        Ok(respond(answer, turn))
     }
 
     async fn compact(

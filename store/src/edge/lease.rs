@@ -153,7 +153,7 @@ impl Lease for Edge {
             answer.keys =
                 offload_if(reader.is_heavy_lease(lease), async move { keys(&reader, &caller, lease) }).await?;
         }
-        Ok(respond(answer))
+        Ok(respond(answer, None))
     }
 
     async fn lease_leases(
@@ -165,6 +165,6 @@ impl Lease for Edge {
         let (caller, reader) = (self.caller(&sender).await?, self.member.reader().clone());
         let is_heavy = reader.has_many_leases() || reader.auth_enabled();
         let leases = offload_if(is_heavy, async move { leases(&reader, &caller) }).await?;
-        Ok(respond(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases }))
+        Ok(respond(pb::LeaseLeasesResponse { header: Some(self.header_now()), leases }, None))
     }
 }

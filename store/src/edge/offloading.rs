@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
@@ -14,12 +15,15 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::mvccpb::KeyValue;
 use pb::response_op::Response as Operation;
 use pin_project_lite::pin_project;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
+use super::access::Sender;
+use crate::error::StoreError;
 use crate::io::offload::{offload, offload_if};
-use crate::limits::INLINE_MESSAGE_BYTES;
+use crate::limits::{HEAVY_READS_AT_ONCE, INLINE_MESSAGE_BYTES};
 use crate::mvcc::cost::{Budget, Heavy};
 
 /// The only request whose size can be in its number of parts, each of which is decoded, checked and encoded again.
@@ -30,12 +34,34 @@ pub(super) trait Unbounded {
     fn charge(&self, budget: &mut Budget) -> Result<(), Heavy>;
 }
 
+/// The right to hold a heavy read's result in memory, until its connection accounts for the encoded response.
+#[derive(Clone)]
+pub(super) struct Turn {
+    _permit: Arc<SemaphorePermit<'static>>,
+}
+
+/// Offloads a heavy read once it is its turn. Otherwise a flood of them would all be read before the first is sent.
+/// The embedded control plane bounds its own requests, and must not wait behind those of others.
+pub(super) async fn in_turn<T: Send + 'static>(
+    sender: &Sender,
+    read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<(T, Option<Turn>), StoreError> {
+    static TURNS: Semaphore = Semaphore::const_new(HEAVY_READS_AT_ONCE);
+    let mut turn = None;
+    if !sender.is_embedded() {
+        turn = Some(Turn { _permit: Arc::new(TURNS.acquire().await.expect("the semaphore is never closed")) });
+    }
+    // The turn outlasts a caller that gives up.
+    offload(async move { Ok((read()?, turn)) }).await
+}
+
 /// Wraps a response, with the extension [`Heavy`] if it is large.
-pub(super) fn respond<T: Unbounded>(message: T) -> tonic::Response<T> {
+pub(super) fn respond<T: Unbounded>(message: T, turn: Option<Turn>) -> tonic::Response<T> {
     let charged = message.charge(&mut { Budget::READ });
     let mut response = tonic::Response::new(message);
     if let Err(heavy) = charged {
         response.extensions_mut().insert(heavy);
+        response.extensions_mut().insert(turn);
     }
     response
 }

@@ -17,6 +17,7 @@ use super::Edge;
 use super::access::Sender;
 use crate::auth::{AuthState, Caller};
 use crate::error::StoreError;
+use crate::io::offload::offload_if;
 use crate::limits::{RANGE_PART_KEYS_FIRST, RANGE_PART_KEYS_MAX};
 use crate::state::check;
 
@@ -140,6 +141,8 @@ impl Edge {
         page: &pb::RangeRequest,
     ) -> Result<pb::RangeResponse, StoreError> {
         let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &whole.key, &whole.range_end);
-        self.read_as(sender, may, self.read_range(page)).await
+        let (reader, page) = (self.member.reader().clone(), page.clone());
+        let read = async { offload_if(reader.is_heavy_range(&page), async move { reader.range(&page) }).await };
+        self.read_as(sender, may, read).await
     }
 }
