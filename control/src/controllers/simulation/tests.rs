@@ -58,11 +58,10 @@ fn an_application_is_created_updated_and_collected_despite_crashes_and_stale_lea
     simulation.cluster.record_removal(&Resource::DEPLOYMENT, &key, "uid-web", simulation.now);
     settle_all(&mut simulation);
     assert_eq!(images(&simulation), "");
-    assert_eq!(
-        simulation.get(&Resource::SERVICE, &key).unwrap()["status"]["loadBalancer"],
-        json!({}),
-        "the node is dead"
-    );
+    let node = simulation.get(&Resource::NODE, &Key::cluster("n")).unwrap();
+    assert_eq!(node["status"]["conditions"][0]["status"], "Unknown", "the node is dead");
+    let balancer = &simulation.get(&Resource::SERVICE, &key).unwrap()["status"]["loadBalancer"];
+    assert_eq!(balancer["ingress"][0]["ip"], "192.0.2.1", "without a ready node, the Service keeps its port");
 }
 
 #[test]
