@@ -67,6 +67,8 @@ const ALONE: &[&str] = &[
     "e2e kubernetes::pods::pods_",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
+    // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other tests.
+    "e2e program::bench::every_load_",
     "e2e store::rolling_restart::",
     "e2e store::stalls::a_stall_",
     "e2e store::stalls::timeouts_",
