@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_control::scheduler::explain::explain;
-use kontiki_control::scheduler::io::read_cluster;
+use kontiki_control::scheduler::io::{read_cluster, read_pod};
 use kontiki_rules::text::escaped;
-use kube::api::Api;
 
 use crate::{kubeconfig, net};
 
@@ -28,7 +27,7 @@ impl Arguments {
     pub async fn fetch(&self) -> Result<(kube::Client, Pod)> {
         let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
-        let pod = Api::<Pod>::namespaced(client.clone(), &self.namespace).get(&self.pod).await.map_err(plain)?;
+        let pod = read_pod(&client, &self.namespace, &self.pod).await.map_err(plain)?;
         Ok((client, pod))
     }
 }

@@ -15,6 +15,48 @@ const LEFT_TO_THIS_SCRIPT: &str = "compiled-by-kontiki-store";
 const LIBRARY: &str = "librocksdb.a";
 /// Files compiled together share their headers and templates. With 86, a compiler needs 2 to 4 GB of memory.
 const FILES_PER_UNIT: usize = 86;
+/// Starts of the names of files that a release leaves unoptimised, because the store runs them only when it opens or
+/// copies the database, or never. They are a third of the code.
+const COLD: &[&str] = &[
+    "cache/clock_cache",
+    "cache/compressed_secondary_cache",
+    "db/blob/",
+    "db/compaction/compaction_picker_fifo",
+    "db/compaction/compaction_picker_universal",
+    "db/compaction/compaction_service_job",
+    "db/db_filesnapshot",
+    "db/db_impl/compacted_db_impl",
+    "db/db_impl/db_impl_follower",
+    "db/db_impl/db_impl_open",
+    "db/db_impl/db_impl_readonly",
+    "db/db_impl/db_impl_secondary",
+    "db/experimental",
+    "db/external_sst_file_ingestion_job",
+    "db/forward_iterator",
+    "db/import_column_family_job",
+    "db/repair",
+    "db/version_edit_handler",
+    "db/wal_manager",
+    "env/env_encryption",
+    "env/file_system_tracer",
+    "env/fs_on_demand",
+    "env/fs_remap",
+    "env/mock_env",
+    "memtable/hash_",
+    "memtable/vectorrep",
+    "options/",
+    "table/cuckoo/",
+    "table/external_table",
+    "table/plain/",
+    "table/sst_file_",
+    "test_util/",
+    "tools/",
+    "trace_replay/",
+    "util/io_dispatcher_imp",
+    "utilities/",
+];
+/// Sees every key that is flushed.
+const HOT_UTILITY: &str = "utilities/table_properties_collectors/compact_on_deletion_collector.cc";
 /// The definitions of `librocksdb-sys` on Linux for the features that the workspace uses.
 const DEFINES: &[&str] = &[
     "LZ4",
@@ -76,6 +118,22 @@ fn home(sources: &Path, level: u32) -> PathBuf {
 }
 
 fn compile(sources: &Path, level: u32, scratch: &Path) -> io::Result<()> {
+    let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
+    // The package has its own version of this file.
+    let files = list.split_whitespace().filter(|file| *file != "util/build_version.cc");
+    let is_cold = |file: &&str| COLD.iter().any(|start| file.starts_with(start)) && *file != HOT_UTILITY;
+    let (cold, hot): (Vec<&str>, Vec<&str>) = files.partition(is_cold);
+    fs::create_dir_all(scratch)?;
+    let mut unoptimised = compiler(sources, 0, scratch);
+    unoptimised.files(write_units(&cold, &scratch.join("cold"))?).file(sources.join("build_version.cc"));
+    let mut build = compiler(sources, level, scratch);
+    // The linker keeps the first copy of each template, and objects follow files in the library.
+    build.files(write_units(&hot, &scratch.join("hot"))?).objects(unoptimised.compile_intermediates());
+    build.compile("rocksdb");
+    Ok(())
+}
+
+fn compiler(sources: &Path, level: u32, scratch: &Path) -> cc::Build {
     let mut build = cc::Build::new();
     build.cpp(true).std("c++20").opt_level(level).debug(false).warnings(false).out_dir(scratch).cargo_metadata(false);
     build.flag("-include").flag("cstdint").include(from_cargo("DEP_LZ4_INCLUDE"));
@@ -89,18 +147,18 @@ fn compile(sources: &Path, level: u32, scratch: &Path) -> io::Result<()> {
     for name in DEFINES {
         build.define(name, None);
     }
+    build
+}
 
-    let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
-    // The package has its own version of this file.
-    let files: Vec<&str> = list.split_whitespace().filter(|file| *file != "util/build_version.cc").collect();
-    fs::create_dir_all(scratch)?;
-    for (number, files) in files.chunks(FILES_PER_UNIT).enumerate() {
-        let unit = scratch.join(format!("unit-{number}.cc"));
-        fs::write(&unit, files.iter().map(|file| format!("#include \"rocksdb/{file}\"\n")).collect::<String>())?;
-        build.file(unit);
-    }
-    build.file(sources.join("build_version.cc")).compile("rocksdb");
-    Ok(())
+/// Writes sources that include equal shares of `files`, and returns their paths.
+fn write_units(files: &[&str], stem: &Path) -> io::Result<Vec<PathBuf>> {
+    let share = files.len().div_ceil(files.len().div_ceil(FILES_PER_UNIT));
+    let write = |(number, files): (usize, &[&str])| {
+        let unit = stem.with_extension(format!("{number}.cc"));
+        fs::write(&unit, String::from_iter(files.iter().map(|file| format!("#include \"rocksdb/{file}\"\n"))))?;
+        Ok(unit)
+    };
+    files.chunks(share).enumerate().map(write).collect()
 }
 
 /// Copies the library so that a concurrent build sees all of it or nothing.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
 use tokio::sync::watch;
@@ -108,7 +109,17 @@ impl ControlPlane {
     ///
     /// # Errors
     /// When the port is in use or the keys cannot be opened.
-    pub async fn start(
+    #[inline(never)]
+    pub fn start(
+        config: ControlConfig,
+        storage: Storage,
+        leadership: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, Result<Running, StartError>> {
+        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of the API server.
+        Box::pin(Self::launch(config, storage, leadership))
+    }
+
+    async fn launch(
         config: ControlConfig,
         storage: Storage,
         leadership: watch::Receiver<bool>,

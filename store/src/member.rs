@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kontiki_api::etcdserverpb as pb;
 use tokio::sync::watch;
 
@@ -251,8 +252,10 @@ impl Member {
     ///
     /// # Errors
     /// When the configuration is invalid, the data directory is unusable, or a peer address is taken.
-    pub async fn start(config: MemberConfig) -> Result<Self, StartError> {
-        Ok(Self { shared: start::start(config).await? })
+    #[inline(never)]
+    pub fn start(config: MemberConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        // An `async fn` is compiled in the crate that awaits it, which would get its own copy of Raft.
+        Box::pin(async move { Ok(Self { shared: start::start(config).await? }) })
     }
 
     /// [`Member::propose_as`] without a user, which fails while authentication is enabled.

@@ -41,6 +41,17 @@ pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>>
     })
 }
 
+/// # Errors
+/// If there is no such pod, or the client may not read it.
+#[inline(never)]
+pub fn read_pod<'a>(client: &'a Client, namespace: &'a str, name: &'a str) -> BoxFuture<'a, kube::Result<Pod>> {
+    // Boxed, or the program would compile a parser of pods of its own.
+    Box::pin(async move {
+        let pod = Api::<Untyped>::namespaced_with(client.clone(), namespace, &Resource::POD).get(name).await?;
+        pod.read().map_err(kube::Error::SerdeError)
+    })
+}
+
 async fn list<K: kube::Resource + DeserializeOwned>(client: &Client, kind: &Resource) -> kube::Result<Vec<Arc<K>>> {
     let objects = Api::<Untyped>::all_with(client.clone(), kind).list(&ListParams::default()).await?;
     let read = |object: Untyped| object.read().map(Arc::new).map_err(kube::Error::SerdeError);
