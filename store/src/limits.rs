@@ -57,8 +57,9 @@ pub const COMPACTION_BATCH_RECORDS: usize = 1000;
 pub const COMPACTION_PAUSE: Duration = Duration::from_millis(10);
 /// Retries of a read of the current revision that compaction overtakes; then it fails with `Compacted`.
 pub const READ_RETRIES: usize = 16;
-/// Lease changes kept for the lessor; if it falls further behind, it reloads the whole table.
-pub const LEASE_CHANGES_KEPT: usize = 4096;
+/// Lease changes kept for the lessor; if it falls further behind, it reloads the whole table. It does not read them while
+/// it waits for revocations, which may queue behind a full load of proposals.
+pub const LEASE_CHANGES_KEPT: usize = 2 * PROPOSALS_MAX;
 
 /// Revisions per watch response.
 pub const WATCH_RESPONSE_REVISIONS: usize = 1000;

@@ -115,10 +115,10 @@ impl ChangeLog {
 
     pub fn push(&mut self, change: LeaseChange) {
         self.version += 1;
-        self.changes.push_back(change);
-        if self.changes.len() > limits::LEASE_CHANGES_KEPT {
+        if self.changes.len() == limits::LEASE_CHANGES_KEPT {
             self.changes.pop_front();
         }
+        self.changes.push_back(change);
     }
 
     /// Drops all changes, so that readers reload the whole table.
