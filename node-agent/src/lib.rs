@@ -2,7 +2,7 @@
 //!
 //! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries out its steps), then
 //! [`image`], [`volume`] and [`runtime`] (linux namespaces, cgroups, the shim). [`node`] reports the machine,
-//! [`network`] connects pods, and [`kubelet_api`] serves logs, exec and metrics.
+//! [`network`] connects pods, and [`kubelet_api`] serves logs, exec and metrics. [`check`] says what a machine lacks.
 //!
 //! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that reads the clock, spawns
 //! tasks or processes, or uses `std::fs` says so in an `allow` at its top.
@@ -11,6 +11,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up files and processes"))]
 
 pub mod agent;
+pub mod check;
 mod client;
 #[cfg(test)]
 mod extremes;

@@ -160,6 +160,12 @@ pub const POLICY_RULES_RETRY: Duration = Duration::from_secs(5);
 pub const NODE_EVENTS_AT_ONCE: usize = 1024;
 /// Nodes that are in memory at once with their whole objects, which list images and more.
 pub const NODES_PER_PAGE: u32 = 100;
+/// Interval at which sysctls and legacy iptables are checked, and failed repairs of the host's network are retried.
+pub const HOST_POLL_INTERVAL: Duration = Duration::from_millis(800);
+
+/// Delay between a change of the host's links or firewall and its repair, in which related changes gather.
+pub const HOST_SETTLE_TIME: Duration = Duration::from_millis(100);
+
 /// Interval at which the kernel's routes to other nodes are checked.
 pub const POD_ROUTES_CHECK: Duration = Duration::from_secs(10);
 /// Interval between tests whether the link carries packets of pods, until the result is certain.
@@ -171,6 +177,8 @@ pub const LINK_TEST_TIMEOUT: Duration = Duration::from_millis(500);
 pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
 /// `SRV` records in an answer. Further ones are left out; no DNS message has room for more.
 pub const DNS_TARGETS_MAX: usize = 4096;
+/// Aliases that are followed within the cluster. A longer chain, or a circle, has no addresses.
+pub const DNS_ALIASES_MAX: usize = 8;
 /// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask again.
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.

@@ -5,6 +5,7 @@ mod clients;
 mod control_on_etcd;
 mod dead_nodes;
 mod failover;
+mod host_network;
 mod ingress;
 mod join;
 mod kubectl;

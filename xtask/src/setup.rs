@@ -65,6 +65,11 @@ const TEST_TOOLS: &[Need] = &[
     Need { what: "curl", package: "curl", sign: Sign::Program("curl") },
     Need { what: "ip (separate networks for tests and machines)", package: "iproute2", sign: Sign::Program("ip") },
     Need { what: "nft (drops packets between machines)", package: "nftables", sign: Sign::File("/usr/sbin/nft") },
+    Need {
+        what: "iptables (Docker's and ufw's rules)",
+        package: "iptables",
+        sign: Sign::File("/usr/sbin/iptables-nft"),
+    },
     Need { what: "CNI plugins", package: "containernetworking-plugins", sign: Sign::File("/usr/lib/cni/ptp") },
     Need { what: "runc", package: "runc", sign: Sign::Program("runc") },
     Need { what: "crun", package: "crun", sign: Sign::Program("crun") },

@@ -19,6 +19,7 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::check;
 use crate::client::recorder::Recorder;
 use crate::client::{failover, recorder};
 use crate::image::Images;
@@ -28,12 +29,14 @@ use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
 use crate::network::dns::server::DnsListener;
+use crate::network::host::Damage;
+use crate::network::host::driver::Host;
 use crate::network::pod_rules::PodRules;
 use crate::network::routes::driver::Outcome;
 use crate::network::routes::table::Mode;
 use crate::network::routes::{Family, Networks};
 use crate::network::services::driver::Services;
-use crate::network::services::host_ports::HostPorts;
+use crate::network::services::host_ports::PodPorts;
 use crate::network::services::kernel::ServiceRules;
 use crate::network::services::router::Router;
 use crate::network::services::routes::NodeView;
@@ -41,7 +44,7 @@ use crate::network::{ingress, policies, routes};
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
 use crate::node::reporter;
-use crate::node::reporter::NodeReporter;
+use crate::node::reporter::{NetworkReports, NodeReporter};
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::api::KubeApi;
 use crate::pod::driver::context::Context;
@@ -83,6 +86,8 @@ pub fn run(
         files
             .make_directories()
             .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
+        let data_dir = config.data_dir.clone();
+        tokio::task::spawn_blocking(move || check::log_findings(&data_dir));
         let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
         let runtime = Runtime::open(runtime_config(&config)).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
@@ -154,7 +159,7 @@ impl Agent {
         let usage = Arc::new(usage);
         let server =
             KubeletApi::bind(config.listen, access, pod_table.clone(), files.clone(), sessions, usage.clone()).await?;
-        let network = watch::Sender::new(None);
+        let network = NetworkReports::default();
         let (pressures, pressures_now) = watch::channel(Vec::new());
         let reporter = Arc::new(NodeReporter::new(
             self.client.clone(),
@@ -162,7 +167,7 @@ impl Agent {
             self.images.clone(),
             recorder.clone(),
             server.port(),
-            network.subscribe(),
+            &network,
             pressures_now,
         ));
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
@@ -187,12 +192,16 @@ impl Agent {
             let (client, runtime) = (self.client.clone(), self.runtime.clone());
             let lease = NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
             let pods = async {
-                let range = self.set_up_network(&node, &network).await;
+                let (host, damage) = Host::watch(config, self.runtime.clone());
+                let range = self.set_up_network(&node, &network.routes).await;
+                range.inspect(|range| host.choose_mtu(*range));
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
+                let inputs = (host_ports, damage.clone());
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
-                    policies::driver::follow(self.client.clone(), config, own_pods, recorder.clone()),
-                    Box::pin(self.serve_network(&node, range, &network, &services, host_ports, &recorder)),
+                    policies::driver::follow(self.client.clone(), config, own_pods, recorder.clone(), damage),
+                    Box::pin(self.serve_network(&node, range, &network.routes, &services, inputs, &recorder)),
+                    OptionFuture::from(range.map(|range| Box::pin(host.keep(range, &network.firewall)))),
                 );
             };
             tokio::join!(
@@ -265,7 +274,7 @@ impl Agent {
         ranges: Option<Networks>,
         outcome: &watch::Sender<Outcome>,
         services: &Arc<Services>,
-        host_ports: mpsc::Receiver<HostPorts>,
+        (host_ports, damage): (mpsc::Receiver<PodPorts>, Damage),
         recorder: &Recorder,
     ) {
         let (config, client) = (&self.config, || self.client.clone());
@@ -274,17 +283,15 @@ impl Agent {
         let gateways = |address| ingress::driver::gateways::serve(client(), address, services.clone());
         let resolve =
             |dns: DnsListener| dns.serve(services.clone(), &config.cluster_domain, config.resolv_conf.as_deref());
+        let router = Router::new(view, node, self.service_rules(ranges), recorder.clone(), &config.run_dir);
+        let route = |ranges| routes::driver::follow(client(), config, node, ranges, outcome, damage.clone());
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
-            services.follow(
-                client(),
-                Router::new(view, node, self.service_rules(ranges), recorder.clone()),
-                host_ports
-            ),
+            services.follow(client(), router, host_ports, damage.clone()),
             Box::pin(ingress::driver::serve(client(), config, node, services.clone(), recorder.clone())),
             OptionFuture::from(self.runtime.gateway().map(gateways)),
             OptionFuture::from(dns.map(resolve)),
-            OptionFuture::from(routed.map(|ranges| routes::driver::follow(client(), config, node, ranges, outcome))),
+            OptionFuture::from(routed.map(route)),
         );
     }
 

@@ -9,7 +9,7 @@ use kube::{Resource as _, ResourceExt as _};
 use tokio::sync::{mpsc, oneshot};
 
 use super::services::ServiceName;
-use super::services::host_ports::{HostPorts, host_ports};
+use super::services::host_ports::{HostPorts, PodPorts, host_ports};
 use crate::limits::{POLICY_EVENTS_AT_ONCE, SERVICE_EVENTS_AT_ONCE};
 
 pub type Secured = oneshot::Sender<Result<(), String>>;
@@ -30,11 +30,11 @@ pub enum OwnPod {
 pub struct PodRules {
     policies: mpsc::Sender<OwnPod>,
     /// Ports of the node that belong to pods.
-    services: mpsc::Sender<HostPorts>,
+    services: mpsc::Sender<PodPorts>,
 }
 
 impl PodRules {
-    pub fn new() -> (Self, mpsc::Receiver<OwnPod>, mpsc::Receiver<HostPorts>) {
+    pub fn new() -> (Self, mpsc::Receiver<OwnPod>, mpsc::Receiver<PodPorts>) {
         let (policies, own_pods) = mpsc::channel(POLICY_EVENTS_AT_ONCE);
         let (services, host_ports) = mpsc::channel(SERVICE_EVENTS_AT_ONCE);
         (Self { policies, services }, own_pods, host_ports)
@@ -56,20 +56,27 @@ impl PodRules {
     }
 
     pub async fn disconnect(&self, uid: &str) {
-        // Fails only if the agent is stopping.
-        let _ = self.services.send(HostPorts { owner: owner(uid), pod: None, routes: BTreeMap::new() }).await;
+        self.set_ports(HostPorts { owner: owner(uid), pod: None, routes: BTreeMap::new() }).await;
         self.tell(OwnPod::Disconnected(uid.to_owned())).await;
     }
 
     pub async fn tell(&self, change: OwnPod) {
+        // Sending fails only if the agent is stopping.
+        if matches!(change, OwnPod::Recovered) {
+            let _ = self.services.send(PodPorts::Recovered).await;
+        }
         let _ = self.policies.send(change).await;
+    }
+
+    async fn set_ports(&self, ports: HostPorts) {
+        let _ = self.services.send(PodPorts::Changed(Box::new(ports))).await;
     }
 
     async fn open_ports(&self, pod: &Pod, addresses: &[IpAddr]) {
         let routes: BTreeMap<_, _> = addresses.iter().flat_map(|address| host_ports(pod, *address)).collect();
         if !routes.is_empty() {
             let (owner, pod) = (owner(&pod.uid().unwrap_or_default()), Some(pod.object_ref(&())));
-            let _ = self.services.send(HostPorts { owner, pod, routes }).await;
+            self.set_ports(HostPorts { owner, pod, routes }).await;
         }
     }
 }

@@ -35,6 +35,7 @@ use crate::client::recorder::Recorder;
 use crate::image::Images;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
+use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::network::routes::table::Mode;
 use crate::network::routes::{LINK, WIREGUARD_KEY};
@@ -80,6 +81,16 @@ fn capacity(config: &AgentConfig) -> Allocatable {
     }
 }
 
+/// The condition that says how to open the host's firewall for pods. A Node has it only once that was needed.
+const FIREWALL_CONDITION: &str = "FirewallBlocksPods";
+
+/// Where the network's drivers say what is wrong.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkReports {
+    pub routes: watch::Sender<Outcome>,
+    pub firewall: watch::Sender<Obstacle>,
+}
+
 pub(crate) struct NodeReporter {
     client: Client,
     config: Arc<AgentConfig>,
@@ -89,6 +100,7 @@ pub(crate) struct NodeReporter {
     /// Port of the kubelet's API.
     port: u16,
     network: watch::Receiver<Outcome>,
+    firewall: watch::Receiver<Obstacle>,
     pressures: watch::Receiver<Vec<Pressure>>,
     is_shutting_down: AtomicBool,
     /// Name and labels of the Node, as last seen.
@@ -102,7 +114,7 @@ impl NodeReporter {
         images: Arc<dyn Images>,
         recorder: Recorder,
         port: u16,
-        network: watch::Receiver<Outcome>,
+        network: &NetworkReports,
         pressures: watch::Receiver<Vec<Pressure>>,
     ) -> Self {
         let allocatable = allocatable(&config);
@@ -113,7 +125,8 @@ impl NodeReporter {
             recorder,
             allocatable,
             port,
-            network,
+            network: network.routes.subscribe(),
+            firewall: network.firewall.subscribe(),
             pressures,
             is_shutting_down: false.into(),
             seen: Mutex::default(),
@@ -205,7 +218,7 @@ impl NodeReporter {
     /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
     /// cluster took it for dead. Never returns.
     pub(crate) async fn keep_reporting(&self) {
-        let mut network = self.network.clone();
+        let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
         let mut pressures = self.pressures.clone();
         let nodes = Api::<Node>::all(self.client.clone());
         let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).backoff(ApiBackoff::default());
@@ -223,6 +236,7 @@ impl NodeReporter {
                 _ = taken_for_dead.next() => {}
                 // The agent keeps the senders.
                 Ok(()) = network.changed() => {}
+                Ok(()) = firewall.changed() => {}
                 Ok(()) = pressures.changed() => {}
             }
             // Until it succeeds: nothing else would make the node ready again before the next interval.
@@ -268,6 +282,7 @@ impl NodeReporter {
             conditions: Some(conditions(
                 existing,
                 &self.network.borrow(),
+                &self.firewall.borrow(),
                 &self.pressures.borrow(),
                 self.is_shutting_down(),
                 now,
@@ -320,10 +335,11 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
     amounts.into_iter().map(|(name, amount)| (name.to_owned(), Quantity(amount))).collect()
 }
 
-/// The conditions of a kubelet and that of its network, plus the existing ones of other components.
+/// The conditions of a kubelet and those of its network, plus the existing ones of other components.
 fn conditions(
     existing: Option<&NodeStatus>,
     network: &Outcome,
+    firewall: &Obstacle,
     pressures: &[Pressure],
     is_shutting_down: bool,
     now: Timestamp,
@@ -333,6 +349,11 @@ fn conditions(
         Ok(()) => ("NetworkUnavailable", "False", "RouteCreated", "the node has routes to the pods of all others"),
         Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
     });
+    let was_blocked = existing.iter().any(|condition| condition.type_ == FIREWALL_CONDITION);
+    let firewall = match firewall {
+        Some(remedy) => Some((FIREWALL_CONDITION, "True", "NoRuleForPods", remedy.as_str())),
+        None => was_blocked.then_some((FIREWALL_CONDITION, "False", "FirewallOpen", "the firewall lets pods pass")),
+    };
     let pressure = |pressure: Pressure| {
         let is_present = pressures.contains(&pressure);
         let Texts { reason, message, .. } = pressure.texts(is_present);
@@ -343,7 +364,7 @@ fn conditions(
     } else {
         ("Ready", "True", "KubeletReady", "kubelet is posting ready status")
     };
-    let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).collect();
+    let own: Vec<_> = Pressure::ALL.map(pressure).into_iter().chain([ready]).chain(network).chain(firewall).collect();
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
         let before = existing.iter().find(|condition| condition.type_ == type_ && condition.status == status);
         NodeCondition {

@@ -9,6 +9,7 @@ mod capability;
 mod error;
 pub mod limits;
 pub mod plan;
+pub(crate) mod raw_bytes;
 pub mod session;
 mod sysctl;
 
@@ -32,4 +33,5 @@ pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
 pub use network::{Cni, Netlink, announce};
 pub use shim::shim_main;
+pub(crate) use sys::is_clock_synchronised;
 pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};

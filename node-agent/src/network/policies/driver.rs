@@ -27,6 +27,7 @@ use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
 use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY, WATCH_TIMEOUT_S};
+use crate::network::host::Damage;
 use crate::network::pod_rules::{OwnPod, Secured};
 use crate::network::problems::Problem;
 use crate::supervision::contain;
@@ -60,7 +61,13 @@ enum Value {
 }
 
 /// Never returns.
-pub(crate) async fn follow(client: Client, config: &AgentConfig, own_pods: mpsc::Receiver<OwnPod>, recorder: Recorder) {
+pub(crate) async fn follow(
+    client: Client,
+    config: &AgentConfig,
+    own_pods: mpsc::Receiver<OwnPod>,
+    recorder: Recorder,
+    mut damage: Damage,
+) {
     let (node_name, bridge) = (&config.node_name, &config.bridge);
     let mut sources: StreamMap<Source, BoxStream<'static, Change>> = StreamMap::new();
     sources.insert(Source::OwnPods, ReceiverStream::new(own_pods).map(Change::Own).boxed());
@@ -68,14 +75,16 @@ pub(crate) async fn follow(client: Client, config: &AgentConfig, own_pods: mpsc:
     let mut state = State::new(bridge);
     loop {
         let mut changes = Vec::new();
+        let has_failed = state.has_failed;
         let retry = async {
-            match state.has_failed {
+            match has_failed {
                 true => tokio::time::sleep(POLICY_RULES_RETRY).await,
                 false => std::future::pending().await,
             }
         };
         tokio::select! {
             _ = sources.next_many(&mut changes, POLICY_EVENTS_AT_ONCE) => {}
+            Ok(()) = damage.rules.changed() => state.kernel = Kernel::Unknown,
             () = retry => {}
         }
         changes.into_iter().for_each(|(source, change)| state.apply(source, change));
@@ -159,7 +168,7 @@ where
 /// Whether the kernel has the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kernel {
-    /// It may have those of an earlier agent.
+    /// It may have those of an earlier agent, or another program has changed them.
     Unknown,
     Absent,
     Current,

@@ -26,6 +26,7 @@ use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::limits::{
     LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK, WATCH_TIMEOUT_S,
 };
+use crate::network::host::Damage;
 
 /// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
 /// program takes care of them.
@@ -41,6 +42,7 @@ pub(crate) async fn follow(
     own: &v1::Node,
     pods: Networks,
     outcome: &watch::Sender<Outcome>,
+    mut damage: Damage,
 ) {
     let watched = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
     let events = watcher(Api::<Node>::all(client.clone()), watched).backoff(ApiBackoff::default());
@@ -55,6 +57,8 @@ pub(crate) async fn follow(
                 let others = events.filter(|event| name(event).is_none_or(|name| name != config.node_name));
                 others.for_each(|event| apply(event, &mut nodes, &mut listed));
             }
+            Ok(()) = damage.rules.changed() => keeper.kernel.lock().forget_rules(),
+            Ok(()) = damage.links.changed() => {}
             () = tokio::time::sleep(keeper.interval()) => {}
         }
         // With an incomplete list, connections to other nodes would break.

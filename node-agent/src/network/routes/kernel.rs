@@ -8,21 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
-use kontiki_rules::network::{Network, octets};
+use kontiki_rules::network::{Network, Networks, octets};
 use sha2::{Digest as _, Sha256};
 
-use super::table::{Hop, OwnNode, PublicKey, Routes};
+use super::table::{Hop, Mode, OwnNode, PublicKey, Routes};
 use crate::runtime::network::boundary_rules::{self, Boundary};
-use crate::runtime::network::netlink::{Netlink, Route, Tunnel, Via, WireGuard};
+use crate::runtime::network::netlink::{ETHERNET_MTU, Netlink, Route, Tunnel, Via, WireGuard};
+use crate::runtime::network::sysctls;
 
 /// Linux' own default. Some virtual switches keep the official one, 4789, for themselves.
 pub(crate) const VXLAN_PORT: u16 = 8472;
 /// What VXLAN adds to a packet: Ethernet, IPv4, UDP and its own header.
 const VXLAN_OVERHEAD: u32 = 50;
-const WIREGUARD_PORT: u16 = 51820;
+pub(crate) const WIREGUARD_PORT: u16 = 51820;
 /// IPv4, UDP, its own header and the authentication tag.
 const WIREGUARD_OVERHEAD: u32 = 60;
-const ETHERNET_MTU: u32 = 1500;
+/// The least with which an interface has IPv6.
+const IPV6_MTU_MIN: u32 = 1280;
 
 /// The machine's addresses, each with the network and the interface of its link.
 #[derive(Debug, Clone, Default)]
@@ -66,6 +68,11 @@ impl PodRoutes {
     #[must_use]
     pub fn new(bridge: &str) -> Self {
         Self { bridge: bridge.to_owned(), boundary: None, hops: BTreeMap::new() }
+    }
+
+    /// Makes the next [`replace`](Self::replace) write the boundary rules, which another program has changed.
+    pub(crate) fn forget_rules(&mut self) {
+        self.boundary = None;
     }
 
     /// The node's public key. Creates the WireGuard interface if it is missing.
@@ -252,14 +259,38 @@ fn set_up_device(netlink: &mut Netlink, name: &str, overhead: u32, own: &OwnNode
     let carrier = links.interface_of(own.node.address);
     let carried = carrier.map(|carrier| netlink.mtu(carrier)).transpose()?.flatten().unwrap_or(ETHERNET_MTU);
     netlink.set_mtu(interface, carried.saturating_sub(overhead))?;
-    // Loose: another agent of this machine may send the answers.
-    crate::runtime::network::accept_from(name, "2")?;
+    sysctls::configure_tunnel(name)?;
     netlink.set_up(interface)?;
     // Otherwise, connections that this node forwards would come from an address that leads past the tunnel.
     for range in own.node.pods.iter() {
         netlink.add_address(interface, range.gateway(), range.family().bits())?;
     }
     Ok(interface)
+}
+
+pub(crate) fn repair_sysctls(bridge: &str) -> io::Result<()> {
+    [device_name(bridge), wireguard_name(bridge)].iter().try_for_each(|name| sysctls::configure_tunnel(name))
+}
+
+/// The MTU with which packets of pods fit the uplinks of the machine with this address, also inside a tunnel. Path MTU
+/// discovery is no substitute: many networks drop its ICMP messages.
+pub(crate) fn pod_mtu(mode: Mode, address: IpAddr, pods: Networks) -> io::Result<u32> {
+    let mut netlink = Netlink::open()?;
+    let overhead = match mode {
+        Mode::Auto | Mode::WireGuard => WIREGUARD_OVERHEAD,
+        Mode::Vxlan => VXLAN_OVERHEAD,
+        Mode::Routes | Mode::None | Mode::Cni => 0,
+    };
+    let to_world = netlink.default_interface()?;
+    // Behind address translation, no interface has the address.
+    let to_nodes = Links::read()?.interface_of(address).or(to_world).filter(|_| !address.is_loopback());
+    let mut limits = Vec::new();
+    for (interface, overhead) in [(to_world, 0), (to_nodes, overhead)] {
+        let Some(interface) = interface else { continue };
+        limits.extend(netlink.mtu(interface)?.map(|mtu| mtu.saturating_sub(overhead)));
+    }
+    let mtu = limits.into_iter().min().unwrap_or(ETHERNET_MTU);
+    Ok(if pods.ipv6.is_some() { mtu.max(IPV6_MTU_MIN) } else { mtu })
 }
 
 fn wireguard_name(bridge: &str) -> String {

@@ -13,13 +13,14 @@ use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
 
 use super::ServiceName;
-use super::host_ports::HostPorts;
+use super::host_ports::PodPorts;
 use super::machines::Nodes;
 use super::objects::Objects;
 use super::router::Router;
 use super::routes::GatewayPorts;
 use crate::client::api_backoff::ApiBackoff;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY, WATCH_TIMEOUT_S};
+use crate::network::host::Damage;
 
 /// The cluster's Services, shared by all who need them.
 #[derive(Debug, Default)]
@@ -97,7 +98,13 @@ impl Services {
     }
 
     /// Follows the API and updates `router`. Never returns.
-    pub(crate) async fn follow(&self, client: Client, mut router: Router, mut host_ports: mpsc::Receiver<HostPorts>) {
+    pub(crate) async fn follow(
+        &self,
+        client: Client,
+        mut router: Router,
+        mut host_ports: mpsc::Receiver<PodPorts>,
+        mut damage: Damage,
+    ) {
         let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         let name = router.node_name().to_owned();
         let node = watcher::watch_object(Api::<Node>::all(client.clone()), &name).default_backoff();
@@ -108,7 +115,7 @@ impl Services {
         let events = stream::select(services, slices.map(|event| event.map(|event| Change::Slice(Box::new(event)))));
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));
         let mut gateways = self.gateways.subscribe();
-        let mut nodes = Nodes::default();
+        let (mut nodes, mut knows_pods) = (Nodes::default(), false);
         loop {
             tokio::select! {
                 Some(events) = events.next() => {
@@ -120,7 +127,11 @@ impl Services {
                     }
                     router.mark_stale(changed);
                 }
-                Some(ports) = host_ports.recv() => router.set_host_ports(ports),
+                Some(ports) = host_ports.recv() => match ports {
+                    PodPorts::Changed(ports) => router.set_host_ports(*ports),
+                    PodPorts::Recovered => knows_pods = true,
+                },
+                Ok(()) = damage.rules.changed() => router.forget_rules(),
                 Some(node) = node.next() => router.set_node(&node),
                 _ = gateways.changed() => router.set_gateways(gateways.borrow().clone()),
                 () = nodes.changed() => {}
@@ -128,7 +139,7 @@ impl Services {
             }
             let listed = *self.listed.borrow();
             // An incomplete table would cut connections that the rules of an earlier agent still serve.
-            if !listed.services || !listed.slices || nodes.are_missing() {
+            if !listed.services || !listed.slices || !knows_pods || nodes.are_missing() {
                 continue;
             }
             let changes = self.read(|objects| {

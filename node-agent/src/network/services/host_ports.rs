@@ -9,6 +9,13 @@ use kontiki_rules::network::Family;
 use super::routes::{Owner, Route};
 use super::{Backend, Frontend, Origin, Protocol, ServiceName};
 
+#[derive(Debug)]
+pub enum PodPorts {
+    Changed(Box<HostPorts>),
+    /// The ports of an earlier agent's pods are all known.
+    Recovered,
+}
+
 /// The ports of one pod. Without any routes, it is gone.
 #[derive(Debug)]
 pub struct HostPorts {

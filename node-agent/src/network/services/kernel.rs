@@ -12,7 +12,7 @@ use std::io;
 
 use kontiki_rules::network::{Family, Network, octets};
 
-use super::conntrack;
+use super::conntrack::{self, Stale};
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 use crate::limits::SERVICE_CHAINS_ADDED_MAX;
@@ -39,7 +39,7 @@ const BACKEND: [Field; 2] = [ADDRESS, PORT];
 const FIRST_OUTSIDE: u32 = 1 << 16;
 
 /// Marks packets whose source has to be hidden. The same bit as kube-proxy's.
-const HIDE_CLIENT: u32 = 0x4000;
+pub(crate) const HIDE_CLIENT: u32 = 0x4000;
 
 /// One agent's tables, one for each address family.
 #[derive(Debug)]
@@ -86,6 +86,7 @@ impl ServiceRules {
             commit(transaction, &mut self.socket)?;
         }
         self.chains_at_first = self.chains.len();
+        self.forget_datagrams(&[], elements);
         Ok(())
     }
 
@@ -103,24 +104,15 @@ impl ServiceRules {
             add(&mut transaction, &changes.added, &mut self.chains);
             commit(transaction, &mut self.socket)?;
         }
-        self.forget_datagrams(changes);
+        self.forget_datagrams(&changes.removed, &changes.added);
         Ok(())
     }
 
-    /// Sends the datagrams of clients whose backend is gone to another one.
-    fn forget_datagrams(&self, changes: &Changes) {
-        let choice = |element: &Element| match element {
-            Element::Choice(frontend, _, backend) if frontend.protocol == Protocol::Udp => Some((*frontend, *backend)),
-            _ => None,
-        };
-        // The number of a backend may have changed.
-        let kept: BTreeSet<(Frontend, Backend)> = changes.added.iter().filter_map(choice).collect();
-        let gone = changes.removed.iter().filter_map(choice).filter(|choice| !kept.contains(choice));
+    fn forget_datagrams(&self, removed: &[Element], added: &[Element]) {
         let Some(socket) = &self.socket else { return };
         for family in &self.families {
-            let gone = gone.clone().filter(|(frontend, _)| Family::of(frontend.address) == *family);
-            if let Err(error) = conntrack::forget_datagrams(socket, *family, gone) {
-                tracing::warn!(%error, "cannot forget the datagrams to an endpoint that is gone");
+            if let Err(error) = conntrack::forget_datagrams(socket, *family, &Stale::new(*family, removed, added)) {
+                tracing::warn!(%error, "cannot forget stale flows of datagrams");
             }
         }
     }

@@ -4,7 +4,7 @@
 //! of SSH or of the API server. The agent therefore listens on the port itself: if another program has it, the Service
 //! does not get it, and programs that start later are told that the port is taken.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -28,6 +28,7 @@ pub(crate) struct NodePorts {
     /// How many more ports may be held.
     room: usize,
     each_max: usize,
+    is_changed: bool,
 }
 
 impl NodePorts {
@@ -38,14 +39,17 @@ impl NodePorts {
 
     /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the others.
     fn new(descriptors: usize) -> Self {
-        Self { by_owner: BTreeMap::new(), room: descriptors / 2, each_max: HELD_PORTS_MAX.min(descriptors / 4) }
+        let (room, each_max) = (descriptors / 2, HELD_PORTS_MAX.min(descriptors / 4));
+        Self { by_owner: BTreeMap::new(), room, each_max, is_changed: true }
     }
 
     /// Closes the ports of a Service that are not among its new routes.
     pub(crate) fn release(&mut self, name: &ServiceName, routes: &BTreeMap<Frontend, Route>) {
         let Some(held) = self.by_owner.get_mut(name) else { return };
         let wanted: BTreeSet<Port> = routes.keys().map(port).collect();
-        self.room += held.extract_if(.., |port, _| !wanted.contains(port)).count();
+        let released = held.extract_if(.., |port, _| !wanted.contains(port)).count();
+        self.room += released;
+        self.is_changed |= released > 0;
     }
 
     /// Holds the ports that a Service needs, and removes the routes of those that it cannot have. `reserved` are TCP
@@ -79,6 +83,28 @@ impl NodePorts {
         problem
     }
 
+    /// Whether the [`record`](Self::record) has changed since the last call.
+    pub(crate) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
+    }
+
+    /// A line for each port that is held.
+    pub(crate) fn record(&self) -> String {
+        self.by_owner.iter().flat_map(|(name, held)| held.keys().map(|port| line(name, *port) + "\n")).collect()
+    }
+
+    /// Takes back the ports that an owner has in the lines of an earlier agent's [`record`](Self::record).
+    pub(crate) fn reclaim(
+        &mut self,
+        name: &ServiceName,
+        routes: &BTreeMap<Frontend, Route>,
+        reserved: &BTreeSet<u16>,
+        record: &HashSet<String>,
+    ) {
+        let had = routes.iter().filter(|(frontend, _)| record.contains(&line(name, port(frontend))));
+        self.claim(name, &mut had.map(|(frontend, route)| (*frontend, route.clone())).collect(), reserved);
+    }
+
     /// For an owner that has `count` ports already.
     fn take(&mut self, frontend: &Frontend, count: usize, reserved: &BTreeSet<u16>) -> Result<Held, Problem> {
         let refusal = |why: &str| format!("{frontend} is not served: {why}");
@@ -93,14 +119,19 @@ impl NodePorts {
         }
         let socket = hold(port(frontend)).map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
         self.room -= 1;
+        self.is_changed = true;
         Ok(socket)
     }
 }
 
 /// If the kernel cannot tell, it counts as one: then the port has to be held, or is not served.
-fn is_of_this_machine(address: IpAddr) -> bool {
+pub(super) fn is_of_this_machine(address: IpAddr) -> bool {
     let is_foreign = |error: io::Error| matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT));
     !UdpSocket::bind((address, 0)).is_err_and(is_foreign)
+}
+
+fn line(name: &ServiceName, (address, protocol, port): Port) -> String {
+    format!("{address} {protocol:?} {port} {name}")
 }
 
 fn port(frontend: &Frontend) -> Port {

@@ -1,10 +1,11 @@
 //! Turns changed Services and host ports into held ports, kernel rules and Events.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
@@ -43,6 +44,9 @@ pub(crate) struct Router {
     table: Table,
     rules: Arc<Mutex<ServiceRules>>,
     ports: NodePorts,
+    /// Tells the next agent who has which port. Age would not: an old object may have asked for its port late.
+    record_file: PathBuf,
+    has_read_record: bool,
     health_ports: HealthPorts,
     /// Addresses of load balancers for which this node answers ARP.
     announced: BTreeMap<ServiceName, (IpAddr, AbortOnDropHandle<()>)>,
@@ -62,7 +66,7 @@ struct Update {
 }
 
 impl Router {
-    pub(crate) fn new(view: NodeView, node: &Node, rules: ServiceRules, recorder: Recorder) -> Self {
+    pub(crate) fn new(view: NodeView, node: &Node, rules: ServiceRules, recorder: Recorder, run_dir: &Path) -> Self {
         let mut router = Self {
             node: view,
             stale: BTreeSet::new(),
@@ -73,6 +77,8 @@ impl Router {
             table: Table::default(),
             rules: Arc::new(Mutex::new(rules)),
             ports: NodePorts::for_this_process(),
+            record_file: run_dir.join("ports"),
+            has_read_record: false,
             health_ports: HealthPorts::default(),
             announced: BTreeMap::new(),
             problems: Problems::new(recorder.clone()),
@@ -89,6 +95,11 @@ impl Router {
 
     pub(super) fn is_current(&self) -> bool {
         self.is_current
+    }
+
+    /// Another program has changed the kernel's rules.
+    pub(super) fn forget_rules(&mut self) {
+        self.is_current = false;
     }
 
     pub(super) fn set_node(&mut self, node: &Node) {
@@ -131,18 +142,13 @@ impl Router {
             stale.extend(objects.iter().map(|(name, _)| name.clone()));
         }
         let mut updates = Vec::from_iter(stale.into_iter().map(|name| self.plan(objects.get(&name), name)));
-        // After a restart, the oldest gets a port that several want.
+        // The oldest gets a free port that several want.
         updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
         let of_pod =
             |HostPorts { owner, pod, routes }| Update { name: owner, routes, about: pod, problems: Vec::new() };
         let services = updates.len();
         updates.extend(std::mem::take(&mut self.host_ports).into_iter().map(of_pod));
-        // First, because a port may move from one to another.
-        updates.iter().for_each(|update| self.ports.release(&update.name, &update.routes));
-        let reserved = &self.proxy_ports | &self.server_ports;
-        for update in &mut updates {
-            update.problems.extend(self.ports.claim(&update.name, &mut update.routes, &reserved));
-        }
+        self.hold_ports(&mut updates);
         let routes = updates.iter_mut().map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
         let changes = self.table.update(routes);
         if updates[..services].iter().any(|update| update.about.is_none()) {
@@ -161,6 +167,28 @@ impl Router {
             }
         }
         changes
+    }
+
+    fn hold_ports(&mut self, updates: &mut [Update]) {
+        // First, because a port may move from one to another.
+        updates.iter().for_each(|update| self.ports.release(&update.name, &update.routes));
+        let reserved = &self.proxy_ports | &self.server_ports;
+        if !std::mem::replace(&mut self.has_read_record, true) {
+            let record = std::fs::read_to_string(&self.record_file).unwrap_or_default();
+            let lines = record.lines().map(str::to_owned).collect();
+            updates.iter().for_each(|update| self.ports.reclaim(&update.name, &update.routes, &reserved, &lines));
+        }
+        for update in updates {
+            update.problems.extend(self.ports.claim(&update.name, &mut update.routes, &reserved));
+        }
+        if self.ports.take_change() {
+            let (record, partial) = (self.ports.record(), self.record_file.with_extension("new"));
+            // No sync: the directory and the pods do not outlive the machine.
+            let written = std::fs::write(&partial, record).and_then(|()| std::fs::rename(partial, &self.record_file));
+            if let Err(error) = written {
+                tracing::warn!(%error, "cannot record the owners of the node's ports");
+            }
+        }
     }
 
     /// A Service that causes a panic has no routes.

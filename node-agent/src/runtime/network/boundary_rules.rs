@@ -4,8 +4,6 @@
 //! VXLAN accepts packets from everyone who reaches the port. Pods could send some to another node, behind which they
 //! would have the address of any other pod, and so get past NetworkPolicies.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
-
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -17,7 +15,7 @@ use super::nftables::Side::{Destination, Source};
 use super::nftables::{
     ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict, interface,
 };
-use super::table_name;
+use super::{sysctls, table_name};
 use crate::network::routes::kernel::VXLAN_PORT;
 use crate::network::services::kernel::protocol_and_port;
 
@@ -64,8 +62,7 @@ fn write(bridge: &str, boundary: &Boundary, create: impl Fn(&mut Transaction<'_>
         }
         transaction.commit(&socket)?;
     }
-    // Lets connections of pods continue to a loopback address of the node when a Service leads there.
-    std::fs::write(format!("/proc/sys/net/ipv4/conf/{bridge}/route_localnet"), "1")
+    sysctls::route_localnet(bridge)
 }
 
 fn element(set: &'static str, key: &[IpAddr]) -> Element {
@@ -76,12 +73,12 @@ fn element(set: &'static str, key: &[IpAddr]) -> Element {
 fn check_addresses(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Network) {
     let arriving = Hook { kind: "filter", point: libc::NF_INET_PRE_ROUTING, priority: libc::NF_IP_PRI_RAW };
     transaction.create_chain("arriving", Some(&arriving));
-    let forbidden = match own.family() {
+    // `rp_filter` would do the same for IPv4, but udev and administrators reset it.
+    let mut forbidden = vec![E::Outside(Source, own)];
+    if own.family() == Family::V4 {
         // Only Services may lead a pod to the node's private addresses (CVE-2020-8558).
-        Family::V4 => vec![E::Within(Source, Network::LOOPBACK), E::Within(Destination, Network::LOOPBACK)],
-        // IPv6 has no `rp_filter`.
-        Family::V6 => vec![E::Outside(Source, own)],
-    };
+        forbidden.push(E::Within(Destination, Network::LOOPBACK));
+    }
     for condition in forbidden {
         transaction.add_rule("arriving", &[from_pods(bridge), [condition, E::Verdict(Verdict::Drop)]].concat());
     }

@@ -44,6 +44,10 @@ impl Ipam {
         released.min().map(|(_, offset)| offset)
     }
 
+    pub(super) fn offsets_in_use(&self) -> impl Iterator<Item = u128> {
+        self.taken.iter().filter(|(_, released)| released.is_none()).map(|(offset, _)| *offset)
+    }
+
     /// Marks an address as used.
     pub(super) fn reserve(&mut self, address: IpAddr) {
         if let Some(offset) = self.network.offset(address) {

@@ -13,10 +13,14 @@ mod cni;
 mod ipam;
 pub(crate) mod netlink;
 pub(crate) mod nftables;
+mod repair;
+pub(crate) mod sysctls;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,6 +28,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::RuntimeError;
 use super::protocol::Address;
+use crate::network::host::iptables;
 use crate::network::policies::kernel::PolicyRules;
 use crate::network::routes::kernel::PodRoutes;
 use crate::network::routes::{Family, Network, Networks};
@@ -33,15 +38,18 @@ pub use cni::Cni;
 use ipam::Ipam;
 pub use netlink::Netlink;
 use nftables::Socket;
+use sysctls::set;
 
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";
+/// Starts the name of the other end.
+const PORT_PREFIX: &str = "kp";
 
 /// With CNI plugins, the bridge has no ports and only carries the address of the DNS server.
 const DNS_ONLY: Network = Network::ipv4([169, 254, 53, 0], 30);
 
 #[derive(Debug)]
-pub(super) struct NodeNetwork {
+pub(crate) struct NodeNetwork {
     bridge: String,
     has_cni: bool,
     pub(super) ranges: OnceLock<Networks>,
@@ -49,6 +57,11 @@ pub(super) struct NodeNetwork {
     ipam: Mutex<Option<Ipam>>,
     /// Addresses of recovered pods, reserved before the podCIDR was known.
     early: Mutex<Vec<IpAddr>>,
+    /// Interface indexes of the pods' veths. Once the bridge is deleted, the kernel cannot tell whose they are.
+    ports: Mutex<BTreeSet<u32>>,
+    /// Of new pods.
+    mtu: AtomicU32,
+    has_boundary_rules: AtomicBool,
     started: std::time::Instant,
 }
 
@@ -61,6 +74,9 @@ impl NodeNetwork {
             ranges: OnceLock::new(),
             ipam: Mutex::new(None),
             early: Mutex::new(Vec::new()),
+            ports: Mutex::default(),
+            mtu: netlink::ETHERNET_MTU.into(),
+            has_boundary_rules: false.into(),
             started,
         }
     }
@@ -74,17 +90,19 @@ impl NodeNetwork {
         if self.ipam.lock().is_some() {
             return Ok(Vec::new());
         }
-        let networks = if self.has_cni { Networks { ipv4: DNS_ONLY, ipv6: None } } else { ranges };
+        let networks = self.networks_of_bridge(ranges);
         make_bridge(&self.bridge, networks)
             .map_err(RuntimeError::io(format!("cannot set up bridge {}", self.bridge)))?;
         let mut warnings = Vec::new();
-        if let Err(error) = std::fs::write("/proc/sys/net/ipv4/ip_forward", "1") {
+        if let Err(error) = sysctls::forward_ipv4() {
             warnings.push(format!("network: cannot enable IPv4 forwarding ({error}): pods reach only this node"));
         }
         if networks.ipv6.is_some() {
-            forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
+            sysctls::forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
         }
-        if let Err(error) = boundary_rules::create(&self.bridge, networks) {
+        let created = boundary_rules::create(&self.bridge, networks);
+        self.has_boundary_rules.store(created.is_ok(), Ordering::Relaxed);
+        if let Err(error) = created {
             warnings.push(format!(
                 "network: cannot use nf_tables ({error}): pods reach neither Services nor networks without a route to the \
                  podCIDR"
@@ -94,6 +112,15 @@ impl NodeNetwork {
         self.early.lock().drain(..).for_each(|address| ipam.reserve(address));
         *self.ipam.lock() = Some(ipam);
         Ok(warnings)
+    }
+
+    fn networks_of_bridge(&self, ranges: Networks) -> Networks {
+        if self.has_cni { Networks { ipv4: DNS_ONLY, ipv6: None } } else { ranges }
+    }
+
+    /// Returns the previous one.
+    pub(crate) fn set_mtu(&self, mtu: u32) -> u32 {
+        self.mtu.swap(mtu, Ordering::Relaxed)
     }
 
     pub(super) fn gateway(&self) -> Option<IpAddr> {
@@ -138,16 +165,18 @@ impl NodeNetwork {
             .index(&self.bridge)?
             .ok_or_else(|| io::Error::other(format!("bridge {} does not exist", self.bridge)))?;
         let name = interface_name(&self.bridge, pod_uid);
-        match netlink.create_veth(&name, bridge, POD_INTERFACE, std::os::fd::AsFd::as_fd(&namespace)) {
+        let (namespace, mtu) = (std::os::fd::AsFd::as_fd(&namespace), self.mtu.load(Ordering::Relaxed));
+        match netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu) {
             // The kernel has not deleted the veth of the pod's previous sandbox yet.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
                 let old = netlink.index(&name)?.ok_or(error)?;
                 netlink.delete_link(old)?;
-                netlink.create_veth(&name, bridge, POD_INTERFACE, std::os::fd::AsFd::as_fd(&namespace))?;
+                netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu)?;
             }
             result => result?,
         }
         let index = netlink.index(&name)?.ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
+        self.ports.lock().insert(index);
         netlink.set_up_port(index)?;
         for pod in addresses.iter().filter(|pod| pod.address.is_ipv6()) {
             netlink.set_neighbour(bridge, pod.address, stable_mac(&pod.address.to_string()))?;
@@ -155,13 +184,14 @@ impl NodeNetwork {
         netlink.set_up(index)
     }
 
-    /// Deletes the bridge, the nftables rules and the routes to other nodes.
+    /// Deletes the bridge, the firewall rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
         for table in [table_name(&self.bridge), services::kernel::table_name(&self.bridge)] {
             let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &table));
         }
         let _ = PolicyRules::new(&self.bridge).remove();
+        iptables::remove_rules(&self.bridge);
         PodRoutes::new(&self.bridge).remove()?;
         let mut netlink = Netlink::open()?;
         match netlink.index(&self.bridge)? {
@@ -201,49 +231,26 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
     ipv6.map_or(Ok(()), |pod| netlink.set_neighbour(interface, pod.gateway, pod.gateway_mac))
 }
 
-fn make_bridge(name: &str, networks: Networks) -> io::Result<()> {
+/// Creates what is missing of the bridge, and returns its index.
+fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
     let mut netlink = Netlink::open()?;
     match netlink.create_bridge(name, stable_mac(name)) {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         _ => {}
     }
     let index = netlink.index(name)?.ok_or_else(|| io::Error::other("the bridge disappeared"))?;
-    accept_from(name, "1")?;
+    sysctls::carry_pods(name)?;
     netlink.set_up(index)?;
-    networks.iter().try_for_each(|network| netlink.add_address(index, network.gateway(), network.prefix_length()))
-}
-
-fn forward_ipv6() -> io::Result<()> {
-    for interface in std::fs::read_dir("/proc/sys/net/ipv6/conf")? {
-        // With forwarding, 1 would ignore router advertisements, and the machine would lose its own default route.
-        let interface = interface?.path();
-        let has =
-            |setting, value| std::fs::read_to_string(interface.join(setting)).is_ok_and(|text| text.trim() == value);
-        if has("accept_ra", "1") && has("forwarding", "0") && !interface.ends_with("default") {
-            std::fs::write(interface.join("accept_ra"), "2")?;
-        }
+    for network in networks.iter() {
+        netlink.add_address(index, network.gateway(), network.prefix_length())?;
+        netlink.restore_prefix_route(index, network)?;
     }
-    std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
+    Ok(index)
 }
 
 pub(crate) fn kernel_families() -> Vec<Family> {
     let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
     [Family::V4].into_iter().chain(has_ipv6.then_some(Family::V6)).collect()
-}
-
-/// Ignores router advertisements, with which a pod could become the node's gateway (CVE-2020-10749), and drops packets
-/// with a spoofed source address, as `filter` says: 1 if their answers would go elsewhere, 2 if nowhere.
-pub(crate) fn accept_from(interface: &str, filter: &str) -> io::Result<()> {
-    set("ipv6", interface, "accept_ra", "0")?;
-    set("ipv4", interface, "rp_filter", filter)
-}
-
-fn set(family: &str, interface: &str, setting: &str, value: &str) -> io::Result<()> {
-    match std::fs::write(format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
-        // The kernel has no IPv6.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
-    }
 }
 
 /// A locally administered address, derived from the name to be stable.
@@ -256,7 +263,12 @@ fn stable_mac(name: &str) -> [u8; 6] {
 fn interface_name(bridge: &str, pod_uid: &str) -> String {
     let hash = Sha256::new().chain_update(bridge).chain_update([0]).chain_update(pod_uid).finalize();
     let hexadecimal: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("kp{hexadecimal}")
+    format!("{PORT_PREFIX}{hexadecimal}")
+}
+
+/// Whether an interface is the node's end of a pod's veth pair, of any agent.
+pub(crate) fn is_port(name: &str) -> bool {
+    name.strip_prefix(PORT_PREFIX).is_some_and(|hash| hash.len() == 12 && u64::from_str_radix(hash, 16).is_ok())
 }
 
 pub(crate) fn table_name(bridge: &str) -> String {
@@ -271,7 +283,7 @@ mod tests {
     #[test]
     fn interface_names_are_short_and_unique_per_agent() {
         let name = interface_name("br-1", "uid");
-        assert!(name.len() <= 15);
+        assert!(name.len() <= 15 && is_port(&name) && !is_port("kp0"));
         assert_ne!(name, interface_name("br-2", "uid"));
     }
 }

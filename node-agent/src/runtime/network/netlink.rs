@@ -4,6 +4,7 @@
 //! `kontiki bench` to isolate a member. The shim is single-threaded and has no async executor, which rules out the
 //! usual library.
 
+mod notices;
 mod routes;
 mod wireguard;
 
@@ -12,13 +13,15 @@ use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 
 use kontiki_rules::network::{Family, octets};
-pub(crate) use routes::{Route, Tunnel, Via};
+pub(crate) use notices::{Notices, bind_as_agent};
+pub(crate) use routes::{Link, PROTOCOL, Route, Tunnel, Via, ip};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
 pub(crate) use wireguard::WireGuard;
 
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const VETH_INFO_PEER: u16 = 1;
+pub(crate) const ETHERNET_MTU: u32 = 1500;
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Debug)]
@@ -64,15 +67,28 @@ impl Netlink {
         peer_name: &str,
         peer_namespace: BorrowedFd<'_>,
     ) -> io::Result<()> {
+        self.create_veth_with_mtu(name, bridge, peer_name, peer_namespace, ETHERNET_MTU)
+    }
+
+    pub(crate) fn create_veth_with_mtu(
+        &mut self,
+        name: &str,
+        bridge: u32,
+        peer_name: &str,
+        peer_namespace: BorrowedFd<'_>,
+        mtu: u32,
+    ) -> io::Result<()> {
         let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
         request.string(libc::IFLA_IFNAME, name);
         request.attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
+        request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
         request.nested(libc::IFLA_LINKINFO, |info| {
             info.string(IFLA_INFO_KIND, "veth");
             info.nested(IFLA_INFO_DATA, |data| {
                 data.nested(VETH_INFO_PEER, |peer| {
                     peer.raw(&[0; 16]);
                     peer.string(libc::IFLA_IFNAME, peer_name);
+                    peer.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
                     peer.attribute(libc::IFLA_NET_NS_FD, &peer_namespace.as_raw_fd().to_ne_bytes());
                 });
             });
@@ -88,6 +104,12 @@ impl Netlink {
     /// Packets sent over the interface are then dropped silently.
     pub fn set_down(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Encoder::link(libc::RTM_NEWLINK, 0, index, 0, libc::IFF_UP.cast_unsigned()))
+    }
+
+    pub(crate) fn set_bridge(&mut self, port: u32, bridge: u32) -> io::Result<()> {
+        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, port, 0, 0);
+        request.attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
+        self.exchange(request)
     }
 
     /// Configures a pod's port of the bridge.
@@ -184,19 +206,30 @@ pub(crate) fn list(socket: &OwnedFd, request: &[u8], mut each: impl FnMut(&[u8])
     let mut buffer = vec![0; 1 << 15];
     loop {
         let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
-        let mut rest = &buffer[..length];
-        while let Some(header) = rest.first_chunk::<8>() {
-            let [a, b, c, d, kind @ .., _, _] = *header;
-            let (length, kind) = (u32::from_ne_bytes([a, b, c, d]) as usize, i32::from(u16::from_ne_bytes(kind)));
-            let Some(message) = rest.get(..length.max(16)) else { break };
-            if kind == libc::NLMSG_DONE || kind == libc::NLMSG_ERROR {
-                let code = message.get(16..20).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes);
+        for (kind, message) in messages(&buffer[..length]) {
+            if [libc::NLMSG_DONE, libc::NLMSG_ERROR].contains(&kind.into()) {
+                let code = message.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
                 return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(()) };
             }
-            each(&message[16..]);
-            rest = rest.get(length.next_multiple_of(4).max(16)..).unwrap_or_default();
+            each(message);
         }
     }
+}
+
+/// Splits a datagram into messages: their type, and what follows their header.
+fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let [a, b, c, d, kind @ .., _, _] = *bytes.first_chunk::<8>()?;
+        let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(16);
+        let message = bytes.get(16..length)?;
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes(kind), message))
+    })
+}
+
+/// The value of an attribute that holds a string.
+pub(crate) fn text(value: &[u8]) -> String {
+    String::from_utf8_lossy(value.strip_suffix(b"\0").unwrap_or(value)).into_owned()
 }
 
 /// Marks attributes that hold others.

@@ -17,7 +17,7 @@ pub(crate) use expression::{Expression, Side, Verdict, interface};
 use expression::{encode_verdict, number};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
-const TABLE_NAME: u16 = 1;
+pub(crate) const TABLE_NAME: u16 = 1;
 const LIST_ELEMENT: u16 = 1;
 const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
@@ -83,7 +83,9 @@ pub(crate) struct Socket(OwnedFd);
 impl Socket {
     pub(crate) fn open() -> io::Result<Self> {
         let (family, protocol) = (AddressFamily::NETLINK, Some(NETFILTER));
-        Ok(Self(socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?))
+        let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+        netlink::bind_as_agent(&socket)?;
+        Ok(Self(socket))
     }
 }
 

@@ -5,6 +5,7 @@
 
 #![allow(unsafe_code)]
 
+mod clock;
 mod filter;
 mod mount;
 mod namespace;
@@ -15,6 +16,7 @@ mod socket;
 use std::ffi::c_long;
 use std::io;
 
+pub(crate) use clock::is_clock_synchronised;
 pub(super) use filter::{BpfInstruction, attach_device_program, load_device_program, load_seccomp};
 pub(super) use mount::{MountAttributes, map_users_of_mount, set_mount_attributes};
 pub use mount::{freeze_filesystem, thaw_filesystem};
@@ -26,7 +28,7 @@ pub(super) use process::{
     join_new_session_keyring, kill_group, kill_pid, peek_ended_child, reset_signals, signal_pidfd, take_stdin,
     watch_pidfd, watch_terminal,
 };
-pub(super) use socket::receive_descriptors;
+pub(super) use socket::{attach_socket_filter, receive_descriptors};
 
 fn check(result: c_long) -> io::Result<c_long> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }

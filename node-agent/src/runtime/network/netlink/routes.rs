@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use kontiki_rules::network::{Network, octets};
 
 use super::{
-    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code, find, list,
+    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code, find, list, text,
 };
 
 /// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
-const PROTOCOL: u8 = 107;
+pub(crate) const PROTOCOL: u8 = 107;
 
 // From linux/if_link.h.
 const VXLAN_ID: u16 = 1;
@@ -33,6 +33,29 @@ pub(crate) struct OwnAddress {
     pub address: IpAddr,
     pub network: Network,
     pub interface: u32,
+}
+
+/// An interface of the machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub index: u32,
+    pub name: String,
+    pub is_up: bool,
+    /// The bridge of which it is a port.
+    pub bridge: Option<u32>,
+}
+
+impl Link {
+    /// Parses a `struct ifinfomsg` and its attributes.
+    pub(crate) fn parse(message: &[u8]) -> Option<Self> {
+        let (header, rest) = message.split_first_chunk::<16>()?;
+        Some(Self {
+            index: number(&header[4..8])?,
+            name: text(find(rest, &[libc::IFLA_IFNAME])?),
+            is_up: number(&header[8..12])? & libc::IFF_UP.cast_unsigned() != 0,
+            bridge: find(rest, &[libc::IFLA_MASTER]).and_then(number),
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +97,45 @@ impl Netlink {
             }));
         })?;
         Ok(found)
+    }
+
+    pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
+        let mut request = dump(libc::RTM_GETLINK);
+        request.raw(&[0; 16]);
+        let mut found = Vec::new();
+        self.list(request, |message| found.extend(Link::parse(message)))?;
+        Ok(found)
+    }
+
+    /// The interface of the preferred IPv4 default route.
+    pub(crate) fn default_interface(&mut self) -> io::Result<Option<u32>> {
+        let mut request = dump(libc::RTM_GETROUTE);
+        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        let mut by_metric = BTreeMap::new();
+        self.list(request, |message| {
+            let Some((header, rest)) = message.split_first_chunk::<12>() else { return };
+            let (prefix_length, table) = (header[1], header[4]);
+            let value = |kind| find(rest, &[kind]).and_then(number);
+            if prefix_length == 0
+                && table == libc::RT_TABLE_MAIN
+                && let Some(interface) = value(libc::RTA_OIF)
+            {
+                by_metric.entry(value(libc::RTA_PRIORITY)).or_insert(interface);
+            }
+        })?;
+        Ok(by_metric.into_values().next())
+    }
+
+    /// Adds the route that the kernel creates with an interface's address, if it has been deleted.
+    pub(crate) fn restore_prefix_route(&mut self, interface: u32, network: Network) -> io::Result<()> {
+        const IPV6_PREFIX_METRIC: u32 = 256;
+        let metric = if network.first().is_ipv6() { IPV6_PREFIX_METRIC } else { 0 };
+        let mut request = encode(libc::RTM_NEWROUTE, CREATE, Route { destination: network, metric }, false);
+        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
+        match self.exchange(request) {
+            Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
+            result => result,
+        }
     }
 
     /// The longest packet that an interface sends.
@@ -262,7 +324,7 @@ fn family(family: i32) -> u8 {
     family.to_le_bytes()[0]
 }
 
-fn ip(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 

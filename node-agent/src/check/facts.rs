@@ -1,0 +1,147 @@
+//! Looks at the machine. Kernel features are tried, because modules may be built in, or loaded on demand.
+
+#![allow(clippy::disallowed_methods, reason = "spawns a thread and uses the disk")]
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+
+use rustix::mount::{FsOpenFlags, fsopen};
+
+use crate::io::machine;
+use crate::network::host::firewall::{BaseChain, base_chains, obstacle};
+use crate::network::host::iptables::{Filter, drops_by_default};
+use crate::network::routes::kernel::VXLAN_PORT;
+use crate::network::routes::{Family, Network};
+use crate::network::services::kernel::ServiceRules;
+use crate::runtime::network::netlink::Tunnel;
+use crate::runtime::{Netlink, is_clock_synchronised, unshare_network_of_thread};
+
+/// Each with who needs it, and the flag that changes it.
+const PORTS: [(u16, &str, &str); 6] = [
+    (6443, "the API server", "--api-listen"),
+    (2379, "the store", "--listen-client-urls"),
+    (2380, "the store", "--listen-peer-urls"),
+    (10250, "the node agent", "--listen"),
+    (80, "the Ingress proxy", "--ingress-http-address"),
+    (443, "the Ingress proxy", "--ingress-https-address"),
+];
+
+/// Unfit for a data directory, by their numbers in linux/magic.h.
+const FILE_SYSTEMS: [(u32, &str); 6] = [
+    (0x0102_1994, "tmpfs"),
+    (0x794c_7630, "overlayfs"),
+    (0x6969, "NFS"),
+    (0xfe53_4d42, "SMB"),
+    (0xf15f, "eCryptfs"),
+    (0x0102_1997, "9p"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Firewall {
+    Ufw,
+    Firewalld,
+    Other,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Facts {
+    pub is_root: bool,
+    pub kernel_release: String,
+    /// Their names, and what has failed.
+    pub missing_modules: Vec<(&'static str, String)>,
+    pub missing_controllers: Vec<&'static str>,
+    pub taken_ports: Vec<(u16, &'static str, &'static str)>,
+    pub obstacle: Option<String>,
+    /// One that blocks incoming connections by default, and has no rule for the agent's port.
+    pub closed_firewall: Option<Firewall>,
+    pub data_dir: PathBuf,
+    /// `None` if it is fit.
+    pub file_system: Option<&'static str>,
+    pub is_clock_synchronised: bool,
+}
+
+impl Facts {
+    pub(super) fn read(data_dir: &Path) -> Self {
+        let status = data_dir.ancestors().find_map(|directory| rustix::fs::statfs(directory).ok());
+        let kind = FILE_SYSTEMS.iter().find(|(magic, _)| status.is_some_and(|status| status.f_type as u32 == *magic));
+        Self {
+            is_root: rustix::process::geteuid().is_root(),
+            kernel_release: rustix::system::uname().release().to_string_lossy().into_owned(),
+            missing_controllers: ["cpu", "memory", "pids"].into_iter().filter(|name| !has_controller(name)).collect(),
+            closed_firewall: closed_firewall(&base_chains().unwrap_or_default()),
+            data_dir: data_dir.to_owned(),
+            file_system: kind.map(|(_, name)| *name),
+            // A sandbox may forbid the question.
+            is_clock_synchronised: is_clock_synchronised().unwrap_or(true),
+            ..Self::default()
+        }
+    }
+
+    /// Adds what a starting agent or server finds out by itself.
+    pub(super) fn with_probes(mut self, bridge: &str) -> Self {
+        let is_taken = |port| {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))
+                .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+        };
+        self.taken_ports = PORTS.into_iter().filter(|(port, ..)| is_taken(*port)).collect();
+        if self.is_root {
+            let mut chains = base_chains().unwrap_or_default();
+            // The agent opens those of iptables itself.
+            chains.retain(|chain| chain.filter().is_none());
+            self.obstacle = obstacle(&chains, bridge).unwrap_or_default();
+            self.missing_modules = std::thread::spawn(missing_modules).join().expect("invariant: probes do not panic");
+        }
+        self
+    }
+}
+
+fn has_controller(name: &str) -> bool {
+    let unified = machine::read("/sys/fs/cgroup/cgroup.controllers");
+    unified.split_whitespace().any(|each| each == name) || Path::new("/sys/fs/cgroup").join(name).join("tasks").exists()
+}
+
+fn closed_firewall(chains: &[BaseChain]) -> Option<Firewall> {
+    if chains.iter().any(BaseChain::is_of_firewalld) {
+        let zones = std::fs::read_dir("/etc/firewalld/zones").into_iter().flatten().filter_map(Result::ok);
+        return zones
+            .map(|zone| machine::read(zone.path()))
+            .all(|zone| !zone.contains("10250"))
+            .then_some(Firewall::Firewalld);
+    }
+    let filters = Filter::all(chains).into_iter().filter(|filter| filter.family == Family::V4);
+    let mut listings = filters.filter_map(|filter| filter.list().ok());
+    let closed = listings.find(|listing| drops_by_default(listing, "INPUT") && !listing.contains("10250"))?;
+    Some(if closed.contains("-N ufw-") { Firewall::Ufw } else { Firewall::Other })
+}
+
+/// Moves the thread into a network namespace that ends with it.
+fn missing_modules() -> Vec<(&'static str, String)> {
+    const BRIDGE: &str = "probe";
+    let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).map(drop).map_err(io::Error::from);
+    let mut probes = vec![("overlay", "containers get no root file system", overlay)];
+    match unshare_network_of_thread().and_then(|()| Netlink::open()) {
+        Ok(mut netlink) => {
+            let veth = |netlink: &mut Netlink| {
+                netlink.create_bridge(BRIDGE, [2, 0, 0, 0, 0, 1])?;
+                let namespace = std::fs::File::open("/proc/thread-self/ns/net")?;
+                let bridge = netlink.index(BRIDGE)?.unwrap_or_default();
+                netlink.create_veth("node", bridge, "pod", namespace.as_fd())
+            };
+            probes.push(("bridge veth", "pods get no interface", veth(&mut netlink)));
+            let rules = ServiceRules::new(BRIDGE, &[Family::V4]).replace(&[]);
+            probes.push((
+                "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4",
+                "Services do not work",
+                rules,
+            ));
+            let tunnel = netlink.create_vxlan("tunnel", Tunnel::to(Network::LOOPBACK), None, VXLAN_PORT);
+            probes.push(("vxlan", "pods behind a router cannot be reached", tunnel));
+        }
+        Err(error) => probes.push(("bridge veth", "network namespaces cannot be created", Err(error))),
+    }
+    let failure =
+        |(modules, effect, result): (_, &str, io::Result<()>)| Some((modules, format!("{effect}: {}", result.err()?)));
+    probes.into_iter().filter_map(failure).collect()
+}

@@ -1,0 +1,162 @@
+//! Examines whether a machine can run a cluster, and names the remedy for each problem.
+//!
+//! [`facts`] looks at the machine, and this module judges. `kontiki check` prints all findings. An agent logs those that
+//! its own start would not reveal.
+
+mod facts;
+
+use std::fmt;
+use std::path::Path;
+
+use facts::{Facts, Firewall};
+
+use crate::io::machine::kernel_version;
+use crate::network::routes::kernel::{VXLAN_PORT, WIREGUARD_PORT};
+
+const KERNEL_MIN: (u32, u32) = (6, 1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    /// Pods cannot run, or cannot reach each other.
+    Error,
+    Warning,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub severity: Severity,
+    /// The problem, and then its remedy.
+    pub text: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let severity = if self.severity == Severity::Error { "error" } else { "warning" };
+        write!(formatter, "{severity}: {}", self.text)
+    }
+}
+
+/// What was examined, each with its findings.
+pub type Report = Vec<(&'static str, Vec<Finding>)>;
+
+/// For a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel may load modules.
+#[must_use]
+pub fn examine(data_dir: &Path, bridge: &str) -> Report {
+    judge(&Facts::read(data_dir).with_probes(bridge))
+}
+
+pub(crate) fn log_findings(data_dir: &Path) {
+    for (subject, findings) in judge(&Facts::read(data_dir)) {
+        findings.iter().for_each(|finding| tracing::warn!(subject, "{}", finding.text));
+    }
+}
+
+fn judge(facts: &Facts) -> Report {
+    let root = "a node agent needs root, and only root can examine modules and firewall. Run: sudo kontiki check";
+    let clock = "no NTP daemon sets the clock, and certificates and tokens fail where clocks differ. Run: timedatectl \
+                 set-ntp true";
+    vec![
+        ("user", Vec::from_iter((!facts.is_root).then(|| error(root)))),
+        ("kernel", kernel(facts)),
+        ("cgroups", Vec::from_iter(facts.missing_controllers.iter().map(|name| controller(name)))),
+        ("ports", Vec::from_iter(facts.taken_ports.iter().map(port))),
+        ("firewall", firewall(facts)),
+        ("file system", Vec::from_iter(file_system(facts))),
+        ("clock", Vec::from_iter((!facts.is_clock_synchronised).then(|| warning(clock)))),
+    ]
+}
+
+fn error(text: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Error, text: text.into() }
+}
+
+fn warning(text: impl Into<String>) -> Finding {
+    Finding { severity: Severity::Warning, text: text.into() }
+}
+
+fn kernel(facts: &Facts) -> Vec<Finding> {
+    let (release, (major, minor)) = (&facts.kernel_release, KERNEL_MIN);
+    let is_old = kernel_version(release).is_some_and(|version| version < KERNEL_MIN);
+    let old =
+        is_old.then(|| warning(format!("Linux {release} is not supported. Install Linux {major}.{minor} or later")));
+    let missing = facts.missing_modules.iter().map(|(modules, why)| {
+        let text = format!("{why}. Install the kernel's extra modules, and run: modprobe --all {modules}");
+        if *modules == "vxlan" { warning(text) } else { error(text) }
+    });
+    old.into_iter().chain(missing).collect()
+}
+
+fn controller(name: &str) -> Finding {
+    warning(format!(
+        "the {name} controller is missing, so its limits are not enforced. Boot with cgroup_enable={name}; in a container, \
+         delegate it"
+    ))
+}
+
+fn port(&(port, user, flag): &(u16, &str, &str)) -> Finding {
+    warning(format!(
+        "TCP port {port} is in use, but {user} needs it. Unless Kontiki has it, stop its program or set {flag}"
+    ))
+}
+
+fn firewall(facts: &Facts) -> Vec<Finding> {
+    let (tcp, udp) = ("6443,2380,10250", format!("{VXLAN_PORT},{WIREGUARD_PORT}"));
+    let remedy = facts.closed_firewall.map(|firewall| match firewall {
+        Firewall::Ufw => format!("Run: ufw allow {tcp}/tcp; ufw allow {udp}/udp"),
+        Firewall::Firewalld => {
+            format!(
+                "Run: firewall-cmd --permanent --add-port={{{tcp}}}/tcp --add-port={{{udp}}}/udp; firewall-cmd --reload"
+            )
+        }
+        Firewall::Other => format!("Allow TCP {tcp} and UDP {udp} from them"),
+    });
+    let closed =
+        remedy.map(|remedy| warning(format!("the firewall may keep out the cluster's other machines. {remedy}")));
+    facts.obstacle.iter().map(error).chain(closed).collect()
+}
+
+fn file_system(facts: &Facts) -> Option<Finding> {
+    let (directory, kind) = (facts.data_dir.display(), facts.file_system?);
+    let remedy = "Choose a --data-dir on a local disk, such as ext4 or XFS";
+    Some(match kind {
+        "tmpfs" => warning(format!("{directory} is on tmpfs, so a reboot loses all data. {remedy}")),
+        _ => error(format!("{directory} is on {kind}, which cannot hold the writable layers of containers. {remedy}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    fn findings(facts: &Facts) -> String {
+        judge(facts).into_iter().flat_map(|(_, findings)| findings).map(|finding| format!("{finding}\n")).collect()
+    }
+
+    #[test]
+    fn each_problem_comes_with_its_remedy() {
+        let kernel_release = "6.1.0-28-amd64".to_owned();
+        let good = Facts { is_root: true, is_clock_synchronised: true, kernel_release, ..Facts::default() };
+        assert_eq!(findings(&good), "");
+        let bad = Facts {
+            kernel_release: "5.15.0-91".to_owned(),
+            missing_modules: vec![("veth", "pods get no interface".to_owned())],
+            missing_controllers: vec!["memory"],
+            taken_ports: vec![(80, "the Ingress proxy", "--ingress-http-address")],
+            closed_firewall: Some(Firewall::Ufw),
+            data_dir: "/data".into(),
+            file_system: Some("NFS"),
+            ..good
+        };
+        expect![[r"
+            warning: Linux 5.15.0-91 is not supported. Install Linux 6.1 or later
+            error: pods get no interface. Install the kernel's extra modules, and run: modprobe --all veth
+            warning: the memory controller is missing, so its limits are not enforced. Boot with cgroup_enable=memory; in a container, delegate it
+            warning: TCP port 80 is in use, but the Ingress proxy needs it. Unless Kontiki has it, stop its program or set --ingress-http-address
+            warning: the firewall may keep out the cluster's other machines. Run: ufw allow 6443,2380,10250/tcp; ufw allow 8472,51820/udp
+            error: /data is on NFS, which cannot hold the writable layers of containers. Choose a --data-dir on a local disk, such as ext4 or XFS
+        "]]
+        .assert_eq(&findings(&bad));
+    }
+}

@@ -1,0 +1,72 @@
+//! Restores what other programs have changed of the bridge, its ports, sysctls and boundary rules.
+//!
+//! All of it is idempotent, and does nothing before the network is set up.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use super::netlink::Link;
+use super::{Netlink, NodeNetwork, boundary_rules, is_port, make_bridge, stable_mac, sysctls};
+use crate::network::routes::Networks;
+
+impl NodeNetwork {
+    fn networks(&self) -> Option<Networks> {
+        self.gateway()?;
+        Some(self.networks_of_bridge(*self.ranges.get()?))
+    }
+
+    /// Pods keep their interfaces and connections, even if the bridge was deleted.
+    pub(crate) fn repair_links(&self) -> io::Result<()> {
+        let Some(networks) = self.networks() else { return Ok(()) };
+        let (bridge, mut netlink) = (make_bridge(&self.bridge, networks)?, Netlink::open()?);
+        for port in self.own_ports(&mut netlink, bridge)? {
+            match attach(&mut netlink, &port, bridge) {
+                // Its pod has ended meanwhile.
+                Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
+                result => result?,
+            }
+        }
+        // The kernel forgets even permanent neighbours when their interface goes down.
+        let offsets = Vec::from_iter(self.ipam.lock().iter().flat_map(|ipam| ipam.offsets_in_use()));
+        for address in offsets.into_iter().filter_map(|offset| Some(networks.ipv6?.nth(offset))) {
+            netlink.set_neighbour(bridge, address, stable_mac(&address.to_string()))?;
+        }
+        self.repair_sysctls()
+    }
+
+    /// Also forgets the ports that are gone, and learns those of an earlier agent's pods.
+    fn own_ports(&self, netlink: &mut Netlink, bridge: u32) -> io::Result<Vec<Link>> {
+        // Locked first, or the list could lack a port that is added meanwhile.
+        let mut ports = self.ports.lock();
+        let mut links = netlink.links()?;
+        links.retain(|link| is_port(&link.name) && (link.bridge == Some(bridge) || ports.contains(&link.index)));
+        *ports = links.iter().map(|link| link.index).collect();
+        Ok(links)
+    }
+
+    pub(crate) fn repair_sysctls(&self) -> io::Result<()> {
+        let Some(networks) = self.networks() else { return Ok(()) };
+        sysctls::forward_ipv4()?;
+        if networks.ipv6.is_some() {
+            sysctls::forward_ipv6()?;
+        }
+        if self.has_boundary_rules.load(Ordering::Relaxed) {
+            sysctls::route_localnet(&self.bridge)?;
+        }
+        sysctls::carry_pods(&self.bridge)
+    }
+
+    /// Creates the boundary rules if they are gone. The driver of routes adds what it knows about other nodes.
+    pub(crate) fn repair_rules(&self) -> io::Result<()> {
+        self.networks().map_or(Ok(()), |networks| boundary_rules::create(&self.bridge, networks))
+    }
+}
+
+fn attach(netlink: &mut Netlink, port: &Link, bridge: u32) -> io::Result<()> {
+    if port.is_up && port.bridge == Some(bridge) {
+        return Ok(());
+    }
+    netlink.set_bridge(port.index, bridge)?;
+    netlink.set_up_port(port.index)?;
+    netlink.set_up(port.index)
+}
