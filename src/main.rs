@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod check;
 mod completion;
 mod control;
 mod dev;
@@ -61,6 +62,8 @@ enum Command {
     Control(control::Arguments),
     /// Run pods on this Linux machine.
     NodeAgent(Box<node_agent::Arguments>),
+    /// Examine whether this machine can run a cluster, and print the remedy for each problem.
+    Check(check::Arguments),
     /// Give kubectl one local address that fails over between the API servers.
     Proxy(proxy::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
@@ -122,6 +125,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::Control(arguments) => control::run(&arguments),
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
+        Command::Check(arguments) => check::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
         Command::Trace(arguments) => trace::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
