@@ -143,9 +143,8 @@ fn any_ingress_answers_any_request() {
         let all = ["a", "b"].map(|namespace| typed(json!({"metadata": {"namespace": namespace}, "spec": spec})));
         let table = ingress::table::Table::new(&all, &HostOwners::new(&all, [dice.text()]));
         for host in ["a.1.org", "1.org", dice.text()] {
-            let Ok(Some(ingress::Backend::Service { name, .. })) = table.find(host, dice.text()) else {
-                panic!("{host}")
-            };
+            let target = table.find(host, dice.text()).unwrap().unwrap();
+            let ingress::Backend::Service { name, .. } = &target.backend else { panic!("{host}") };
             assert_eq!(name.namespace, "a");
         }
     });

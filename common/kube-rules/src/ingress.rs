@@ -3,6 +3,7 @@
 //! The node agents ask in order to serve them, the controller to set their status, and the API server to decide which
 //! Secrets an agent may read.
 
+mod annotations;
 mod hosts;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use std::net::SocketAddr;
 pub use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+pub use annotations::{Access, annotation_warnings, has_regex_paths};
 pub use hosts::{HostOwners, by_age, hosts};
 
 /// `spec.controller` of the IngressClasses that belong to the proxy.

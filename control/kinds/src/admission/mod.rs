@@ -9,6 +9,7 @@ pub mod default_storage_class;
 pub mod default_toleration_seconds;
 pub mod dynamic;
 pub mod host_image;
+pub mod ingress_warnings;
 pub mod limit_ranger;
 pub mod ownership;
 pub mod persistent_volume_claim_resize;

@@ -6,11 +6,11 @@ pub(crate) mod node_restriction;
 use kontiki_kinds::admission::{
     Plugin, certificate_subject_restriction::CertificateSubjectRestriction, default_ingress_class::DefaultIngressClass,
     default_storage_class::DefaultStorageClass, default_toleration_seconds::DefaultTolerationSeconds,
-    host_image::HostImage, limit_ranger::LimitRanger, persistent_volume_claim_resize::PersistentVolumeClaimResize,
-    pod_resize_validator::PodResizeValidator, pod_security::PodSecurity, pod_topology_labels::PodTopologyLabels,
-    priority::Priority, runtime_class::RuntimeClass, service_account::ServiceAccount,
-    storage_object_in_use_protection::StorageObjectInUseProtection, taint_nodes_by_condition::TaintNodesByCondition,
-    unserved::Unserved,
+    host_image::HostImage, ingress_warnings::IngressWarnings, limit_ranger::LimitRanger,
+    persistent_volume_claim_resize::PersistentVolumeClaimResize, pod_resize_validator::PodResizeValidator,
+    pod_security::PodSecurity, pod_topology_labels::PodTopologyLabels, priority::Priority, runtime_class::RuntimeClass,
+    service_account::ServiceAccount, storage_object_in_use_protection::StorageObjectInUseProtection,
+    taint_nodes_by_condition::TaintNodesByCondition, unserved::Unserved,
 };
 
 use self::certificate_signers::{CertificateApproval, CertificateSigning, ClusterTrustBundleAttest};
@@ -39,4 +39,5 @@ pub(crate) static PLUGINS: &[&dyn Plugin] = &[
     &RoleEscalation,
     &PodResizeValidator,
     &Unserved,
+    &IngressWarnings,
 ];

@@ -39,6 +39,9 @@ pub(crate) fn endpoints(
     let Some((entry, service)) = entry.and_then(|entry| Some((entry, entry.service.as_ref()?))) else {
         return Err("the Service does not exist");
     };
+    if service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName")) {
+        return Err("the Service is an ExternalName, which is not supported");
+    }
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let Some(port) = ports.find(|candidate| is_meant(port, candidate)) else {
         return Err("the Service has no such port");

@@ -6,9 +6,10 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
-use kontiki_rules::ingress::{HostOwners, by_age, hosts};
+use kontiki_rules::ingress::{Access, HostOwners, by_age, has_regex_paths, hosts};
 use kube::ResourceExt as _;
 
 use super::host::{ByHost, HostPattern};
@@ -24,15 +25,31 @@ struct Rules {
     owner: Option<String>,
     paths: Vec<Rule>,
     /// `defaultBackend` of the Ingresses that name this host, the oldest first, each with its namespace.
-    defaults: Vec<(String, Backend)>,
+    defaults: Vec<(String, Target)>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    pub backend: Backend,
+    pub access: Arc<Access>,
+}
+
+/// How the path of a rule is compared with that of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Exact,
+    Prefix,
+    /// The literal start of a regular expression, in lower case. It covers all that ingress-nginx would match, so that no
+    /// request for a closed path falls through to an open rule.
+    Start,
 }
 
 #[derive(Debug, Clone)]
 struct Rule {
     namespace: String,
     path: String,
-    is_exact: bool,
-    backend: Backend,
+    comparison: Comparison,
+    target: Target,
 }
 
 /// A path that could mean different things to this table and to the backend.
@@ -48,60 +65,93 @@ impl Table {
             for host in hosts(ingress) {
                 table.entry(HostPattern::new(Some(host))).or_default().owner = owners.owner(host).map(str::to_owned);
             }
+            let access = Arc::new(Access::of(ingress));
+            let target = |of: &IngressBackend| Target { backend: backend(of, &namespace), access: access.clone() };
+            let is_closed_regex = access.closed.is_some() && has_regex_paths(ingress);
             // Requests that match no rule at all go to the oldest default backend, whatever their host is.
             let mut hosts = HashSet::from([HostPattern::Any]);
             for rule in spec.rules.iter().flatten() {
                 let host = HostPattern::new(rule.host.as_deref());
                 let paths = rule.http.iter().flat_map(|http| &http.paths);
-                let rules = paths.map(|path| Rule::new(path, &namespace));
+                let rules = paths.map(|path| Rule::new(path, &namespace, target(&path.backend), is_closed_regex));
                 table.entry(host.clone()).or_default().paths.extend(rules);
                 hosts.insert(host);
             }
             if let Some(default) = &spec.default_backend {
                 for host in hosts {
-                    table.entry(host).or_default().defaults.push((namespace.clone(), backend(default, &namespace)));
+                    table.entry(host).or_default().defaults.push((namespace.clone(), target(default)));
                 }
             }
         }
         // Stable, so equal rules stay in the order of age.
-        table.values_mut().for_each(|rules| rules.paths.sort_by_key(|rule| Reverse((rule.is_exact, rule.path.len()))));
+        let rank = |rule: &Rule| Reverse((rule.comparison == Comparison::Exact, rule.path.len()));
+        table.values_mut().for_each(|rules| rules.paths.sort_by_key(rank));
         Self(table)
     }
 
     /// The backend for a request. `path` is as the client has sent it.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Backend>, AmbiguousPath> {
-        let path = plain_path(path)?;
+    pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Target>, AmbiguousPath> {
+        let path = merge_slashes(plain_path(path)?);
         let owner = self.0.matching(host).next().and_then(|rules| rules.owner.as_ref());
         let counts = |namespace: &String| owner.is_none_or(|owner| owner == namespace);
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
-        let found = rules.find(|rule| rule.matches(&path) && counts(&rule.namespace)).map(|rule| &rule.backend);
+        let found = rules.find(|rule| rule.matches(&path) && counts(&rule.namespace)).map(|rule| &rule.target);
         let mut defaults = self.0.matching(host).flat_map(|rules| &rules.defaults);
-        Ok(found.or_else(|| defaults.find(|(namespace, _)| counts(namespace)).map(|(_, backend)| backend)))
+        Ok(found.or_else(|| defaults.find(|(namespace, _)| counts(namespace)).map(|(_, target)| target)))
     }
 }
 
 impl Rule {
-    fn new(path: &HTTPIngressPath, namespace: &str) -> Self {
+    fn new(path: &HTTPIngressPath, namespace: &str, target: Target, is_regex: bool) -> Self {
         // `ImplementationSpecific` means `Prefix` here. Only such paths may be missing.
-        let is_exact = path.path_type == "Exact";
-        let text = decode(path.path.as_deref().unwrap_or("/"));
-        let text = if is_exact { &text } else { text.trim_end_matches('/') };
-        Self {
-            namespace: namespace.to_owned(),
-            path: text.to_owned(),
-            is_exact,
-            backend: backend(&path.backend, namespace),
-        }
+        let text = merge_slashes(decode(path.path.as_deref().unwrap_or("/")));
+        let (comparison, path) = if is_regex {
+            (Comparison::Start, literal_start(&text).to_ascii_lowercase())
+        } else if path.path_type == "Exact" {
+            (Comparison::Exact, text.into_owned())
+        } else {
+            (Comparison::Prefix, text.trim_end_matches('/').to_owned())
+        };
+        Self { namespace: namespace.to_owned(), path, comparison, target }
     }
 
-    /// A prefix ends at a slash: `/a` matches `/a/b`, but not `/ab`.
     fn matches(&self, path: &str) -> bool {
-        match path.strip_prefix(&self.path) {
-            Some("") => true,
-            Some(rest) => !self.is_exact && rest.starts_with('/'),
-            None => false,
+        match self.comparison {
+            Comparison::Exact => path == self.path,
+            // A prefix ends at a slash: `/a` matches `/a/b`, but not `/ab`.
+            Comparison::Prefix => {
+                path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            }
+            Comparison::Start => {
+                path.get(..self.path.len()).is_some_and(|start| start.eq_ignore_ascii_case(&self.path))
+            }
         }
     }
+}
+
+/// What every match of a regular expression starts with.
+fn literal_start(pattern: &str) -> &str {
+    let mut depth = 0;
+    let has_alternatives = pattern.chars().any(|character| {
+        depth += i32::from(character == '(') - i32::from(character == ')');
+        character == '|' && depth <= 0
+    });
+    if has_alternatives {
+        return "";
+    }
+    let (start, rest) = pattern.split_at(pattern.find(|c| r"\.+*?()[]{}^$".contains(c)).unwrap_or(pattern.len()));
+    // These make the character before them optional.
+    if rest.starts_with(['*', '?', '{']) { start.strip_suffix(|_: char| true).unwrap_or_default() } else { start }
+}
+
+/// As nginx and most backends do. Otherwise, `//admin` would get around a rule for `/admin`.
+fn merge_slashes(path: Cow<'_, str>) -> Cow<'_, str> {
+    if !path.contains("//") {
+        return path;
+    }
+    let mut characters = Vec::from_iter(path.chars());
+    characters.dedup_by(|one, other| (*one, *other) == ('/', '/'));
+    String::from_iter(characters).into()
 }
 
 fn backend(backend: &IngressBackend, namespace: &str) -> Backend {

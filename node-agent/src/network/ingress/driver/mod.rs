@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use futures::stream::{self, Stream, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kontiki_rules::ingress::{HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts};
+use kontiki_rules::ingress::{Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts};
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
@@ -123,7 +123,8 @@ fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
     let certificates = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()).count();
     let excess = (certificates > INGRESS_CERTIFICATES_MAX)
         .then(|| Problem::limit(format!("only the first {INGRESS_CERTIFICATES_MAX} entries of spec.tls are used")));
-    lost.into_iter().chain(excess).collect()
+    let closed = Access::of(ingress).closed.map(|message| Problem { reason: "UnsupportedRestriction", message });
+    lost.into_iter().chain(excess).chain(closed).collect()
 }
 
 fn is_complete<K>(store: &Store<K>) -> bool

@@ -38,11 +38,17 @@ pub(crate) enum Rules {
 }
 
 impl Rules {
-    fn route(&self, host: &str, request: &mut Parts) -> Result<Forward, Reply> {
+    fn route(&self, host: &str, request: &mut Parts, client: Client) -> Result<Forward, Reply> {
         match self {
             Self::Gateway(port) => port.borrow().route(host, request, rand::random()),
             Self::Ingresses(table) => match table.borrow().find(host, request.uri.path())? {
-                Some(backend) => Ok(Forward::to(backend.clone())),
+                Some(target) if target.access.admits(client.address) => Ok(Forward::to(target.backend.clone())),
+                Some(target) if target.access.closed.is_some() => {
+                    Err(Reply::Refuse(StatusCode::SERVICE_UNAVAILABLE, "the Ingress is not served; its Events say why"))
+                }
+                Some(_) => {
+                    Err(Reply::Refuse(StatusCode::FORBIDDEN, "the Ingress does not admit this client's address"))
+                }
                 None => Err(Reply::Refuse(StatusCode::NOT_FOUND, "no Ingress has a rule for this host and path")),
             },
         }
@@ -103,7 +109,7 @@ impl Proxy {
             Err(why) => return refuse(StatusCode::BAD_REQUEST, why),
         };
         let host = authority.as_ref().map_or("", |authority| authority.host());
-        let Forward { backend, host, filters, is_grpc, timeout } = match self.rules.route(host, &mut parts) {
+        let Forward { backend, host, filters, is_grpc, timeout } = match self.rules.route(host, &mut parts, client) {
             Ok(forward) => forward,
             Err(Reply::Refuse(status, why)) => return refuse(status, why),
             Err(Reply::Redirect(status, headers)) => {

@@ -276,3 +276,22 @@ async fn only_harmless_requests_are_repeated() {
         assert_eq!(summary(&world.ask(&request).await), second, "{method}");
     }
 }
+
+#[tokio::test]
+async fn restrictions_of_access_hold() {
+    let world = World::start(pod().await, &[1], None).await;
+    for (name, value, expected) in [
+        ("whitelist-source-range", "127.0.0.0/8", "200 "),
+        ("whitelist-source-range", "192.0.2.1", "403 "),
+        ("auth-url", "http://login/", "503 "),
+    ] {
+        let ingress: Ingress = serde_json::from_value(json!({
+            "metadata": {"namespace": "default", "annotations": {format!("nginx.ingress.kubernetes.io/{name}"): value}},
+            "spec": {"defaultBackend": {"service": {"name": "kubernetes", "port": {"number": 80}}}},
+        }))
+        .unwrap();
+        world.table.send_replace(Arc::new(Table::new([&ingress], &Default::default())));
+        let response = world.ask("GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 192.0.2.1\nConnection: close\n\n").await;
+        assert!(summary(&response).starts_with(expected), "{name}: {response}");
+    }
+}

@@ -30,7 +30,7 @@ const NEW: &str = "2026-02-02T00:00:00Z";
 /// The Service for a URL without its scheme.
 fn answer(table: &Table, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    match table.find(host, path) {
+    match table.find(host, path).map(|target| target.map(|target| &target.backend)) {
         Ok(Some(Backend::Service { name, .. })) => name.name.clone(),
         Ok(Some(Backend::Resource)) => "resource".to_owned(),
         Ok(None) => "404".to_owned(),
@@ -155,4 +155,22 @@ fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
     };
     assert_eq!(answers(""), ["api", "404", "404", "404", "own"]);
     assert_eq!(answers("shop.org"), ["longer", "wildcard", "any", "default", "own"]);
+}
+
+#[test]
+fn no_spelling_of_a_closed_path_reaches_an_open_rule() {
+    let mut closed =
+        ingress("closed", NEW, None, "a.org /admin(/|$) ImplementationSpecific closed\n b.org /admins? Prefix closed");
+    let annotations = [("auth-type", "basic"), ("use-regex", "true")];
+    let annotations =
+        annotations.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned()));
+    closed.metadata.annotations = Some(annotations.into());
+    let open = ingress("open", OLD, None, "a.org / Prefix open\n b.org / Prefix open");
+    let expected = "
+        a.org/admin/users  closed
+        a.org//ADMIN       closed
+        a.org/%2fadmin     closed
+        a.org/about        open
+        b.org/admin        closed";
+    check(&table(&[open, closed]), expected);
 }
