@@ -183,8 +183,15 @@ impl<'a> TypeRef<'a> {
     }
 
     /// Removes the fields of a built-in kind that Go leaves out, such as `readOnly: false` and `env: []`. Otherwise an object
-    /// would change whenever a Go client writes it back.
+    /// would change whenever a Go client writes it back. For the same reason it canonicalises quantities, which earlier
+    /// releases have stored as they were written.
     pub fn omit_empty(self, value: &mut Value) {
+        if let Self::Field(field) | Self::Item(field) = self
+            && matches!(field.element, Element::Quantity)
+            && let Ok(canonical) = kontiki_rules::quantity::canonical(value)
+        {
+            *value = canonical.into();
+        }
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
         object.retain(|name, value| {
             // Zeros in a status are harmless, and our controllers compare them. An empty `managedFields` resets them,

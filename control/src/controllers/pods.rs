@@ -20,8 +20,8 @@ use crate::informers::resource::{Key, Resource};
 pub(crate) mod claims;
 pub(crate) mod names;
 
-/// Whether two pod templates differ at most in empty values, such as `readOnly: false`. Any write omits those, but stored
-/// objects may still have them.
+/// Whether two pod templates differ at most in empty values, such as `readOnly: false`, or in how quantities are spelt.
+/// Any write normalises those, but stored objects may still have them.
 #[must_use]
 pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
     let type_ = catalog::kind("", "podtemplates").type_ref().field("template").expect("a PodTemplate has a template");
