@@ -1,15 +1,12 @@
-//! Reads untrusted archives, with limits on decompressed size, header size and disk use.
+//! Reads untrusted archives, with limits on decompressed size and disk use.
 
 use std::cell::Cell;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::rc::Rc;
 
-use tar::{Entries, Entry};
-
 use super::limits::{
-    DISK_BYTES_RESERVE, DISK_FILES_RESERVE, EXPANSION_BYTES_FREE, EXPANSION_RATIO_MAX, LAYER_HEADER_BYTES_MAX,
-    LAYER_PATH_BYTES_MAX,
+    DISK_BYTES_RESERVE, DISK_FILES_RESERVE, EXPANSION_BYTES_FREE, EXPANSION_RATIO_MAX, LAYER_PATH_BYTES_MAX,
 };
 
 /// Limits for one archive.
@@ -107,41 +104,6 @@ impl<R: Read> Read for Counted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.read.set(self.read.get() + n as u64);
-        Ok(n)
-    }
-}
-
-/// Limits the header data before each file (long names, extended attributes), which the `tar` crate buffers in memory.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct HeaderLimit {
-    left: Rc<Cell<u64>>,
-}
-
-impl HeaderLimit {
-    pub(crate) fn reader<R: Read>(&self, inner: R) -> HeaderLimited<R> {
-        HeaderLimited { inner, left: self.left.clone() }
-    }
-
-    /// The next file. The previous one must have been read to its end.
-    pub(crate) fn next<'a, R: Read>(&self, entries: &mut Entries<'a, R>) -> io::Result<Option<Entry<'a, R>>> {
-        self.left.set(LAYER_HEADER_BYTES_MAX);
-        let entry = entries.next().transpose()?;
-        self.left.set(u64::MAX);
-        Ok(entry)
-    }
-}
-
-/// Fails once a header exceeds its limit.
-pub(crate) struct HeaderLimited<R> {
-    inner: R,
-    left: Rc<Cell<u64>>,
-}
-
-impl<R: Read> Read for HeaderLimited<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        let left = self.left.get().checked_sub(n as u64);
-        self.left.set(left.ok_or_else(|| io::Error::other("the header of a file is too large"))?);
         Ok(n)
     }
 }

@@ -163,7 +163,7 @@ impl Packer<'_> {
 }
 
 /// Extended attributes as PAX records.
-fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+pub(super) fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut names = Vec::with_capacity(XATTR_BYTES_MAX);
     rustix::fs::llistxattr(path, spare_capacity(&mut names))?;
     let record = |name: &str| {

@@ -13,10 +13,12 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use tar::{Archive, Entry, EntryType};
+use tar::EntryType;
 
-use super::archive::{Budget, HeaderLimit, HeaderLimited, Plain, check_room, decompressed};
+use super::archive::{Budget, check_room, decompressed};
 use super::digest::{self, Digest};
+use super::layer::clean;
+use super::layer::reader::{Entry, Reader};
 use super::limits::DOCUMENT_BYTES_MAX;
 use super::oci::{Descriptor, Index, Manifest, arch, parse_config};
 use super::reference::Reference;
@@ -85,9 +87,9 @@ struct DockerImage {
 impl Importer<'_> {
     fn detect_format(&self) -> Result<Format, ImportError> {
         let (mut layout, mut docker, mut empty) = (false, false, true);
-        self.each_entry(|entry| {
+        self.each_entry(|entry, _| {
             empty = false;
-            match entry.path_bytes().strip_prefix(b"./").unwrap_or(&entry.path_bytes()) {
+            match entry.path.strip_prefix(b"./").unwrap_or(&entry.path) {
                 b"oci-layout" => layout = true,
                 b"manifest.json" => docker = true,
                 // Image archives have no such directories. A root filesystem may also contain a manifest.json.
@@ -115,18 +117,15 @@ impl Importer<'_> {
     /// Visits the files of the archive, within the limits of [`super::archive`].
     fn each_entry(
         &self,
-        mut visit: impl FnMut(&mut Entry<'_, HeaderLimited<Plain<'_>>>) -> io::Result<ControlFlow<()>>,
+        mut visit: impl FnMut(&Entry, &mut dyn Read) -> io::Result<ControlFlow<()>>,
     ) -> Result<(), ImportError> {
         let mut walk = || -> io::Result<()> {
             let file = BufReader::with_capacity(1 << 20, File::open(self.path)?);
-            let limit = HeaderLimit::default();
-            let mut archive = Archive::new(limit.reader(decompressed(file, Budget::default())?));
-            let mut entries = archive.entries()?;
-            while let Some(mut entry) = limit.next(&mut entries)? {
-                if visit(&mut entry)?.is_break() {
+            let mut archive = Reader::new(decompressed(file, Budget::default())?);
+            while let Some(entry) = archive.next_entry()? {
+                if visit(&entry, &mut archive)?.is_break() {
                     break;
                 }
-                io::copy(&mut entry, &mut io::sink())?;
             }
             Ok(())
         };
@@ -137,11 +136,13 @@ impl Importer<'_> {
     /// store before their link would be opened.
     fn extract(&self, target: &Path) -> Result<(), ImportError> {
         let disk = File::open(target).map_err(|source| self.read(source))?;
-        self.each_entry(|entry| {
-            if matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Continuous) {
-                check_room(&disk, entry.size())?;
-                // Skips paths that lead out of `target`.
-                entry.unpack_in(target)?;
+        self.each_entry(|entry, data| {
+            if matches!(entry.kind, EntryType::Regular | EntryType::Continuous) {
+                check_room(&disk, entry.size)?;
+                // Without `..` and links, no path leads out of `target`.
+                let path = target.join(clean(&entry.path));
+                fs::create_dir_all(path.parent().unwrap_or(target))?;
+                io::copy(data, &mut File::create(path)?)?;
             }
             Ok(ControlFlow::Continue(()))
         })
@@ -225,7 +226,7 @@ impl Importer<'_> {
             return Ok(Some((digest, bytes)));
         }
         let nested: Index = serde_json::from_slice(&bytes).map_err(wrong)?;
-        match nested.manifests.into_iter().find(Descriptor::is_for_this_machine) {
+        match super::platform::Machine::this().choose(nested.manifests).ok() {
             None => Ok(None),
             Some(chosen) => self.blob(root, &chosen.digest).map(|bytes| Some((chosen.digest, bytes))),
         }

@@ -6,10 +6,13 @@
 //! container's devices, and an image must not create any on the node.
 //!
 //! Layers do not depend on each other. They are unpacked in parallel, shared by digest, and stacked when mounted.
+//! [`parents`] adds what a layer leaves to those below it.
 
 #![allow(clippy::disallowed_methods, reason = "edge: stores images on disk")]
 
 pub(crate) mod metadata;
+pub(super) mod parents;
+pub(super) mod reader;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -20,10 +23,11 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
-use tar::{Archive, Entry, EntryType};
+use tar::EntryType;
 
-use self::metadata::{modified, set_opaque, set_time, through_proc};
-use super::archive::{Allowance, Budget, HeaderLimit, check_room, decompressed};
+use self::metadata::{set_opaque, set_time, through_proc};
+use self::reader::{Entry, Reader};
+use super::archive::{Allowance, Budget, check_room, decompressed};
 use super::digest::HashingReader;
 use super::limits::{LAYER_BYTES_MAX, PARENT_LINKS_MAX};
 use crate::io::confined::open_confined;
@@ -60,15 +64,11 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
     rustix::fs::chmodat(&root, ".", DIRECTORY_MODE, AtFlags::empty())?;
     let mut unpacker =
         Unpacker { root, directories: Vec::new(), path_bytes_left: budget.path_bytes, bytes: 0, allowance };
-    let limit = HeaderLimit::default();
-    let mut archive = Archive::new(limit.reader(&mut plain));
-    let mut entries = archive.entries()?;
-    while let Some(mut entry) = limit.next(&mut entries)? {
-        unpacker.entry(&mut entry).map_err(|error| {
-            let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-            io::Error::new(error.kind(), format!("entry {path:?}: {error}"))
+    let mut archive = Reader::new(&mut plain);
+    while let Some(entry) = archive.next_entry()? {
+        unpacker.entry(&entry, &mut archive).map_err(|error| {
+            io::Error::new(error.kind(), format!("entry {:?}: {error}", String::from_utf8_lossy(&entry.path)))
         })?;
-        io::copy(&mut entry, &mut io::sink())?;
     }
     unpacker.finish_directories()?;
     let (diff_id, bytes) = plain.finish()?;
@@ -77,7 +77,8 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
 
 struct Unpacker {
     root: OwnedFd,
-    /// Modification times, set last because creating entries changes them.
+    /// Modification times, set last because creating entries changes them. In whole seconds, by which [`parents`] tells
+    /// these directories from implied ones.
     directories: Vec<(PathBuf, i64)>,
     /// Limits the size of `directories`.
     path_bytes_left: usize,
@@ -87,15 +88,10 @@ struct Unpacker {
 }
 
 impl Unpacker {
-    fn entry(&mut self, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-        let path = clean(&entry.path_bytes());
-        let Some(name) = path.file_name() else {
-            // The archive's root entry sets mode and owner of the layer's root.
-            return match entry.header().entry_type() {
-                EntryType::Directory => metadata::apply(self.root.as_fd(), OsStr::new("."), entry),
-                _ => Ok(()),
-            };
-        };
+    fn entry(&mut self, entry: &Entry, data: &mut impl Read) -> io::Result<()> {
+        let path = clean(&entry.path);
+        // As in containerd, an entry for the root has no effect.
+        let Some(name) = path.file_name() else { return Ok(()) };
         let is_aufs = |part: Component<'_>| part.as_os_str().as_bytes().starts_with(AUFS_PREFIX);
         if name.as_bytes() != OPAQUE_MARKER && path.components().any(is_aufs) {
             return Ok(());
@@ -107,42 +103,34 @@ impl Unpacker {
         if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
             return whiteout(&parent, OsStr::from_bytes(hidden));
         }
-        self.create(entry, &path, &parent, name)
+        self.create(entry, data, &path, &parent, name)
     }
 
     fn create(
         &mut self,
-        entry: &mut Entry<'_, impl Read>,
+        entry: &Entry,
+        data: &mut impl Read,
         path: &Path,
         parent: &OwnedFd,
         name: &OsStr,
     ) -> io::Result<()> {
-        let kind = entry.header().entry_type();
+        let kind = entry.kind;
         let is_file = matches!(kind, EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse);
-        check_room(&self.root, if is_file { entry.size() } else { 0 })?;
+        check_room(&self.root, if is_file { entry.size } else { 0 })?;
         if !matches!(kind, EntryType::Directory | EntryType::Link) {
             remove(parent, name)?;
         }
         match kind {
             EntryType::Directory => self.make_directory(entry, path, parent, name),
-            _ if is_file => self.make_file(entry, parent, name),
+            _ if is_file => self.make_file(entry, data, parent, name),
+            EntryType::Symlink | EntryType::Link if entry.link.is_empty() => {
+                Err(io::Error::other("a link without target"))
+            }
             EntryType::Symlink => {
-                let target =
-                    entry.link_name_bytes().ok_or_else(|| io::Error::other("a symbolic link without target"))?;
-                rustix::fs::symlinkat(OsStr::from_bytes(&target), parent, name)?;
+                rustix::fs::symlinkat(OsStr::from_bytes(&entry.link), parent, name)?;
                 metadata::apply(parent.as_fd(), name, entry)
             }
-            EntryType::Link => {
-                let target = entry.link_name_bytes().ok_or_else(|| io::Error::other("a hard link without target"))?;
-                let target = clean(&target);
-                let target_name = target.file_name().ok_or_else(|| io::Error::other("a hard link to a directory"))?;
-                let target_parent = self.existing(target.parent().unwrap_or(Path::new("")))?;
-                if target == path {
-                    return Ok(());
-                }
-                remove(parent, name)?;
-                Ok(rustix::fs::linkat(&target_parent, target_name, parent, name, AtFlags::empty())?)
-            }
+            EntryType::Link => self.make_hard_link(entry, path, parent, name),
             EntryType::Fifo => {
                 rustix::fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
                 metadata::apply(parent.as_fd(), name, entry)
@@ -154,11 +142,27 @@ impl Unpacker {
         }
     }
 
-    fn make_file(&mut self, entry: &mut Entry<'_, impl Read>, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-        if is_pax_sparse(entry)? {
-            return Err(io::Error::other("sparse files in PAX format are not supported"));
+    fn make_hard_link(&self, entry: &Entry, path: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+        let target = clean(&entry.link);
+        let target_name = target.file_name().ok_or_else(|| io::Error::other("a hard link to a directory"))?;
+        let target_parent = self.existing(target.parent().unwrap_or(Path::new("")))?;
+        if target == path {
+            return Ok(());
         }
-        let size = entry.size();
+        remove(parent, name)?;
+        rustix::fs::linkat(&target_parent, target_name, parent, name, AtFlags::empty())?;
+        // As in containerd, the link's header has the last word. Not for a link to a symbolic link, which `chmod` would
+        // follow (CVE-2021-32760), and not needlessly, because `chown` clears the file's capabilities.
+        let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let found = (i64::from(stat.st_uid), i64::from(stat.st_gid), stat.st_mode & 0o7777);
+        if file_type(&stat) == FileType::RegularFile && found != (entry.uid, entry.gid, entry.mode) {
+            metadata::apply(parent.as_fd(), name, entry)?;
+        }
+        Ok(())
+    }
+
+    fn make_file(&mut self, entry: &Entry, data: &mut impl Read, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+        let size = entry.size;
         if self.bytes.saturating_add(size) > LAYER_BYTES_MAX {
             return Err(io::Error::other(format!("the layer is larger than {LAYER_BYTES_MAX} bytes")));
         }
@@ -166,10 +170,7 @@ impl Unpacker {
         let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
         let mut left = size;
         while left > 0 {
-            let copied = io::copy(&mut entry.by_ref().take(left.min(COPY_BYTES)), &mut file)?;
-            if copied == 0 {
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated"));
-            }
+            let copied = io::copy(&mut data.by_ref().take(left.min(COPY_BYTES)), &mut file)?;
             left -= copied;
             self.bytes += copied;
             self.allowance.check(self.bytes)?;
@@ -178,13 +179,7 @@ impl Unpacker {
         metadata::apply(parent.as_fd(), name, entry)
     }
 
-    fn make_directory(
-        &mut self,
-        entry: &mut Entry<'_, impl Read>,
-        path: &Path,
-        parent: &OwnedFd,
-        name: &OsStr,
-    ) -> io::Result<()> {
+    fn make_directory(&mut self, entry: &Entry, path: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
@@ -200,7 +195,7 @@ impl Unpacker {
         }
         let left = self.path_bytes_left.checked_sub(path.as_os_str().len() + size_of::<(PathBuf, i64)>());
         self.path_bytes_left = left.ok_or_else(|| io::Error::other("the layer has too many directories"))?;
-        self.directories.push((path.to_owned(), modified(entry)));
+        self.directories.push((path.to_owned(), entry.modified.0));
         metadata::apply(parent.as_fd(), name, entry)
     }
 
@@ -248,10 +243,10 @@ impl Unpacker {
     }
 
     fn finish_directories(&self) -> io::Result<()> {
-        for (path, seconds) in self.directories.iter().rev() {
+        for (path, seconds) in &self.directories {
             // A later entry may have replaced it.
             if let Ok(directory) = self.existing(path) {
-                set_time(directory.as_fd(), OsStr::new("."), *seconds)?;
+                set_time(directory.as_fd(), OsStr::new("."), (*seconds, 0))?;
             }
         }
         Ok(())
@@ -287,7 +282,7 @@ fn open_or_create(parent: &OwnedFd, name: &OsStr) -> io::Result<Option<OwnedFd>>
 }
 
 /// Normalises an entry's path: without `.`, `..` and leading slashes.
-fn clean(bytes: &[u8]) -> PathBuf {
+pub(super) fn clean(bytes: &[u8]) -> PathBuf {
     let mut path = PathBuf::new();
     for component in Path::new(OsStr::from_bytes(bytes)).components() {
         match component {
@@ -299,12 +294,6 @@ fn clean(bytes: &[u8]) -> PathBuf {
         }
     }
     path
-}
-
-/// Detects GNU tar's newer sparse files. Their data start with a map, which would end up in the file.
-fn is_pax_sparse(entry: &mut Entry<'_, impl Read>) -> io::Result<bool> {
-    let Some(extensions) = entry.pax_extensions()? else { return Ok(false) };
-    Ok(extensions.filter_map(Result::ok).any(|extension| extension.key_bytes().starts_with(b"GNU.sparse.")))
 }
 
 fn file_type(stat: &Stat) -> FileType {

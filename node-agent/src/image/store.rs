@@ -133,6 +133,10 @@ impl ImageStore {
         Ok(image.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
+    pub(super) fn record(&self, id: &str) -> io::Result<Option<Record>> {
+        Ok(self.index()?.images.remove(id))
+    }
+
     /// All images, ordered by id.
     pub fn list(&self) -> io::Result<Vec<Image>> {
         let index = self.index()?;
@@ -141,14 +145,15 @@ impl ImageStore {
 
     /// Adds an image, whose layers must be in the store, under the given names. Names with a digest are skipped,
     /// because they are looked up by digest and the tag may have moved.
-    pub fn insert(&self, id: &str, record: Record, names: &[Reference]) -> io::Result<Image> {
-        if record.diff_ids.len() > LAYERS_MAX {
-            return Err(io::Error::other(format!("the image has more than {LAYERS_MAX} layers")));
-        }
+    pub fn insert(&self, id: &str, mut record: Record, names: &[Reference]) -> io::Result<Image> {
+        check_layer_count(&record)?;
         let _guard = self.protect_layers()?;
         if let Some(missing) = record.diff_ids.iter().find(|diff_id| !self.has_layer(diff_id)) {
             return Err(io::Error::other(format!("layer {missing} is missing")));
         }
+        let layers = Vec::from_iter(stacked(&record.diff_ids).map(|diff_id| self.layer_dir(diff_id).join("fs")));
+        record.diff_ids.extend(layer::parents::add_layer(self, &layers)?);
+        check_layer_count(&record)?;
         let names = names.iter().filter(|name| name.digest.is_none());
         let names: Vec<String> = names.map(Reference::to_string).collect();
         self.change(|index| {
@@ -156,6 +161,10 @@ impl ImageStore {
                 index.names.insert(name.clone(), id.to_owned());
             }
             let entry = index.images.entry(id.to_owned()).or_insert_with(|| record.clone());
+            // An earlier release stored the image without the layer of its parent directories.
+            if entry.diff_ids.len() < record.diff_ids.len() {
+                entry.diff_ids = record.diff_ids;
+            }
             for digest in record.repo_digests {
                 if !entry.repo_digests.contains(&digest) {
                     entry.repo_digests.push(digest);
@@ -373,6 +382,13 @@ impl Index {
         }
         true
     }
+}
+
+fn check_layer_count(record: &Record) -> io::Result<()> {
+    if record.diff_ids.len() > LAYERS_MAX {
+        return Err(io::Error::other(format!("the image has more than {LAYERS_MAX} layers")));
+    }
+    Ok(())
 }
 
 /// Layers without repetitions. Overlayfs rejects duplicate directories, but images repeat layers, such as the empty one

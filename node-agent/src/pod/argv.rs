@@ -25,6 +25,8 @@ pub(crate) fn resolve(
             |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
         words.iter().map(|word| expand(word, lookup, &mut budget)).collect()
     };
+    // What older builders store for `ENTRYPOINT [""]`, which resets that of the base image.
+    let entrypoint = if entrypoint == [""] { &[] } else { entrypoint };
     let command = command.filter(|words| !words.is_empty());
     let args = args.filter(|words| !words.is_empty());
     let argv = match (command, args) {
@@ -57,6 +59,7 @@ mod tests {
         check("run", "arg", "/entry", "cmd", Ok("run arg"));
         check("", "", "", "cmd", Ok("cmd"));
         check("", "", "", "", Err(ArgvError::NoCommand));
+        assert_eq!(resolve(None, None, &[String::new()], &words("cmd"), &[]), Ok(words("cmd")));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The on-disk store: persistence, concurrent processes, garbage collection.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use kontiki_node_agent::image::Image;
@@ -7,7 +8,7 @@ use kontiki_node_agent::image::import::import;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
 
-use crate::artifacts::{Artifact, Layer, docker_archive, gzip, tar, write_tar};
+use crate::artifacts::{Artifact, Layer, digest, docker_archive, gzip, tar, write_tar};
 
 fn reference(name: &str) -> Reference {
     Reference::parse(name).unwrap()
@@ -203,4 +204,41 @@ fn stacked_layers_apply_whiteouts() {
     let expected =
         ["kept", "merged", "merged/new", "merged/old", "opaque", "opaque/new", "replaced", "replaced/new", "top"];
     assert_eq!(Mounted::new(&image).paths(), expected);
+}
+
+/// Directories with their mode, which is also their owner.
+fn directories(entries: &[(&str, u32)]) -> Layer {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, mode) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Directory);
+        header.set_mode(*mode);
+        header.set_uid((*mode).into());
+        builder.append_pax_extensions([("SCHILY.xattr.user.name", name.as_bytes())]).unwrap();
+        builder.append_data(&mut header, name, &[][..]).unwrap();
+    }
+    let blob = builder.into_inner().unwrap();
+    Layer { diff_id: digest(&blob), blob }
+}
+
+#[test]
+fn implied_directories_are_inherited_from_the_lower_layers_of_each_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(dir.path()).unwrap();
+    let files = ["tmp/x", "home/app/x", "new/x", "opaque/.wh..wh..opq", "emptied/sub/x", "gone/x", "listed/x"];
+    let shared = Layer::new(&files.map(|name| (name, &b""[..])), gzip);
+    let removals = Layer::new(&[("emptied/.wh..wh..opq", b""), (".wh.gone", b""), ("tmp/y", b"")], gzip);
+    for mode in [0o1777, 0o700] {
+        let base =
+            ["tmp", "home/app", "opaque", "opaque/old", "emptied/sub", "gone", "listed"].map(|name| (name, mode));
+        let layers = [directories(&base), shared.clone(), removals.clone(), directories(&[("listed", 0o711)])];
+        let mounted = Mounted::new(&add(&store, &Artifact::new(&layers), &format!("app:{mode}")));
+        let of =
+            |name: &str| std::fs::metadata(mounted.0.path().join(name)).ok().map(|it| (it.mode() & 0o7777, it.uid()));
+        assert_eq!(["tmp", "home/app", "opaque"].map(of), [Some((mode, mode)); 3]);
+        assert_eq!(["home", "new", "listed"].map(of), [Some((0o755, 0)), Some((0o755, 0)), Some((0o711, 0o711))]);
+        assert_eq!(["opaque/old", "emptied/sub", "gone"].map(of), [None; 3]);
+        assert_eq!(rustix::fs::getxattr(mounted.0.path().join("tmp"), "user.name", &mut [0_u8; 8]), Ok(3));
+        assert!(of("tmp/x").is_some());
+    }
 }

@@ -1,42 +1,38 @@
 //! Sets owner, mode, modification time and extended attributes of unpacked entries.
 
 use std::ffi::OsStr;
-use std::io::{self, Read};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Gid, Mode, RawMode, Timespec, Timestamps, Uid, XattrFlags};
-use tar::{Entry, EntryType};
+use rustix::fs::{AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use tar::EntryType;
+
+use super::reader::Entry;
 
 pub(crate) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
-/// Sets the owner before the mode, because `chown` clears set-user-id bits.
-pub(crate) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-    let header = entry.header();
-    let symlink = header.entry_type() == EntryType::Symlink;
-    let (uid, gid) = (Uid::from_raw(id(header.uid()?)?), Gid::from_raw(id(header.gid()?)?));
+/// Sets the owner first, because `chown` clears set-user-id bits and capabilities. As in containerd, the mode overrides
+/// an ACL.
+pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(id(entry.uid)?), Gid::from_raw(id(entry.gid)?));
     rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-    if !symlink {
-        let mode = Mode::from_raw_mode(RawMode::from(header.mode()? & 0o7777));
-        rustix::fs::chmodat(parent, name, mode, AtFlags::empty())?;
-    }
     set_xattrs(parent, name, entry)?;
-    set_time(parent, name, modified(entry))
+    if entry.kind != EntryType::Symlink {
+        rustix::fs::chmodat(parent, name, Mode::from_raw_mode(entry.mode), AtFlags::empty())?;
+    }
+    set_time(parent, name, entry.modified)
 }
 
 /// Rejects 4294967295, which `chown` takes as "unchanged": the file would stay root's.
-fn id(value: u64) -> io::Result<u32> {
+fn id(value: i64) -> io::Result<u32> {
     let id = u32::try_from(value).ok().filter(|id| *id != u32::MAX);
     id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
 }
 
-pub(crate) fn modified(entry: &Entry<'_, impl Read>) -> i64 {
-    entry.header().mtime().ok().and_then(|seconds| i64::try_from(seconds).ok()).unwrap_or(0)
-}
-
-pub(crate) fn set_time(parent: BorrowedFd<'_>, name: &OsStr, seconds: i64) -> io::Result<()> {
-    let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
+pub(super) fn set_time(parent: BorrowedFd<'_>, name: &OsStr, (tv_sec, tv_nsec): (i64, i64)) -> io::Result<()> {
+    let time = Timespec { tv_sec, tv_nsec };
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(rustix::fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
@@ -53,14 +49,9 @@ pub(crate) fn is_allowed(key: &str) -> bool {
 }
 
 /// Sets the extended attributes from PAX headers.
-fn set_xattrs(parent: BorrowedFd<'_>, name: &OsStr, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-    let Some(extensions) = entry.pax_extensions()? else { return Ok(()) };
-    for extension in extensions {
-        let extension = extension?;
-        let key = extension.key().ok().and_then(|key| key.strip_prefix(PAX_XATTR_PREFIX));
-        let Some(key) = key.filter(|key| is_allowed(key)) else { continue };
-        let path = through_proc(&parent, name);
-        match rustix::fs::lsetxattr(&path, key, extension.value_bytes(), XattrFlags::empty()) {
+fn set_xattrs(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result<()> {
+    for (key, value) in entry.xattrs.iter().filter(|(key, _)| is_allowed(key)) {
+        match rustix::fs::lsetxattr(through_proc(&parent, name), key, value, XattrFlags::empty()) {
             // Some file systems lack ACLs or user attributes. All that can hold pods support capabilities.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
             // The kernel allows user attributes on files and directories only.

@@ -150,6 +150,19 @@ fn hard_links_share_an_inode_even_after_a_link_to_itself() {
     assert_eq!(inode("file"), inode("sub/other"));
 }
 
+#[test]
+fn the_last_header_of_a_file_counts_and_that_of_the_root_does_not() {
+    let bytes = archive(|b| {
+        b.append_data(&mut header(EntryType::Directory, 0, 0o700), "./", &[][..]).unwrap();
+        raw(b, EntryType::Regular, "file", "", b"data");
+        b.append_link(&mut header(EntryType::Link, 0, 0o750), "other", "file").unwrap();
+    });
+    let (dir, result) = unpacked(&bytes);
+    result.unwrap();
+    let mode = |path: &str| std::fs::metadata(dir.path().join(path)).unwrap().mode() & 0o7777;
+    assert_eq!(["layer", "layer/file"].map(mode), [0o755, 0o750]);
+}
+
 /// NUL-terminated names.
 fn xattrs(path: &Path) -> Vec<u8> {
     let mut names = [0; 256];

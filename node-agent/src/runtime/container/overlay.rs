@@ -93,7 +93,8 @@ fn writable(
     let (upper, work) = (scratch.join("upper"), scratch.join("work"));
     std::fs::create_dir_all(&work)?;
     std::fs::create_dir_all(&upper)?;
-    copy_mode(layers.last(), &upper)?;
+    // As with containerd, whatever the layers say. The shim's umask would make it 0700.
+    std::fs::set_permissions(&upper, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     if let Some(users) = users {
         std::os::unix::fs::chown(&upper, users.on_node(0), users.on_node(0))?;
     }
@@ -128,15 +129,6 @@ fn mapped(layers: &[PathBuf], on: &Path, users: &UserNamespace) -> io::Result<Ve
         Ok(tree)
     };
     layers.iter().rev().map(map).collect()
-}
-
-/// Gives the root directory the mode it has in the image. The shim's umask would make it 0700.
-fn copy_mode(top: Option<&PathBuf>, upper: &Path) -> io::Result<()> {
-    let permissions = match top {
-        Some(top) => std::fs::metadata(top)?.permissions(),
-        None => std::os::unix::fs::PermissionsExt::from_mode(0o755),
-    };
-    std::fs::set_permissions(upper, permissions)
 }
 
 /// The directories to merge.
