@@ -26,7 +26,6 @@ pub(crate) struct Privileges {
     pub user: UserPlan,
     pub capabilities: CapabilitySet,
     pub seccomp: Seccomp,
-    pub packet_sockets: bool,
     pub privileged: bool,
     /// Nothing in `/proc` and `/sys` is hidden or read-only.
     pub unmasked_proc: bool,
@@ -95,7 +94,6 @@ pub(crate) fn resolve(
             && !capabilities.contains("SYS_ADMIN"),
         capabilities,
         seccomp,
-        packet_sockets: adds_net_raw(own),
         privileged,
         unmasked_proc: privileged || wants_unmasked,
         read_only_root: own.read_only_root_filesystem == Some(true),
@@ -138,12 +136,6 @@ fn user(pod: &PodSecurityContext, own: &SecurityContext, image: &ImageUser) -> R
         return Err(SecurityError::Groups(groups.len()));
     }
     Ok(UserPlan { uid, gid, groups })
-}
-
-/// Whether the container adds NET_RAW explicitly, not just through the default capabilities.
-fn adds_net_raw(own: &SecurityContext) -> bool {
-    let added = own.capabilities.iter().flat_map(|wanted| wanted.add.iter().flatten());
-    added.into_iter().any(|name| CapabilitySet::empty().with(name).is_ok_and(|added| added.contains("NET_RAW")))
 }
 
 fn capabilities(own: &SecurityContext) -> Result<CapabilitySet, SecurityError> {
@@ -246,9 +238,6 @@ mod tests {
         assert!(
             plain.no_new_privileges && plain.capabilities.contains("CHOWN") && !plain.capabilities.contains("KILL")
         );
-        assert!(!plain.packet_sockets);
-        let raw = check(json!({}), json!({"capabilities": {"add": ["NET_RAW"]}}), ImageUser::default()).unwrap();
-        assert!(raw.packet_sockets);
         let privileged =
             check(json!({}), json!({"privileged": true, "allowPrivilegeEscalation": false}), ImageUser::default())
                 .unwrap();

@@ -37,6 +37,22 @@ pub(crate) fn program(calls: &[Call]) -> Vec<u8> {
     file
 }
 
+/// An i386 program that makes one system call with the argument 0, and exits with its negated result.
+pub(crate) fn program_32(number: u32) -> Vec<u8> {
+    const HEADERS_SIZE: u32 = 52 + 32;
+    // mov eax, number; xor ebx, ebx; int 0x80; sub ebx, eax; mov eax, 1 (exit); int 0x80
+    let rest = [0x31, 0xdb, 0xcd, 0x80, 0x29, 0xc3, 0xb8, 1, 0, 0, 0, 0xcd, 0x80];
+    let code = [&[0xb8][..], &number.to_le_bytes(), &rest].concat();
+    let (base, size) = (BASE as u32, HEADERS_SIZE + code.len() as u32);
+    let mut file = b"\x7fELF\x01\x01\x01\0\0\0\0\0\0\0\0\0".to_vec();
+    // ET_EXEC and EM_386, then as above.
+    let header = [3 << 16 | 2, 1, base + HEADERS_SIZE, 52, 0, 0, 32 << 16 | 52, 1, 0];
+    let segment = [1, 0, base, base, size, size, 5, 0x1000];
+    file.extend(header.iter().chain(&segment).flat_map(|word| word.to_le_bytes()));
+    file.extend(code);
+    file
+}
+
 /// Returns the instructions, and the data that they expect at `data_start`.
 fn code(calls: &[Call], data_start: u64) -> (Vec<u8>, Vec<u8>) {
     let (mut code, mut data) = (Vec::new(), Vec::new());

@@ -79,8 +79,6 @@ fn a_pod_cannot_change_or_spoof_the_network() {
             attack("ip link set eth0 address 02:00:00:00:00:01", "Operation not permitted"),
             attack("ip address add 10.0.0.1/8 dev eth0", "Operation not permitted"),
             attack("ip route add 10.0.0.0/8 dev eth0", "Operation not permitted"),
-            // ARP spoofing needs packet sockets.
-            attack("arping -c 1 -I eth0 10.199.0.1", "Operation not permitted"),
             // Abstract Unix sockets of the node (CVE-2020-15257).
             attack("grep @ /proc/net/unix", ""),
         ])

@@ -2,7 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::elf::{Argument, Call, program};
+use kontiki_node_agent::runtime::plan::Seccomp;
+
+use crate::elf::{Argument, Call, program, program_32};
 use crate::fixture::{Pod, from_both_pods};
 use Argument::{Bytes, Number};
 
@@ -63,11 +65,10 @@ fn probes() -> Vec<Probe> {
         refused("keyctl", libc::SYS_keyctl, &[ZERO, Number(-3), Number(1)]),
         refused("add-key", libc::SYS_add_key, &[Bytes(b"user\0"), Bytes(b"x\0"), Bytes(b"x"), Number(1), Number(-3)]),
         refused("request-key", libc::SYS_request_key, &[Bytes(b"user\0"), Bytes(b"x\0"), ZERO, Number(-3)]),
-        // Sockets that bypass the pod's network or load kernel modules.
-        refused("packet-socket", libc::SYS_socket, &[Number(17), Number(3), Number(0x0300)]),
+        // Sockets that bypass the pod's network. Packet sockets and raw ones come with `NET_RAW`.
+        probe("packet-socket", libc::SYS_socket, &[Number(17), Number(3), Number(0x0300)], [0, libc::EPERM]),
         refused("vsock-socket", libc::SYS_socket, &[Number(40), Number(1), ZERO]),
         refused("cipher-socket", libc::SYS_socket, &[Number(38), Number(5), ZERO]),
-        refused("rxrpc-socket", libc::SYS_socket, &[Number(33), Number(2), Number(2)]),
         probe("raw-socket", libc::SYS_socket, &[Number(2), Number(3), Number(1)], [0, libc::EPERM]),
         // Injects input into the terminal (CVE-2017-5226, CVE-2019-10063).
         refused("terminal-input", libc::SYS_ioctl, &[ZERO, Number(0x5412), Bytes(b"x")]),
@@ -124,6 +125,37 @@ fn dangerous_system_calls_are_refused() {
             let mut codes: Vec<&str> = outcome.output.lines().filter(|line| !line.contains("system call")).collect();
             codes.sort_unstable();
             assert_eq!(codes, expected, "{pod:?}");
+        }
+    });
+}
+
+#[test]
+fn programs_of_32_bits_have_the_same_rules() {
+    from_both_pods(|mut pods| async move {
+        // getuid32, and unshare with no flags.
+        for (name, number) in [("allowed", 199), ("denied", 310)] {
+            let path = pods.node.directory.join("rootfs/bin").join(name);
+            std::fs::write(&path, program_32(number)).unwrap();
+            std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+        }
+        let on_the_node = std::process::Command::new(pods.node.directory.join("rootfs/bin/allowed")).status();
+        if !on_the_node.is_ok_and(|status| status.success()) {
+            return crate::support::skip("this kernel runs no 32-bit programs");
+        }
+        let custom = |architectures: &[&str]| {
+            let rule = serde_json::json!({"names": ["unshare"], "action": "SCMP_ACT_ERRNO", "errnoRet": 7});
+            let profile = serde_json::json!({"defaultAction": "SCMP_ACT_ALLOW", "architectures": architectures, "syscalls": [rule]});
+            Seccomp::Custom(profile.to_string())
+        };
+        let killed = 128 + libc::SIGSYS;
+        for (seccomp, codes) in [
+            (Seccomp::RuntimeDefault, [0, libc::EPERM]),
+            (custom(&["SCMP_ARCH_X86"]), [0, 7]),
+            (custom(&[]), [killed; 2]),
+        ] {
+            let mut plan = pods.shell(Pod::Default, "exec 2>/dev/null; allowed; echo $?; denied; echo $?");
+            plan.seccomp = seccomp;
+            assert_eq!(pods.run(Pod::Default, plan).await.output, format!("{}\n{}\n", codes[0], codes[1]));
         }
     });
 }

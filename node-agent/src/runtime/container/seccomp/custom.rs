@@ -1,15 +1,15 @@
 //! Compiles a seccomp profile in the format of the OCI runtime specification.
 //!
-//! As with the default profile, a system call of another architecture kills the process.
+//! As in runc, a 32-bit program is killed unless `architectures` names its ABI.
 
 use std::collections::BTreeMap;
 
-use ::syscalls::Sysno;
 use libc::sock_filter;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{FIRST_ARGUMENT, JUMP, JUMP_AT_LEAST, JUMP_EQUAL, LOAD, RETURN, check_architecture, instruction};
+use super::abi::{ABIS, Abi};
+use super::{FIRST_ARGUMENT, JUMP_AT_LEAST, JUMP_EQUAL, LOAD, RETURN, by_abi, instruction, skip};
 
 const JUMP_ABOVE: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
 const AND: u16 = (libc::BPF_ALU | libc::BPF_AND | libc::BPF_K) as u16;
@@ -20,6 +20,7 @@ const ARGUMENTS: u32 = 6;
 struct Profile {
     default_action: String,
     default_errno_ret: Option<u16>,
+    architectures: Option<Vec<String>>,
     flags: Option<Vec<String>>,
     syscalls: Option<Vec<Rule>>,
 }
@@ -52,30 +53,41 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
     if let Some(flag) = profile.flags.iter().flatten().find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC") {
         return Err(format!("flags: {flag} is not supported"));
     }
-    let otherwise = verdict(&profile.default_action, profile.default_errno_ret)?;
-    let mut calls: BTreeMap<u32, Vec<sock_filter>> = BTreeMap::new();
-    for rule in profile.syscalls.iter().flatten() {
-        let code = rule.compile()?;
-        // Profiles also name the calls of other architectures.
-        for call in rule.names.iter().filter_map(|name| name.parse::<Sysno>().ok()) {
-            calls.entry(call.id().cast_unsigned()).or_default().extend(&code);
-        }
-    }
-    let mut program = check_architecture();
-    let newest = calls.keys().next_back().copied();
-    for (number, code) in calls {
-        program.extend([instruction(JUMP_EQUAL, number, 1, 0), skip(code.len() + 1)]);
-        program.extend(code.into_iter().chain([otherwise]));
-    }
-    // As in runc: libc has a fallback for calls that are newer than the profile, but only uses it after ENOSYS.
-    if let Some(newest) = newest.filter(|_| profile.default_action == "SCMP_ACT_ERRNO") {
-        program.extend([instruction(JUMP_ABOVE, newest, 0, 1), verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?]);
-    }
-    program.push(otherwise);
+    let is_named = |abi: &&Abi| profile.architectures.iter().flatten().any(|name| name == abi.name);
+    let abis = ABIS.iter().take(1).chain(ABIS.iter().skip(1).filter(is_named));
+    let codes = abis.map(|abi| Ok((abi, profile.compile(abi)?))).collect::<Result<Vec<_>, String>>()?;
+    let program = by_abi(codes.into_iter());
     if program.len() > libc::BPF_MAXINSNS as usize {
         return Err("too many rules for the kernel".to_owned());
     }
     Ok(program)
+}
+
+impl Profile {
+    fn compile(&self, abi: &Abi) -> Result<Vec<sock_filter>, String> {
+        let otherwise = verdict(&self.default_action, self.default_errno_ret)?;
+        let numbers = BTreeMap::from_iter((abi.calls)().into_iter().map(|(number, name)| (name, number)));
+        let mut calls: BTreeMap<u32, Vec<sock_filter>> = BTreeMap::new();
+        for rule in self.syscalls.iter().flatten() {
+            let code = rule.compile()?;
+            // Profiles also name the calls of other architectures.
+            for number in rule.names.iter().filter_map(|name| numbers.get(name.as_str())) {
+                calls.entry(*number).or_default().extend(&code);
+            }
+        }
+        let (mut program, newest) = (Vec::new(), calls.keys().next_back().copied());
+        for (number, code) in calls {
+            program.extend([instruction(JUMP_EQUAL, number, 1, 0), skip(code.len() + 1)]);
+            program.extend(code.into_iter().chain([otherwise]));
+        }
+        // As in runc: libc has a fallback for calls that are newer than the profile, but only uses it after ENOSYS.
+        if let Some(newest) = newest.filter(|_| self.default_action == "SCMP_ACT_ERRNO") {
+            let unknown = verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?;
+            program.extend([instruction(JUMP_ABOVE, newest, 0, 1), unknown]);
+        }
+        program.push(otherwise);
+        Ok(program)
+    }
 }
 
 impl Rule {
@@ -128,10 +140,6 @@ impl Condition {
         ];
         Ok([&test[..], &code].concat())
     }
-}
-
-fn skip(instructions: usize) -> sock_filter {
-    instruction(JUMP, instructions as u32, 0, 0)
 }
 
 fn verdict(action: &str, errno: Option<u16>) -> Result<sock_filter, String> {

@@ -1,15 +1,19 @@
 //! Compiles the default seccomp profile to a BPF program.
 //!
 //! The profile is an allow-list modelled on those of Docker, containerd and Podman. Denied system calls fail with
-//! EPERM. Unknown ones fail with ENOSYS, so that a newer libc uses its fallback. Calls of another architecture's ABI,
-//! whose numbers would bypass the list, kill the process. The program is a binary search over ranges of system calls
-//! with equal actions, which executes seven or eight comparisons per call.
+//! EPERM. Unknown ones fail with ENOSYS, so that a newer libc uses its fallback. 32-bit programs have the same rules.
+//! Calls of any other ABI, whose numbers would bypass the list, kill the process. For each ABI, the program is a binary
+//! search over ranges of system calls with equal actions, which executes seven or eight comparisons per call.
 
+mod abi;
 mod custom;
 pub(super) mod oci;
 mod syscalls;
 
-use self::syscalls::{ALLOWED, CLONE, CLONE3, DENIED, FOR_CAPABILITY, IOCTL, PERSONALITY, SOCKET};
+use std::collections::HashMap;
+
+use self::abi::{ABIS, Abi};
+use self::syscalls::{ALLOWED, ALLOWED_32_BIT, DENIED, FOR_CAPABILITY};
 use crate::runtime::capability::CapabilitySet;
 use crate::runtime::plan::{ContainerPlan, Seccomp};
 
@@ -28,11 +32,8 @@ enum Action {
     /// Denies `TIOCSTI` and `TIOCLINUX`, which inject input into a terminal that a shell outside the container may read
     /// (CVE-2017-5226).
     IoctlWithoutTerminalInput,
-    /// Allows only these address families. Rare ones have a history of vulnerabilities, and using them loads kernel
-    /// modules.
-    SocketAllow(&'static [i32]),
-    /// Denies only these address families.
-    SocketDeny(&'static [i32]),
+    /// Denies [`DANGEROUS_SOCKETS`]. The kernel itself asks for `NET_RAW` before it opens a packet socket.
+    HarmlessSocket,
 }
 
 const NEW_NAMESPACES: i32 = libc::CLONE_NEWNS
@@ -44,72 +45,53 @@ const NEW_NAMESPACES: i32 = libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP;
 const HARMLESS_PERSONALITIES: &[u32] = &[0, 0x8, 0x2_0000, 0x2_0008, u32::MAX];
 const TERMINAL_INPUT: &[u32] = &[libc::TIOCSTI as u32, libc::TIOCLINUX as u32];
-const USUAL_SOCKETS: &[i32] = &[libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
-const USUAL_AND_PACKET_SOCKETS: &[i32] =
-    &[libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK, libc::AF_PACKET];
 /// `AF_VSOCK` reaches the hypervisor, `AF_ALG` the kernel's crypto API (CVE-2026-31431).
-const DANGEROUS_SOCKETS: &[i32] = &[libc::AF_ALG, libc::AF_VSOCK];
+const DANGEROUS_SOCKETS: &[u32] = &[libc::AF_ALG as u32, libc::AF_VSOCK as u32];
 
 /// Compiles the container's filter. `None` if it runs unconfined.
 pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filter>>, String> {
     match &plan.seccomp {
         _ if plan.privileged => Ok(None),
         Seccomp::Unconfined => Ok(None),
-        Seccomp::RuntimeDefault => Ok(Some(default_program(plan.capabilities, plan.packet_sockets))),
+        Seccomp::RuntimeDefault => Ok(Some(default_program(plan.capabilities))),
         Seccomp::Custom(json) => {
             custom::compile(json).map(Some).map_err(|why| format!("invalid seccomp profile: {why}"))
         }
     }
 }
 
-fn default_program(capabilities: CapabilitySet, packet_sockets: bool) -> Vec<libc::sock_filter> {
-    [check_architecture(), search(&ranges(&actions(capabilities, packet_sockets)))].concat()
+fn default_program(capabilities: CapabilitySet) -> Vec<libc::sock_filter> {
+    let actions = actions(capabilities);
+    by_abi(ABIS.iter().map(|abi| (abi, search(&ranges(abi, &actions)))))
 }
 
-/// The action for each system call, indexed by number.
-fn actions(capabilities: CapabilitySet, packet_sockets: bool) -> Vec<Action> {
-    let mut actions = Vec::new();
-    let mut set = |number: i64, action: Action| {
-        let index = usize::try_from(number).expect("invariant: system call numbers are not negative");
-        if actions.len() <= index {
-            actions.resize(index + 1, Action::Unknown);
-        }
-        actions[index] = action;
-    };
-    DENIED.iter().copied().flatten().for_each(|number| set(*number, Action::Deny));
-    ALLOWED.iter().copied().flatten().for_each(|number| set(*number, Action::Allow));
-    set(PERSONALITY, Action::HarmlessPersonality);
-    set(IOCTL, Action::IoctlWithoutTerminalInput);
-    set(
-        SOCKET,
-        match (capabilities.contains("NET_ADMIN"), packet_sockets) {
-            (true, _) => Action::SocketDeny(DANGEROUS_SOCKETS),
-            (false, true) => Action::SocketAllow(USUAL_AND_PACKET_SOCKETS),
-            (false, false) => Action::SocketAllow(USUAL_SOCKETS),
-        },
-    );
-    set(CLONE, Action::CloneWithoutNewNamespaces);
-    // A filter cannot read its flags, which are behind a pointer. ENOSYS makes libc fall back to `clone`.
-    set(CLONE3, Action::Unknown);
-    for (name, numbers) in FOR_CAPABILITY {
-        let action = if capabilities.contains(name) { Action::Allow } else { Action::Deny };
-        numbers.iter().for_each(|number| set(*number, action));
-    }
-    if capabilities.contains("SYS_ADMIN") {
-        set(CLONE, Action::Allow);
-        set(CLONE3, Action::Allow);
-    }
-    actions
+/// The action for each system call that the profile knows, by name.
+fn actions(capabilities: CapabilitySet) -> HashMap<&'static str, Action> {
+    let granted = FOR_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability));
+    let rules = FOR_CAPABILITY.iter().map(|(_, names)| (*names, Action::Deny)).chain([
+        (DENIED, Action::Deny),
+        (ALLOWED, Action::Allow),
+        (ALLOWED_32_BIT, Action::Allow),
+        ("personality", Action::HarmlessPersonality),
+        ("ioctl", Action::IoctlWithoutTerminalInput),
+        ("socket", Action::HarmlessSocket),
+        ("clone", Action::CloneWithoutNewNamespaces),
+        // A filter cannot read its flags, which are behind a pointer. ENOSYS makes libc fall back to `clone`.
+        ("clone3", Action::Unknown),
+    ]);
+    // The last rule for a name counts.
+    let rules = rules.chain(granted.map(|(_, names)| (*names, Action::Allow)));
+    rules.flat_map(|(names, action)| names.split_ascii_whitespace().map(move |name| (name, action))).collect()
 }
 
-/// The start of each range with equal actions. Numbers beyond the last known one are [`Action::Unknown`].
-fn ranges(actions: &[Action]) -> Vec<(u32, Action)> {
-    let mut ranges: Vec<(u32, Action)> = Vec::new();
-    for (number, action) in (0u32..).zip(actions.iter().copied().chain([Action::Unknown])) {
-        if ranges.last().is_none_or(|(_, last)| *last != action) {
-            ranges.push((number, action));
-        }
+/// The start of each range with equal actions. Numbers without a call are [`Action::Unknown`].
+fn ranges(abi: &Abi, actions: &HashMap<&str, Action>) -> Vec<(u32, Action)> {
+    let mut ranges = vec![(0, Action::Unknown)];
+    for (number, name) in (abi.calls)() {
+        ranges.pop_if(|(start, _)| *start == number);
+        ranges.extend([(number, actions.get(name).copied().unwrap_or(Action::Unknown)), (number + 1, Action::Unknown)]);
     }
+    ranges.dedup_by_key(|(_, action)| *action);
     ranges
 }
 
@@ -126,11 +108,6 @@ const ARCHITECTURE: u32 = 4;
 const FIRST_ARGUMENT: u32 = 16;
 const SECOND_ARGUMENT: u32 = 24;
 
-#[cfg(target_arch = "x86_64")]
-const AUDIT_ARCH: u32 = 0xc000_003e;
-#[cfg(target_arch = "aarch64")]
-const AUDIT_ARCH: u32 = 0xc000_00b7;
-
 /// Set in system call numbers of the x32 ABI.
 const X32_BIT: u32 = 0x4000_0000;
 
@@ -138,16 +115,21 @@ fn instruction(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
 }
 
-/// The start of every program. Leaves the number of the system call loaded.
-fn check_architecture() -> Vec<libc::sock_filter> {
-    vec![
-        instruction(LOAD, ARCHITECTURE, 0, 0),
-        instruction(JUMP_EQUAL, AUDIT_ARCH, 1, 0),
-        instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0),
-        instruction(LOAD, NUMBER, 0, 0),
-        instruction(JUMP_AT_LEAST, X32_BIT, 0, 1),
-        instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0),
-    ]
+fn skip(instructions: usize) -> libc::sock_filter {
+    instruction(JUMP, instructions as u32, 0, 0)
+}
+
+/// Runs the code for the caller's ABI, with the number of the system call loaded. That code must return.
+fn by_abi<'a>(codes: impl Iterator<Item = (&'a Abi, Vec<libc::sock_filter>)>) -> Vec<libc::sock_filter> {
+    let kill = instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0);
+    let start = [instruction(LOAD, NUMBER, 0, 0), instruction(JUMP_AT_LEAST, X32_BIT, 0, 1), kill];
+    let mut program = vec![instruction(LOAD, ARCHITECTURE, 0, 0)];
+    for (abi, code) in codes {
+        program.extend([instruction(JUMP_EQUAL, abi.audit_arch, 1, 0), skip(start.len() + code.len())]);
+        program.extend(start.into_iter().chain(code));
+    }
+    program.push(kill);
+    program
 }
 
 /// A binary search over `ranges`. Conditional jumps span at most 255 instructions, so the upper half is reached by an
@@ -158,8 +140,7 @@ fn search(ranges: &[(u32, Action)]) -> Vec<libc::sock_filter> {
     }
     let (low, high) = ranges.split_at(ranges.len() / 2);
     let (low_code, high_code) = (search(low), search(high));
-    let over_low = u32::try_from(low_code.len()).expect("invariant: a filter has fewer than 4096 instructions");
-    let mut code = vec![instruction(JUMP_AT_LEAST, high[0].0, 0, 1), instruction(JUMP, over_low, 0, 0)];
+    let mut code = vec![instruction(JUMP_AT_LEAST, high[0].0, 0, 1), skip(low_code.len())];
     code.extend(low_code);
     code.extend(high_code);
     code
@@ -184,13 +165,8 @@ fn leaf(action: Action) -> Vec<libc::sock_filter> {
         Action::HarmlessPersonality => one_of(FIRST_ARGUMENT, HARMLESS_PERSONALITIES, allow, deny),
         // Compares only the lower 32 bits, as the kernel does: upper bits must not bypass the check (CVE-2019-10063).
         Action::IoctlWithoutTerminalInput => one_of(SECOND_ARGUMENT, TERMINAL_INPUT, deny, allow),
-        Action::SocketAllow(families) => one_of(FIRST_ARGUMENT, &unsigned(families), allow, deny),
-        Action::SocketDeny(families) => one_of(FIRST_ARGUMENT, &unsigned(families), deny, allow),
+        Action::HarmlessSocket => one_of(FIRST_ARGUMENT, DANGEROUS_SOCKETS, deny, allow),
     }
-}
-
-fn unsigned(numbers: &[i32]) -> Vec<u32> {
-    numbers.iter().map(|number| number.cast_unsigned()).collect()
 }
 
 /// Returns `yes` if the argument is one of `values`, otherwise `no`.
@@ -208,7 +184,7 @@ fn one_of(argument: u32, values: &[u32], yes: libc::sock_filter, no: libc::sock_
 mod tests {
     use super::*;
 
-    /// Interprets the instructions that [`assemble`] emits.
+    /// Interprets the instructions that [`default_program`] emits.
     fn run(program: &[libc::sock_filter], number: u32, architecture: u32, argument: u32) -> u32 {
         // `argument` stands for both the first and the second one.
         let (mut at, mut accumulator) = (0usize, 0u32);
@@ -235,9 +211,16 @@ mod tests {
         }
     }
 
-    fn check(capabilities: CapabilitySet, number: i64, argument: u32, expected: u32) {
-        let program = default_program(capabilities, false);
-        assert_eq!(run(&program, u32::try_from(number).unwrap(), AUDIT_ARCH, argument), expected, "call {number}");
+    /// Checks each ABI that has the call.
+    fn check(capabilities: CapabilitySet, name: &str, argument: u32, expected: u32) {
+        let program = default_program(capabilities);
+        let verdict = |abi: &Abi| {
+            let (number, _) = (abi.calls)().into_iter().find(|(_, other)| *other == name)?;
+            Some(run(&program, number, abi.audit_arch, argument))
+        };
+        let mut verdicts = Vec::from_iter(ABIS.iter().filter_map(verdict));
+        verdicts.dedup();
+        assert_eq!(verdicts, [expected], "{name}");
     }
 
     const EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
@@ -247,59 +230,65 @@ mod tests {
     #[test]
     fn ordinary_calls_are_allowed_and_dangerous_ones_denied() {
         let set = CapabilitySet::default();
-        check(set, libc::SYS_read, 0, ALLOW);
-        check(set, libc::SYS_execve, 0, ALLOW);
-        check(set, libc::SYS_openat2, 0, ALLOW);
-        check(set, libc::SYS_mount, 0, EPERM);
-        check(set, libc::SYS_bpf, 0, EPERM);
-        check(set, libc::SYS_io_uring_setup, 0, EPERM);
-        check(set, libc::SYS_clone3, 0, ENOSYS);
-        check(set, 5000, 0, ENOSYS);
+        check(set, "read", 0, ALLOW);
+        check(set, "execve", 0, ALLOW);
+        check(set, "openat2", 0, ALLOW);
+        check(set, "mount", 0, EPERM);
+        check(set, "bpf", 0, EPERM);
+        check(set, "io_uring_setup", 0, EPERM);
+        check(set, "clone3", 0, ENOSYS);
+        check(set, "mmap2", 0, ALLOW);
+        check(set, "umount2", 0, EPERM);
+        assert_eq!(run(&default_program(set), 5000, ABIS[1].audit_arch, 0), ENOSYS);
     }
 
     #[test]
     fn capabilities_allow_their_calls() {
         let admin = CapabilitySet::empty().with("SYS_ADMIN").unwrap();
-        check(admin, libc::SYS_mount, 0, ALLOW);
-        check(admin, libc::SYS_clone3, 0, ALLOW);
-        check(admin, libc::SYS_init_module, 0, EPERM);
+        check(admin, "mount", 0, ALLOW);
+        check(admin, "clone3", 0, ALLOW);
+        check(admin, "init_module", 0, EPERM);
+        for (capability, name) in [("SYS_ADMIN", "bpf"), ("BPF", "bpf"), ("PERFMON", "perf_event_open")] {
+            check(CapabilitySet::empty().with(capability).unwrap(), name, 0, ALLOW);
+        }
     }
 
     #[test]
     fn arguments_are_checked() {
         let set = CapabilitySet::default();
-        check(set, libc::SYS_clone, libc::CLONE_VM as u32, ALLOW);
-        check(set, libc::SYS_clone, libc::CLONE_NEWUSER as u32, EPERM);
-        check(set, libc::SYS_personality, 0x2_0000, ALLOW);
-        check(set, libc::SYS_personality, 0x40_0000, EPERM);
-        check(set, libc::SYS_socket, libc::AF_INET as u32, ALLOW);
-        check(set, libc::SYS_socket, libc::AF_VSOCK as u32, EPERM);
-        check(set, libc::SYS_ioctl, libc::TIOCGWINSZ as u32, ALLOW);
-        check(set, libc::SYS_ioctl, libc::TIOCSTI as u32, EPERM);
-    }
-
-    #[test]
-    fn other_socket_families_need_net_admin_or_packet_sockets() {
-        let packet = libc::AF_PACKET as u32;
-        let (default, admin) = (CapabilitySet::default(), CapabilitySet::default().with("NET_ADMIN").unwrap());
-        check(default, libc::SYS_socket, packet, EPERM);
-        check(default, libc::SYS_socket, libc::AF_RDS as u32, EPERM);
-        let with_packet_sockets = default_program(default, true);
-        assert_eq!(run(&with_packet_sockets, u32::try_from(libc::SYS_socket).unwrap(), AUDIT_ARCH, packet), ALLOW);
-        check(admin, libc::SYS_socket, libc::AF_RDS as u32, ALLOW);
-        check(admin, libc::SYS_socket, libc::AF_ALG as u32, EPERM);
+        check(set, "clone", libc::CLONE_VM as u32, ALLOW);
+        check(set, "clone", libc::CLONE_NEWUSER as u32, EPERM);
+        check(set, "personality", 0x2_0000, ALLOW);
+        check(set, "personality", 0x40_0000, EPERM);
+        check(set, "socket", libc::AF_INET as u32, ALLOW);
+        check(set, "socket", libc::AF_PACKET as u32, ALLOW);
+        check(set, "socket", libc::AF_ALG as u32, EPERM);
+        check(set, "socket", libc::AF_VSOCK as u32, EPERM);
+        check(set, "ioctl", libc::TIOCGWINSZ as u32, ALLOW);
+        check(set, "ioctl", libc::TIOCSTI as u32, EPERM);
     }
 
     #[test]
     fn calls_of_other_abis_kill_the_process() {
-        let program = default_program(CapabilitySet::all(), false);
-        assert_eq!(run(&program, 0, 0x4000_0003, 0), libc::SECCOMP_RET_KILL_PROCESS);
-        assert_eq!(run(&program, X32_BIT | 1, AUDIT_ARCH, 0), libc::SECCOMP_RET_KILL_PROCESS);
+        let program = default_program(CapabilitySet::all());
+        assert_eq!(run(&program, 0, 0x8000_0016, 0), libc::SECCOMP_RET_KILL_PROCESS);
+        assert_eq!(run(&program, X32_BIT | 1, ABIS[0].audit_arch, 0), libc::SECCOMP_RET_KILL_PROCESS);
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn every_name_is_that_of_a_call() {
+        let mut unknown = actions(CapabilitySet::all());
+        ABIS.iter().flat_map(|abi| (abi.calls)()).for_each(|(_, name)| _ = unknown.remove(name));
+        unknown.retain(|name, _| name.parse::<::syscalls::arm::Sysno>().is_err());
+        let mut names = Vec::from_iter(unknown.into_keys());
+        names.sort_unstable();
+        assert_eq!(names, ["breakpoint", "cacheflush", "set_tls"], "only ARM's private calls are in no table");
     }
 
     #[test]
     fn the_program_is_small() {
-        let length = default_program(CapabilitySet::default(), true).len();
-        assert!(length < 400, "{length} instructions");
+        let length = default_program(CapabilitySet::default()).len();
+        assert!(length < 800, "{length} instructions");
     }
 }

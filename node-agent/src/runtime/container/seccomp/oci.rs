@@ -1,9 +1,10 @@
 //! A container's seccomp profile in the format of the OCI runtime specification, for other runtimes.
 
-use ::syscalls::Sysno;
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
-use super::{Action, HARMLESS_PERSONALITIES, NEW_NAMESPACES, TERMINAL_INPUT, actions, unsigned};
+use super::{ABIS, Action, DANGEROUS_SOCKETS, HARMLESS_PERSONALITIES, NEW_NAMESPACES, TERMINAL_INPUT, actions};
 use crate::runtime::plan::{ContainerPlan, Seccomp};
 
 /// `None` if the container runs unconfined.
@@ -13,9 +14,12 @@ pub(in crate::runtime::container) fn profile(plan: &ContainerPlan) -> serde_json
         Seccomp::Unconfined => Ok(None),
         Seccomp::Custom(json) => serde_json::from_str(json),
         Seccomp::RuntimeDefault => {
-            let calls = actions(plan.capabilities, plan.packet_sockets).into_iter().enumerate();
-            let rules = calls.filter_map(|(number, action)| Some(rules(Sysno::new(number)?.name(), action)));
-            Ok(Some(json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": Vec::from_iter(rules.flatten())})))
+            let actions = actions(plan.capabilities);
+            let names = ABIS.iter().flat_map(|abi| (abi.calls)()).map(|(_, name)| name);
+            let calls = BTreeMap::from_iter(names.map(|name| (name, *actions.get(name).unwrap_or(&Action::Unknown))));
+            let rules = Vec::from_iter(calls.into_iter().flat_map(|(name, action)| rules(name, action)));
+            let architectures = ABIS.map(|abi| abi.name);
+            Ok(Some(json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": architectures, "syscalls": rules})))
         }
     }
 }
@@ -35,8 +39,7 @@ fn rules(name: &str, action: Action) -> Vec<Value> {
         Action::CloneWithoutNewNamespaces => (0, vec![Pattern { mask: NEW_NAMESPACES.cast_unsigned(), value: 0 }]),
         Action::HarmlessPersonality => (0, only(HARMLESS_PERSONALITIES)),
         Action::IoctlWithoutTerminalInput => (1, all_but(TERMINAL_INPUT)),
-        Action::SocketAllow(families) => (0, only(&unsigned(families))),
-        Action::SocketDeny(families) => (0, all_but(&unsigned(families))),
+        Action::HarmlessSocket => (0, all_but(DANGEROUS_SOCKETS)),
     };
     let allow = |Pattern { mask, value }| {
         let condition = json!({"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});
