@@ -6,6 +6,9 @@
 #[allow(dead_code, reason = "shared with suites that use other parts")]
 mod support;
 
+#[path = "pods/files.rs"]
+mod files;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -34,6 +37,8 @@ struct Api {
     status: Mutex<Value>,
     notes: Mutex<Vec<String>>,
     is_deleted: Mutex<bool>,
+    /// Replaces the color in the ConfigMap.
+    color: Mutex<Option<&'static str>>,
 }
 
 #[async_trait]
@@ -43,12 +48,13 @@ impl PodApi for Api {
     }
 
     async fn config_map(&self, _: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure> {
-        let map = json!({"data": {"color": "blue", "shape": "round"}});
+        let map = json!({"data": {"color": self.color.lock().unwrap_or("blue"), "shape": "round"}});
         Ok((name == "settings").then(|| serde_json::from_value(map).unwrap()))
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
-        let secret = json!({"data": {"password": "c2VzYW1l"}});
+        // The second one is Latin-1.
+        let secret = json!({"data": {"password": "c2VzYW1l", "green": "Z3L8bg=="}});
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
     }
 
@@ -279,8 +285,8 @@ fn a_missing_command_is_named_in_the_status() {
 fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
     on_a_node(|node| async move {
         // Fails once, then runs until SIGTERM.
-        let script =
-            "if [ ! -e /v/seen ]; then touch /v/seen; exit 1; fi; trap 'exit 0' TERM; while true; do sleep 0.05; done";
+        let script = "if [ ! -e /v/seen ]; then touch /v/seen; exit 1; fi
+                      trap 'exit 0' TERM; touch /v/trapped; while true; do sleep 0.05; done";
         let container = json!({"name": "c", "image": "busybox:1", "command": ["sh", "-c", script], "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
         let run = run(node, json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}));
         let is_restarted = |status: &Value| {
@@ -290,6 +296,8 @@ fn a_crashed_container_is_restarted_and_stops_within_its_grace_period() {
         run.until("the second start", is_restarted).await;
         let last = run.api.status.lock()["containerStatuses"][0]["lastState"]["terminated"].clone();
         assert_eq!(last["exitCode"], 1);
+        let trapped = run.files.volume_dir("uid-1", "kubernetes.io~empty-dir", "v").join("trapped");
+        wait_until("the signal handler", || trapped.exists()).await;
         run.delete(30).await;
         wait_until("the pod is deleted", || *run.api.is_deleted.lock()).await;
         assert_eq!(run.api.status.lock()["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);

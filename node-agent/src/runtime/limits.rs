@@ -48,6 +48,10 @@ pub(crate) const PIPE_READ_SIZE: usize = 64 << 10;
 /// them.
 pub(crate) const USER_FILE_SIZE_MAX: u64 = 4 << 20;
 
+/// Dangling symlinks that are followed to create one mount point, as many as the kernel follows in a path. With more,
+/// the container does not start.
+pub(crate) const DANGLING_LINKS_MAX: usize = 40;
+
 /// The address of a removed pod is not reused for this long, because peers may still hold connections to it.
 pub(crate) const ADDRESS_REUSE_DELAY: Duration = Duration::from_secs(60);
 

@@ -163,7 +163,8 @@ pub struct ContainerPlan {
     pub writable_paths: Vec<PathBuf>,
     /// Not empty. `argv[0]` is searched for in the container's `PATH` unless it contains a slash.
     pub argv: Vec<String>,
-    /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when absent.
+    /// `NAME=value`. The runtime adds a default `PATH`, and `HOME` from the image's `passwd`, when absent. Here and
+    /// in `argv`, bytes that are not UTF-8 are [escaped](super::raw_bytes).
     pub env: Vec<String>,
     /// Absolute path, created if missing. Empty is `/`.
     pub cwd: PathBuf,
@@ -173,8 +174,7 @@ pub struct ContainerPlan {
     pub capabilities: CapabilitySet,
     #[serde(default)]
     pub seccomp: Seccomp,
-    /// Allows `AF_PACKET` sockets, as `tcpdump` uses. `NET_RAW` alone does not: it is a default capability because of
-    /// `ping`, and packet sockets would let any pod spoof ARP replies for its neighbours.
+    /// Read only by the shims of earlier releases, whose default seccomp profile denies `AF_PACKET` without it.
     #[serde(default)]
     pub packet_sockets: bool,
     #[serde(default)]
@@ -246,9 +246,13 @@ pub enum Seccomp {
     Custom(String),
 }
 
+/// The symlink to the current files in a volume of API objects.
+pub(crate) const DATA_LINK: &str = "..data";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// Absolute path in the container. A missing directory, or an empty file for a file source, is created.
+    /// Absolute path in the container. A missing directory, or an empty file for a file source, is created, even in a
+    /// read-only volume if that is made of API objects.
     pub destination: PathBuf,
     pub source: MountSource,
     #[serde(default)]

@@ -7,4 +7,5 @@ mod claim;
 pub mod csi;
 pub mod disk;
 pub(crate) mod driver;
+pub(crate) mod mount_points;
 pub mod plan;

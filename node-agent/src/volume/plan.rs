@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
     VolumeMount, VolumeProjection,
 };
 
+use super::mount_points::container_path;
 use crate::limits::PROJECTED_BYTES_MAX;
 use crate::pod::downward_api::{self, Facts};
 use crate::pod::environment::{Budget, TooLarge, expand};
@@ -275,7 +276,7 @@ fn resolve_mount(
         Some("Bidirectional") => Propagation::Bidirectional,
         _ => Propagation::Private,
     };
-    Ok(Mount { destination: mount.mount_path.clone().into(), source, read_only, propagation })
+    Ok(Mount { destination: container_path(&mount.mount_path), source, read_only, propagation })
 }
 
 /// Every variable needs a value. With an empty one, the container would get the directories of all others.

@@ -73,6 +73,20 @@ fn volumes_made_of_objects_cannot_be_changed() {
     });
 }
 
+/// A read-only `hostPath` must not let a pod create files on the node, such as `/etc/nologin`.
+#[test]
+fn no_mount_point_is_created_in_other_read_only_volumes() {
+    from_both_pods(|mut pods| async move {
+        let secret = Secret::new(&pods);
+        let mut plan = pods.shell(Pod::Default, "");
+        plan.mounts = mount(Place::Path(secret.0.clone()), json!({"mountPath": "/v", "readOnly": true}));
+        plan.mounts.push(bind(secret.0.join("secret"), "/v/new"));
+        let error = pods.node.runtime.start_container(Pod::Default.uid(), plan).await.unwrap_err();
+        assert_eq!(error.message, "cannot mount a volume on /v/new: read-only file system");
+        secret.assert_untouched();
+    });
+}
+
 /// Second line of defence against CVE-2017-1002102: the agent does not follow symlinks, even if the volume is writable.
 #[test]
 fn updating_a_manipulated_volume_does_not_touch_the_node() {

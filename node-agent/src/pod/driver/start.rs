@@ -28,10 +28,11 @@ use crate::pod::{argv, name_resolution, spec_of};
 use crate::runtime::plan::{
     ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
 };
-use crate::volume::driver::place;
+use crate::runtime::raw_bytes;
+use crate::volume::driver::{make_missing_host_paths, place};
+use crate::volume::mount_points::{self, container_path};
 use crate::volume::plan;
 
-const TERMINATION_LOG_DEFAULT: &str = "/dev/termination-log";
 /// Annotation of a plan: the image as the spec named it.
 pub(crate) const IMAGE: &str = "image";
 
@@ -115,15 +116,16 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
     let place = |name: &str| place(&context.files, pod, name);
     let mut mounts = plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?;
+    make_missing_host_paths(pod, container).await.map_err(StartFailure::Create)?;
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
     let (resolv_conf, warning) = name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
     if let Some(message) = warning {
         context.api.record(pod, Note { is_warning: true, reason: "DNSConfigForming", message, field_path: None });
     }
     let texts = [
-        ("/etc/hosts", context.files.hosts(uid_of(pod)), hosts),
-        ("/etc/resolv.conf", context.files.resolv_conf(uid_of(pod)), resolv_conf),
-        ("/etc/hostname", context.files.hostname(uid_of(pod)), format!("{short}\n")),
+        (mount_points::HOSTS, context.files.hosts(uid_of(pod)), hosts),
+        (mount_points::RESOLV_CONF, context.files.resolv_conf(uid_of(pod)), resolv_conf),
+        (mount_points::HOSTNAME, context.files.hostname(uid_of(pod)), format!("{short}\n")),
     ];
     mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);
     Ok(assemble(context, start, &privileges, argv, env, mounts))
@@ -148,7 +150,9 @@ async fn env_files(
         let key = (name, path.clone());
         let read = move || {
             let file = Directory::open(&root).and_then(|volume| volume.open_file(&path));
-            match file.and_then(|file| io::read_to_string(file.take(room as u64 + 1))) {
+            let mut bytes = Vec::new();
+            let read = file.and_then(|file| file.take(room as u64 + 1).read_to_end(&mut bytes));
+            match read.map(|_| raw_bytes::encode(&bytes)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
                 Ok(text) if text.len() > room => {
                     Err(format!("fileKeyRef: the files exceed {ENV_FILES_BYTES_MAX} bytes"))
@@ -219,14 +223,9 @@ fn assemble(
     let amounts = Amounts::of_container(spec, container);
     let memory_bytes = u64::try_from(context.allocatable.memory_bytes).unwrap_or(0);
     let cwd = container.working_dir.as_deref().filter(|dir| !dir.is_empty()).unwrap_or(&image.config.working_dir);
-    let message_path = container
-        .termination_message_path
-        .as_deref()
-        .filter(|path| !path.is_empty())
-        .unwrap_or(TERMINATION_LOG_DEFAULT);
     let termination_log = TerminationLog {
         host_path: context.files.termination_log(uid, &container.name, &id),
-        container_path: message_path.into(),
+        container_path: mount_points::termination_log(container.termination_message_path.as_deref()),
     };
     ContainerPlan {
         name: container.name.clone(),
@@ -236,11 +235,11 @@ fn assemble(
         read_only_root: privileges.read_only_root || image.id == HOST_IMAGE,
         argv,
         env: env.into_iter().map(|(key, value)| format!("{key}={value}")).collect(),
-        cwd: if cwd.is_empty() { PathBuf::from("/") } else { cwd.into() },
+        cwd: container_path(cwd),
         user: privileges.user.clone(),
         capabilities: privileges.capabilities,
         seccomp: privileges.seccomp.clone(),
-        packet_sockets: privileges.packet_sockets,
+        packet_sockets: privileges.capabilities.contains("NET_RAW"),
         no_new_privileges: privileges.no_new_privileges,
         privileged: privileges.privileged,
         mounts,

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelecto
 
 use super::downward_api::{self, Facts, FieldError};
 use super::references::{Objects, References};
+use crate::runtime::raw_bytes;
 
 pub(crate) use expansion::{Budget, TooLarge, expand};
 
@@ -104,7 +105,7 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
                 Some(secret) => {
                     for (key, value) in secret.data.iter().flatten() {
                         budget.charge(prefix.len() + key.len() + value.0.len())?;
-                        own.set(&format!("{prefix}{key}"), String::from_utf8_lossy(&value.0).into_owned());
+                        own.set(&format!("{prefix}{key}"), raw_bytes::encode(&value.0));
                     }
                 }
                 None if reference.optional == Some(true) => {}
@@ -174,7 +175,7 @@ fn value_from(inputs: &Inputs<'_>, from: &EnvVarSource) -> Result<Option<String>
             return if optional { Ok(None) } else { Err(EnvironmentError::NoSecret(name.clone())) };
         };
         return match secret.data.as_ref().and_then(|data| data.get(key)) {
-            Some(value) => Ok(Some(String::from_utf8_lossy(&value.0).into_owned())),
+            Some(value) => Ok(Some(raw_bytes::encode(&value.0))),
             None if optional => Ok(None),
             None => Err(EnvironmentError::NoKey {
                 kind: "Secret",

@@ -25,7 +25,8 @@ use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
-use super::protocol::{Answer, Call, HAS_PROFILES, SHARES_PIDS};
+use super::protocol::{Answer, Call, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS};
+use super::raw_bytes;
 use crate::io::removal::remove_tree;
 use crate::network::routes::Networks;
 use connection::{CallError, Connection};
@@ -167,6 +168,10 @@ impl Runtime {
         Ok(())
     }
 
+    pub(crate) fn network(&self) -> &NodeNetwork {
+        &self.inner.network
+    }
+
     /// The current period of the node's lease.
     #[must_use]
     pub fn lease_period(&self) -> u64 {
@@ -190,7 +195,7 @@ impl Runtime {
     }
 
     /// Starts a container. Returns after `execve` has succeeded or failed.
-    pub async fn start_container(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError> {
+    pub async fn start_container(&self, pod_uid: &str, mut plan: ContainerPlan) -> Result<Started, StartError> {
         let pod = self.inner.pod(pod_uid).map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
         if plan.pid_namespace_of.is_some() && pod.shim_version < SHARES_PIDS {
             let reason = "the pod was started by an older version of the agent, which supports no ephemeral containers";
@@ -199,6 +204,9 @@ impl Runtime {
         if matches!(plan.seccomp, Seccomp::Custom(_)) && pod.shim_version < HAS_PROFILES {
             let reason = "the pod was started by an older version of the agent, which supports no Localhost profiles";
             return Err(StartError::new(Stage::Plan, reason));
+        }
+        if pod.shim_version < HAS_RAW_BYTES {
+            (plan.argv, plan.env) = (raw_bytes::lossy(&plan.argv), raw_bytes::lossy(&plan.env));
         }
         let scratch = plan.scratch_dir.join(&plan.id);
         let error = match pod.connection.call(Call::StartContainer(Box::new(plan))).await {

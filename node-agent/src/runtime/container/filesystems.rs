@@ -150,8 +150,7 @@ fn clone_of(fd: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
 const PROC_SUPER_MAGIC: i64 = 0x9fa0;
 
 pub(super) fn attach_volume(root: BorrowedFd<'_>, mount: &PreparedMount) -> Result<(), Errno> {
-    let create = if mount.is_directory { paths::make_directory } else { paths::make_file };
-    let target = create(root, &mount.target)?;
+    let target = mount.make_mount_point(root, &mount.target)?;
     // A volume over /proc could fake files that the runtime writes to, such as /proc/self/attr/exec (CVE-2019-16884,
     // CVE-2025-52881). Checked on the descriptor, because a symlink in the image may lead there.
     if rustix::fs::fstatfs(&target)?.f_type == PROC_SUPER_MAGIC {

@@ -4,59 +4,54 @@
 //! `openat2` with `RESOLVE_IN_ROOT` lets the kernel confine the resolution, and callers continue with the descriptor
 //! instead of the path (CVE-2021-30465, CVE-2024-45310).
 
-use std::ffi::{CStr, CString};
+use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, readlinkat};
 use rustix::io::{Errno, Result};
 
 use crate::io::confined::open_confined;
+use crate::runtime::limits::DANGLING_LINKS_MAX;
 
 /// A parsed path in a container, allocated before the child is cloned.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
-    /// `a`, `a/b`, `a/b/c` for `/a/b/c`; empty for the root.
-    prefixes: Vec<CString>,
-    names: Vec<CString>,
+    /// `a/b/c` for `/a/b/c`; empty for the root.
+    path: PathBuf,
 }
 
 impl Target {
     /// Returns `None` if the path is relative or contains `..` or a NUL.
-    pub(super) fn parse(path: &std::path::Path) -> Option<Self> {
-        use std::os::unix::ffi::OsStrExt as _;
-        let mut target = Self { prefixes: Vec::new(), names: Vec::new() };
-        let mut so_far = Vec::new();
-        if !path.is_absolute() {
-            return None;
-        }
-        for component in path.components().skip(1) {
-            let std::path::Component::Normal(name) = component else { return None };
-            if !so_far.is_empty() {
-                so_far.push(b'/');
-            }
-            so_far.extend_from_slice(name.as_bytes());
-            target.prefixes.push(CString::new(so_far.clone()).ok()?);
-            target.names.push(CString::new(name.as_bytes()).ok()?);
-        }
-        Some(target)
+    pub(super) fn parse(path: &Path) -> Option<Self> {
+        let path: PathBuf = path.strip_prefix("/").ok()?.components().collect();
+        let is_plain = path.components().all(|part| matches!(part, Component::Normal(_)));
+        (is_plain && !path.as_os_str().as_bytes().contains(&0)).then_some(Self { path })
     }
 
     pub(super) fn is_root(&self) -> bool {
-        self.prefixes.is_empty()
+        self.depth() == 0
     }
 
     pub(super) fn depth(&self) -> usize {
-        self.prefixes.len()
+        self.path.components().count()
     }
 
-    fn whole(&self) -> &CStr {
-        self.prefixes.last().map_or(c".", |path| path.as_c_str())
+    /// This path as seen from `outer`, if it lies below that.
+    pub(super) fn below(&self, outer: &Self) -> Option<Self> {
+        let path = self.path.strip_prefix(&outer.path).ok()?.to_owned();
+        Some(Self { path }).filter(|inner| !inner.is_root())
+    }
+
+    pub(super) fn relative(&self) -> &Path {
+        if self.is_root() { Path::new(".") } else { &self.path }
     }
 }
 
 impl std::fmt::Display for Target {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "/{}", self.prefixes.last().map_or("".into(), |path| path.to_string_lossy()))
+        write!(formatter, "/{}", self.path.display())
     }
 }
 
@@ -66,41 +61,59 @@ pub(super) fn open_directory(path: impl rustix::path::Arg) -> Result<OwnedFd> {
 }
 
 /// Opens `path` below `root`, which symlinks cannot leave.
-pub(super) fn open_in(root: BorrowedFd<'_>, path: &CStr, flags: OFlags) -> Result<OwnedFd> {
+pub(super) fn open_in(root: BorrowedFd<'_>, path: impl rustix::path::Arg + Copy, flags: OFlags) -> Result<OwnedFd> {
     open_confined(root, path, flags, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
 }
 
 /// Opens `target`, which must exist, with `O_PATH`.
 pub(super) fn find(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
-    open_in(root, target.whole(), OFlags::PATH)
+    open_in(root, target.relative(), OFlags::PATH)
 }
 
-/// Opens the directory `target`. Missing directories are created with mode 0755.
+/// Opens the directory `target`. Missing directories are created with mode 0755, also behind dangling symlinks.
 pub(super) fn make_directory(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
-    make_directories(root, target, |_| Ok(()))
+    make(root, target, FileType::Directory, DANGLING_LINKS_MAX, |_| Ok(()))
 }
 
-/// Like [`make_directory`], but missing directories get the mode of `root`, as in the kubelet: whoever can write to a
-/// volume can write to a new directory in it.
+/// Opens `target` as a mount point for a file. A missing one is created, also behind dangling symlinks.
+pub(super) fn make_file(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
+    make(root, target, FileType::RegularFile, DANGLING_LINKS_MAX, |_| Ok(()))
+}
+
+/// Opens a directory in a volume. As in the kubelet, a dangling symlink is an error, and missing directories get the
+/// mode of `root`: whoever can write to a volume can write to a new directory in it.
 pub(super) fn make_directory_like(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
     let mode = Mode::from_raw_mode(fstat(root)?.st_mode & 0o7777);
     // A descriptor of `O_PATH` has no `fchmod`. Regardless of the umask.
     let set_mode = |made: &OwnedFd| chmodat(CWD, format!("/proc/self/fd/{}", made.as_raw_fd()), mode, AtFlags::empty());
-    make_directories(root, target, set_mode)
+    make(root, target, FileType::Directory, 0, set_mode)
 }
 
-fn make_directories(root: BorrowedFd<'_>, target: &Target, made: impl Fn(&OwnedFd) -> Result<()>) -> Result<OwnedFd> {
-    let mut current = open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?;
-    for (prefix, name) in target.prefixes.iter().zip(&target.names) {
-        current = match open_in(root, prefix, OFlags::PATH | OFlags::DIRECTORY) {
+/// The text of a dangling symlink only extends the path, which the kernel resolves from `root` again at every step. So
+/// each entry is created in a directory that was found inside the root.
+fn make(
+    root: BorrowedFd<'_>,
+    target: &Target,
+    last: FileType,
+    mut links_left: usize,
+    made: impl Fn(&OwnedFd) -> Result<()>,
+) -> Result<OwnedFd> {
+    let (mut current, mut so_far) = (open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?, PathBuf::new());
+    // Remaining components, the next one last.
+    let mut ahead = Vec::from_iter(reversed(&target.path));
+    while let Some(name) = ahead.pop() {
+        let is_directory = last == FileType::Directory || !ahead.is_empty();
+        let flags = if is_directory { OFlags::PATH | OFlags::DIRECTORY } else { OFlags::PATH };
+        let path = so_far.join(&name);
+        current = match open_in(root, &path, flags) {
             Err(Errno::NOENT) => {
-                let is_new = match mkdirat(&current, name.as_c_str(), Mode::from_raw_mode(0o755)) {
-                    Ok(()) => true,
-                    // A dangling symlink, on which the next open fails.
-                    Err(Errno::EXIST) => false,
-                    Err(error) => return Err(error),
-                };
-                let found = open_in(root, prefix, OFlags::PATH | OFlags::DIRECTORY)?;
+                if let Ok(link) = readlinkat(&current, &name, Vec::new()) {
+                    links_left = links_left.checked_sub(1).ok_or(Errno::NOENT)?;
+                    ahead.extend(reversed(Path::new(OsStr::from_bytes(link.as_bytes()))));
+                    continue;
+                }
+                let is_new = create(&current, &name, is_directory)?;
+                let found = open_in(root, &path, flags)?;
                 if is_new {
                     made(&found)?;
                 }
@@ -108,24 +121,27 @@ fn make_directories(root: BorrowedFd<'_>, target: &Target, made: impl Fn(&OwnedF
             }
             result => result?,
         };
+        so_far = path;
     }
     Ok(current)
 }
 
-/// Opens `target` as a mount point for a file. A missing one is created.
-pub(super) fn make_file(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
-    match find(root, target) {
-        Err(Errno::NOENT) => {}
-        result => return result,
-    }
-    let (Some(name), [parents @ .., _]) = (target.names.last(), target.prefixes.as_slice()) else {
-        return Err(Errno::ISDIR);
+fn reversed(path: &Path) -> impl Iterator<Item = OsString> {
+    path.iter().rev().map(OsStr::to_owned)
+}
+
+/// Returns false if another container was faster. Neither call follows a symlink.
+fn create(parent: &OwnedFd, name: &OsStr, is_directory: bool) -> Result<bool> {
+    let created = if is_directory {
+        mkdirat(parent, name, Mode::from_raw_mode(0o755))
+    } else {
+        let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
+        openat(parent, name, flags, Mode::from_raw_mode(0o644)).map(drop)
     };
-    let parent = Target { prefixes: parents.to_vec(), names: target.names[..parents.len()].to_vec() };
-    let parent = make_directory(root, &parent)?;
-    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    drop(openat(&parent, name.as_c_str(), flags, Mode::from_raw_mode(0o644))?);
-    find(root, target)
+    match created {
+        Err(Errno::EXIST) => Ok(false),
+        result => result.map(|()| true),
+    }
 }
 
 pub(super) fn is_directory(fd: impl AsFd) -> Result<bool> {
@@ -135,7 +151,6 @@ pub(super) fn is_directory(fd: impl AsFd) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
     fn symlinks_cannot_leave_the_root() {
@@ -144,9 +159,30 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), root.path().join("link")).unwrap();
         let root_fd = open_directory(root.path()).unwrap();
         let target = Target::parse(Path::new("/link/x/y")).unwrap();
-        // An absolute symlink is resolved below the root, where its target does not exist.
-        assert!(make_directory(root_fd.as_fd(), &target).is_err());
+        assert_eq!(make_directory_like(root_fd.as_fd(), &target).unwrap_err(), Errno::NOENT);
+        make_directory(root_fd.as_fd(), &target).unwrap();
+        assert!(root.path().join(outside.path().strip_prefix("/").unwrap()).join("x/y").is_dir());
         assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_targets_of_dangling_symlinks_are_created() {
+        let parent = tempfile::tempdir().unwrap();
+        let root = parent.path().join("root");
+        std::fs::create_dir_all(root.join("usr/etc")).unwrap();
+        let links = [
+            ("etc", "usr/etc"),
+            ("usr/etc/resolv.conf", "../run/resolv.conf"),
+            ("chain", "./up/"),
+            ("up", "../new/../top"),
+            ("loop", "gone/../loop"),
+        ];
+        links.iter().for_each(|(name, target)| std::os::unix::fs::symlink(target, root.join(name)).unwrap());
+        let root_fd = open_directory(&root).unwrap();
+        let file = |path| make_file(root_fd.as_fd(), &Target::parse(Path::new(path)).unwrap()).map(drop);
+        assert_eq!(["/etc/resolv.conf", "/chain/file", "/loop"].map(file), [Ok(()), Ok(()), Err(Errno::LOOP)]);
+        assert!(root.join("usr/run/resolv.conf").is_file() && root.join("top/file").is_file());
+        assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 1);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::volumes::{PreparedMount, cgroup_mounts, clone_tree, mounts};
 use super::{overlay, seccomp, user};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
+use crate::runtime::raw_bytes;
 use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes};
 
 /// Used if neither the image nor the pod sets `PATH`.
@@ -202,11 +203,12 @@ pub(super) fn with_terminal(mut env: Vec<String>) -> Vec<String> {
 /// The paths that `execvp` would try: the command itself if it contains a slash, else one per directory of `PATH`.
 fn candidates(argv0: &str, env: &[String]) -> Result<Vec<CString>, StartError> {
     if argv0.contains('/') {
-        return Ok(vec![c_string(argv0.as_bytes())?]);
+        return Ok(vec![c_string(&raw_bytes::decode(argv0))?]);
     }
     let path = env.iter().rev().find_map(|entry| entry.strip_prefix("PATH=")).unwrap_or_default();
     let absolute = path.split(':').filter(|directory| directory.starts_with('/'));
-    absolute.map(|directory| c_string(format!("{}/{argv0}", directory.trim_end_matches('/')).as_bytes())).collect()
+    let paths = absolute.map(|directory| format!("{}/{argv0}", directory.trim_end_matches('/')));
+    paths.map(|path| c_string(&raw_bytes::decode(&path))).collect()
 }
 
 fn rlimit(limit: &crate::runtime::plan::Rlimit) -> Result<(Resource, Rlimit), StartError> {
@@ -243,7 +245,7 @@ pub(super) fn target(path: &Path) -> Result<Target, StartError> {
 }
 
 fn strings(strings: &[String]) -> Result<StringVector, StartError> {
-    Ok(StringVector::new(strings.iter().map(|string| c_string(string.as_bytes())).collect::<Result<_, _>>()?))
+    Ok(StringVector::new(strings.iter().map(|string| c_string(&raw_bytes::decode(string))).collect::<Result<_, _>>()?))
 }
 
 fn c_string(bytes: &[u8]) -> Result<CString, StartError> {

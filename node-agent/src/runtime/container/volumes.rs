@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, StatxFlags};
@@ -18,7 +18,7 @@ use super::pod_mounts::PodMounts;
 use super::prepare::{mapped, target};
 use crate::io::confined::open_confined;
 use crate::runtime::error::{Stage, StartError};
-use crate::runtime::plan::{ContainerPlan, Mount, MountSource, Propagation, TmpfsPlan};
+use crate::runtime::plan::{ContainerPlan, DATA_LINK, Mount, MountSource, Propagation, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
 
 /// A detached mount and its destination.
@@ -27,6 +27,24 @@ pub(super) struct PreparedMount {
     pub(super) tree: OwnedFd,
     pub(super) target: Target,
     pub(super) is_directory: bool,
+}
+
+impl PreparedMount {
+    /// Opens or creates a directory or file at `target`, whichever this mount needs.
+    pub(super) fn make_mount_point(&self, root: BorrowedFd<'_>, target: &Target) -> rustix::io::Result<OwnedFd> {
+        if self.is_directory {
+            return paths::make_directory(root, target);
+        }
+        open_key_link(root, target).map_or_else(|| paths::make_file(root, target), Ok)
+    }
+}
+
+/// Opens the symlink itself if `target` is a key in a volume of API objects. The volume's next update deletes the file
+/// behind the link, and would take a mount on that file with it.
+fn open_key_link(root: BorrowedFd<'_>, target: &Target) -> Option<OwnedFd> {
+    let link = paths::open_in(root, target.relative(), OFlags::PATH | OFlags::NOFOLLOW).ok()?;
+    let text = rustix::fs::readlinkat(&link, c"", Vec::new()).ok()?;
+    text.to_str().ok()?.split('/').any(|part| part == DATA_LINK).then_some(link)
 }
 
 pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec<PreparedMount>, StartError> {
@@ -54,9 +72,37 @@ pub(super) fn mounts(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<Vec
         prepared.push(prepared_mount(tree, target(&log.container_path)?)?);
     }
     // Parents before children, or the parent would hide them.
-    let mut with_depth: Vec<_> = prepared.into_iter().map(|mount| (mount.target.depth(), mount)).collect();
-    with_depth.sort_by_key(|(depth, _)| *depth);
-    Ok(with_depth.into_iter().map(|(_, mount)| mount).collect())
+    prepared.sort_by_key(|mount| mount.target.depth());
+    make_nested_mount_points(plan, &prepared);
+    Ok(prepared)
+}
+
+/// Creates the mount points that lie in volumes of API objects, to which the container's own mounts cannot write. Other
+/// read-only volumes are the user's data and stay untouched, as with runc. After a failure, the mount reports it.
+fn make_nested_mount_points(plan: &ContainerPlan, prepared: &[PreparedMount]) {
+    let outers =
+        Vec::from_iter(plan.mounts.iter().filter_map(|mount| Some((Target::parse(&mount.destination)?, mount))));
+    let mask = rustix::process::umask(Mode::from_raw_mode(0o022));
+    for inner in prepared {
+        let enclosing = outers.iter().filter_map(|(target, outer)| Some((inner.target.below(target)?, outer)));
+        let Some((path, outer)) = enclosing.min_by_key(|(path, _)| path.depth()) else { continue };
+        if let Some(volume) = open_object_volume(&outer.source) {
+            let _ = inner.make_mount_point(volume.as_fd(), &path);
+        }
+    }
+    rustix::process::umask(mask);
+}
+
+/// Opens what is mounted of a volume of API objects, which is known by its link [`DATA_LINK`].
+fn open_object_volume(source: &MountSource) -> Option<OwnedFd> {
+    let (root, sub_path) = match source {
+        MountSource::Bind(root) => (root, Path::new(".")),
+        MountSource::BindBelow { root, sub_path } => (root, sub_path.as_path()),
+        MountSource::Tmpfs(_) | MountSource::SandboxTmpfs { .. } | MountSource::Image { .. } => return None,
+    };
+    let root = open_directory(root).ok()?;
+    rustix::fs::readlinkat(&root, DATA_LINK, Vec::new()).ok()?;
+    open_confined(&root, sub_path, OFlags::PATH, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS).ok()
 }
 
 /// The container's own v1 cgroups in `/sys/fs/cgroup`, read-only. Language runtimes size their heaps and pools by them.

@@ -6,7 +6,7 @@
 //!
 //! These volumes are mounted read-only. If a container could write to one nevertheless, planted symlinks must not make
 //! the agent write to or delete files of the node (CVE-2017-1002102). So every access is by descriptor, and unexpected
-//! entries are removed.
+//! entries are removed. Only the mount points of other volumes stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -15,20 +15,31 @@ use std::path::{Path, PathBuf};
 
 use super::open_volume;
 use crate::io::directory::Directory;
+use crate::runtime::plan::DATA_LINK as DATA;
+use crate::volume::mount_points::{MountPoints, leads_to};
 use crate::volume::plan::{Contents, FileContent};
 
-const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
 const VERSION_PREFIX: &str = "..v";
 const DIRECTORY_MODE: u32 = 0o755;
 
 /// Replaces the contents of the volume at `path`. Returns whether anything changed.
 pub fn write(path: &Path, contents: &Contents, group: Option<u32>) -> io::Result<bool> {
+    write_around(path, contents, group, &MountPoints::default())
+}
+
+/// Like [`write()`], but keeps the mount points.
+pub(crate) fn write_around(
+    path: &Path,
+    contents: &Contents,
+    group: Option<u32>,
+    points: &MountPoints,
+) -> io::Result<bool> {
     let volume = open_volume(path)?;
     volume.set_mode(DIRECTORY_MODE)?;
     let current = volume.read_link(OsStr::new(DATA)).ok().filter(|name| version_number(name).is_some());
-    if let Some(current) = current.filter(|current| holds(&volume, current, contents)) {
-        update_entries(&volume, contents, &current)?;
+    if let Some(current) = current.filter(|current| holds(&volume, current, contents, points)) {
+        update_entries(&volume, contents, &current, points)?;
         return Ok(false);
     }
     let version = next_version(&volume)?;
@@ -41,7 +52,7 @@ pub fn write(path: &Path, contents: &Contents, group: Option<u32>) -> io::Result
         volume.remove(data)?;
     }
     volume.rename(new, data)?;
-    update_entries(&volume, contents, &version)?;
+    update_entries(&volume, contents, &version, points)?;
     Ok(true)
 }
 
@@ -67,29 +78,53 @@ fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -
     Ok(())
 }
 
-/// Removes everything but the current version, `..data` and the symlinks for `contents`. Creates missing symlinks.
-fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr) -> io::Result<()> {
-    let wanted: BTreeSet<&OsStr> =
-        contents.keys().filter_map(|path| Path::new(path).components().next()).map(|first| first.as_os_str()).collect();
-    let target = |name: &OsStr| PathBuf::from(DATA).join(name);
-    let is_link = |name: &OsStr| volume.read_link(name).is_ok_and(|link| link == target(name));
-    for name in volume.names()? {
-        let is_kept = name == DATA || name == version || (wanted.contains(name.as_os_str()) && is_link(&name));
-        if !is_kept {
-            volume.remove(&name)?;
+/// Removes everything but the current version, `..data`, mount points and the symlinks for `contents`. Creates missing
+/// symlinks.
+///
+/// A directory that holds a mount point must outlast the version. So it is a real one, with a symlink for each name.
+fn update_entries(volume: &Directory, contents: &Contents, version: &OsStr, points: &MountPoints) -> io::Result<()> {
+    let parents = BTreeSet::from_iter(points.in_volume.iter().flat_map(|point| point.ancestors().skip(1)));
+    let mut pending = vec![PathBuf::new()];
+    while let Some(at) = pending.pop() {
+        let directory = volume.make(&at, DIRECTORY_MODE)?;
+        let below = contents.keys().filter_map(|path| Path::new(path).strip_prefix(&at).ok()?.iter().next());
+        let mut missing = BTreeSet::from_iter(below);
+        let data = PathBuf::from_iter(at.iter().map(|_| "..")).join(DATA);
+        for name in directory.names()? {
+            let path = at.join(&name);
+            let is_parent = parents.contains(path.as_path());
+            let is_kept = match directory.read_link(&name) {
+                _ if path == Path::new(DATA) || path == Path::new(version) => true,
+                Ok(link) => missing.contains(name.as_os_str()) && !is_parent && link == data.join(&path),
+                Err(_) => leads_to(&points.in_volume, &path) || leads_to(&points.in_version, &path),
+            };
+            if !is_kept {
+                directory.remove(&name)?;
+                continue;
+            }
+            missing.remove(name.as_os_str());
+            // One container may have mounted a file where another one wants a directory.
+            if is_parent && directory.enter(&name).is_ok() {
+                pending.push(path);
+            }
         }
-    }
-    for name in wanted {
-        match volume.make_link(&target(name), name) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
+        for name in missing {
+            let path = at.join(name);
+            if parents.contains(path.as_path()) {
+                pending.push(path);
+                continue;
+            }
+            match directory.make_link(&data.join(path), name) {
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
         }
     }
     Ok(())
 }
 
-/// Whether a version consists of exactly these files.
-fn holds(volume: &Directory, version: &OsStr, contents: &Contents) -> bool {
+/// Whether a version consists of exactly these files, apart from mount points.
+fn holds(volume: &Directory, version: &OsStr, contents: &Contents, points: &MountPoints) -> bool {
     let Ok(version) = volume.enter(version) else { return false };
     let mut listings = BTreeMap::from([(Path::new(""), BTreeSet::new())]);
     for path in contents.keys().flat_map(|path| Path::new(path).ancestors()) {
@@ -98,10 +133,9 @@ fn holds(volume: &Directory, version: &OsStr, contents: &Contents) -> bool {
         }
     }
     let has_names = |(path, names): (&Path, BTreeSet<OsString>)| {
-        version
-            .enter(path)
-            .and_then(|directory| directory.names())
-            .is_ok_and(|found| names == found.into_iter().collect())
+        let is_expected = |name: &OsString| names.contains(name) || leads_to(&points.in_version, &path.join(name));
+        // `has_bytes` notices missing ones.
+        version.enter(path).and_then(|directory| directory.names()).is_ok_and(|found| found.iter().all(is_expected))
     };
     let has_bytes = |(path, file): (&String, &FileContent)| is_same(&version, path, &file.bytes).unwrap_or(false);
     listings.into_iter().all(has_names) && contents.iter().all(has_bytes)

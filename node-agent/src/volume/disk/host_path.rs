@@ -50,6 +50,11 @@ pub fn prepare(path: &Path, type_: &str) -> Result<(), HostPathError> {
     if is_fine { Ok(()) } else { Err(HostPathError::Type { path: text(), wanted }) }
 }
 
+/// Creates a directory where a `hostPath` without a type has nothing, as containerd does.
+pub(crate) fn make_missing(path: &Path) -> Result<(), HostPathError> {
+    if path.exists() { Ok(()) } else { prepare(path, "DirectoryOrCreate") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 pub use atomic::write as write_atomically;
+pub(crate) use atomic::write_around;
+pub(crate) use host_path::make_missing as make_missing_host_path;
 pub use host_path::{HostPathError, prepare as prepare_host_path};
 pub use persistent::{link, make as make_persistent, share};
 

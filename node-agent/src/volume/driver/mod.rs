@@ -7,11 +7,11 @@ mod persistent;
 mod projected;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -89,6 +89,18 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
             tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
         }
     }
+}
+
+/// Creates the directories of the container's `hostPath` volumes that have no type and do not exist. Not with the other
+/// volumes, because an init container may still put a file or a socket there.
+pub(crate) async fn make_missing_host_paths(pod: &Pod, container: &Container) -> Result<(), String> {
+    let is_mounted = |volume: &&Volume| container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
+    let sources = volumes_of(pod).iter().filter(is_mounted).filter_map(|volume| volume.host_path.as_ref());
+    for source in sources.filter(|source| source.type_.as_deref().is_none_or(str::is_empty)) {
+        let path = PathBuf::from(&source.path);
+        blocking(move || disk::make_missing_host_path(&path).map_err(|error| error.to_string())).await?;
+    }
+    Ok(())
 }
 
 /// Waits until the drivers have unmounted the pod's CSI volumes.

@@ -52,10 +52,11 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
     };
     let (path, group) = match source {
         Source::HostPath { path, type_ } => {
-            blocking(move || {
-                disk::prepare_host_path(&path, &type_).map(|()| (path, None)).map_err(|error| error.to_string())
-            })
-            .await?
+            let prepare = move || {
+                disk::prepare_host_path(&path, &type_)?;
+                disk::make_missing_host_path(&path).map(|()| (path, None))
+            };
+            blocking(move || prepare().map_err(|error| error.to_string())).await?
         }
         Source::Local { path, is_new } => {
             // The pod's own status counts too, because the volume is marked a moment later.

@@ -14,7 +14,9 @@ use super::{State, fs_group, with_path};
 use crate::io::blocking;
 use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
 use crate::pod::driver::context::Context;
+use crate::pod::spec_of;
 use crate::volume::disk;
+use crate::volume::mount_points::MountPoints;
 use crate::volume::plan;
 
 pub(super) async fn prepare(
@@ -32,10 +34,9 @@ pub(super) async fn prepare(
     let inputs = plan::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
     let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
     let contents = contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
-    blocking(move || {
-        disk::write_atomically(&path, &contents, group).map(drop).map_err(|error| with_path(&path, &error))
-    })
-    .await
+    let points = MountPoints::of(spec_of(pod), &volume.name);
+    let write = move || disk::write_around(&path, &contents, group, &points).map_err(|error| with_path(&path, &error));
+    blocking(write).await.map(drop)
 }
 
 /// The service account tokens of a projected volume by path, renewed after four fifths of their lifetime.

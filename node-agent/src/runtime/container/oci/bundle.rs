@@ -17,6 +17,7 @@ use crate::runtime::container::prepare::{Devices, Prepared};
 use crate::runtime::container::volumes::tmpfs;
 use crate::runtime::container::{Launch, PidNamespace, seccomp};
 use crate::runtime::plan::{ContainerPlan, Propagation, TmpfsPlan};
+use crate::runtime::raw_bytes;
 
 pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
     let plan = launch.plan;
@@ -49,7 +50,8 @@ fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
     let groups = Vec::from_iter(prepared.process.groups.iter().map(|group| group.as_raw()));
     let rlimits = plan.rlimits.iter().map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
     Ok(json!({
-        "args": plan.argv, "env": prepared.env, "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
+        "args": raw_bytes::lossy(&plan.argv), "env": raw_bytes::lossy(&prepared.env),
+        "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
         "user": {"uid": plan.user.uid, "gid": plan.user.gid, "additionalGids": groups, "umask": 0o022},
         "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
         "noNewPrivileges": plan.no_new_privileges, "rlimits": Vec::from_iter(rlimits),

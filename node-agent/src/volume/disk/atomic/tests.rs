@@ -111,3 +111,24 @@ fn a_volume_that_is_a_symlink_is_rejected() {
     write(&dir.path().join("v"), &contents(&[("a", "1")]), None).unwrap_err();
     assert!(listing(&dir.path().join("node")).is_empty());
 }
+
+#[test]
+fn mount_points_outlast_updates() {
+    let dir = tempfile::tempdir().unwrap();
+    let volume = dir.path().join("v");
+    let points = MountPoints {
+        in_volume: ["file", "tls/keys", "d/inner"].map(PathBuf::from).into(),
+        in_version: ["part/inner".into()].into(),
+    };
+    let write = |files: &[(&str, &str)]| write_around(&volume, &contents(files), None, &points).unwrap();
+    let first = [("d/a", "1"), ("d/b", "1"), ("part/c", "1")];
+    write(&first);
+    std::fs::write(volume.join("file"), "").unwrap();
+    ["tls/keys", "d/inner", "part/inner"].iter().for_each(|path| std::fs::create_dir_all(volume.join(path)).unwrap());
+    assert!(!write(&first), "a mount point is no change");
+    assert!(write(&[("d/a", "2"), ("file", "2"), ("tls/ca", "2")]));
+    assert_eq!(listing(&volume), ["..data", "..v2", "d", "file", "tls"]);
+    assert_eq!([listing(&volume.join("d")), listing(&volume.join("tls"))], [["a", "inner"], ["ca", "keys"]]);
+    let read = |path| std::fs::read_to_string(volume.join(path)).unwrap();
+    assert_eq!(["d/a", "tls/ca", "file"].map(read), ["2", "2", ""]);
+}
