@@ -1,7 +1,7 @@
 //! HTTP requests and TCP connections to pods, for probes and lifecycle hooks.
 
-use http::uri::Uri;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::header::{HOST, LOCATION, REFERER};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::Empty;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use crate::limits::PROBE_REDIRECTS_MAX;
+use crate::pod::probe_url::Url;
 
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
 /// about a redirect that was not followed. The error is the message of the Event.
@@ -21,99 +22,98 @@ pub(crate) async fn probe(
     pod_ip: &str,
     container: &Container,
 ) -> Result<Option<String>, String> {
-    let mut target = Target::of(action, pod_ip, container)?;
-    let first_host = target.host.clone();
-    for _ in 0..PROBE_REDIRECTS_MAX {
-        let response = get(action, &target, "probe").await?;
-        let status = response.status();
-        let location = response.headers().get(http::header::LOCATION).and_then(|value| value.to_str().ok());
-        match location.filter(|_| status.is_redirection()).and_then(|location| target.join(location)) {
-            Some(next) if next.host == first_host => target = next,
-            _ if status.is_success() => return Ok(None),
-            _ if status.is_redirection() => return Ok(Some("Probe terminated redirects".to_owned())),
-            _ => return Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
-        }
+    match follow(action, first_url(action, pod_ip, container)?, "probe").await? {
+        status if status.is_success() => Ok(None),
+        status if status.is_redirection() => Ok(Some("Probe terminated redirects".to_owned())),
+        status => Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
     }
-    Err(format!("Get \"{}\": stopped after {PROBE_REDIRECTS_MAX} redirects", target.url()))
 }
 
 /// Sends the request of a lifecycle hook, for which any response is a success. A hook with HTTPS whose server speaks HTTP
 /// is sent again.
 pub(crate) async fn call_hook(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<(), String> {
-    let target = Target::of(action, pod_ip, container)?;
-    match get(action, &target, "lifecycle").await {
-        Err(_) if target.is_https => {
-            let plain = Target { is_https: false, ..target };
-            get(action, &plain, "lifecycle").await.map(drop)
+    let mut url = first_url(action, pod_ip, container)?;
+    match follow(action, url.clone(), "lifecycle").await {
+        Err(_) if url.scheme == "https" => {
+            url.scheme = "http".to_owned();
+            follow(action, url, "lifecycle").await.map(drop)
         }
         result => result.map(drop),
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
-    is_https: bool,
-    host: String,
-    port: u16,
-    /// With the query.
-    path: String,
+fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
+    let scheme = action.scheme.as_deref().filter(|scheme| !scheme.is_empty()).unwrap_or("http");
+    let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip);
+    Ok(Url::new(scheme, host, port(&action.port, container)?, action.path.as_deref().unwrap_or_default()))
 }
 
-impl Target {
-    fn of(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Self, String> {
-        let is_https = action.scheme.as_deref().is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
-        let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(pod_ip).to_owned();
-        let path = action.path.as_deref().unwrap_or_default();
-        let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        Ok(Self { is_https, host, port: port(&action.port, container)?, path })
+/// Follows redirects on the same host, as Go's client does, and returns the last status.
+async fn follow(action: &HTTPGetAction, mut url: Url, purpose: &str) -> Result<StatusCode, String> {
+    let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
+    let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
+    for _ in 0..PROBE_REDIRECTS_MAX {
+        let failed = |error: String| format!("Get \"{url}\": {error}");
+        let response = get(&url, own.clone(), host.clone(), referer).await.map_err(failed)?;
+        let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
+        let Some(location) = response.headers().get(LOCATION).filter(|location| is_redirect && !location.is_empty())
+        else {
+            return Ok(response.status());
+        };
+        let malformed = |why| failed(format!("failed to parse Location header {location:?}: {why}"));
+        let (next, is_absolute) = url.join(location.as_bytes()).map_err(malformed)?;
+        if next.host != url.host {
+            return Ok(response.status());
+        }
+        host = host.filter(|_| !is_absolute);
+        let is_downgrade = url.scheme == "https" && next.scheme == "http";
+        referer = HeaderValue::try_from(url.to_string()).ok().filter(|_| !is_downgrade);
+        url = next;
     }
-
-    /// The target of a redirect. `None` if it is malformed.
-    fn join(&self, location: &str) -> Option<Self> {
-        let uri: Uri = location.parse().ok()?;
-        let path = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        let Some(host) = uri.host() else { return Some(Self { path, ..self.clone() }) };
-        let is_https = uri.scheme_str() == Some("https");
-        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-        Some(Self { is_https, host: host.trim_matches(['[', ']']).to_owned(), port, path })
-    }
-
-    /// `host:port`, with an IPv6 address in brackets.
-    fn authority(&self) -> String {
-        authority(&self.host, self.port)
-    }
-
-    fn url(&self) -> String {
-        format!("{}://{}{}", if self.is_https { "https" } else { "http" }, self.authority(), self.path)
-    }
+    Err(format!("Get \"{url}\": stopped after {PROBE_REDIRECTS_MAX} redirects"))
 }
 
 pub(crate) fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-async fn get(action: &HTTPGetAction, target: &Target, purpose: &str) -> Result<Response<Incoming>, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("Get \"{}\": {error}", target.url());
-    let mut request = Request::get(&target.path).body(Empty::<bytes::Bytes>::new()).map_err(|error| failed(&error))?;
-    *request.headers_mut() = headers(action, target, purpose).map_err(|error| failed(&error))?;
-    let stream = TcpStream::connect((target.host.as_str(), target.port)).await;
-    let stream = stream.map_err(|error| failed(&dial_error(&target.authority(), &error)))?;
-    if target.is_https {
-        // Pods use self-signed certificates, and the answer is not trusted anyway.
-        let name = ServerName::try_from(target.host.clone()).map_err(|error| failed(&error))?;
-        let stream = unverified_tls::connect(stream, name).await.map_err(|error| failed(&error))?;
-        return exchange(stream, request).await.map_err(|error| failed(&error));
+async fn get(
+    url: &Url,
+    mut headers: HeaderMap,
+    host: Option<HeaderValue>,
+    referer: Option<HeaderValue>,
+) -> Result<Response<Incoming>, String> {
+    let port = match url.scheme.as_str() {
+        "http" => url.port.unwrap_or(80),
+        "https" => url.port.unwrap_or(443),
+        other => return Err(format!("unsupported protocol scheme {other:?}")),
+    };
+    let host = host.map_or_else(|| HeaderValue::try_from(url.authority()), Ok);
+    headers.insert(HOST, host.map_err(|error| error.to_string())?);
+    if let Some(referer) = referer {
+        headers.entry(REFERER).or_insert(referer);
     }
-    exchange(stream, request).await.map_err(|error| failed(&error))
+    let request = Request::get(url.path_and_query()).body(Empty::<bytes::Bytes>::new());
+    let mut request = request.map_err(|error| error.to_string())?;
+    *request.headers_mut() = headers;
+    let stream = TcpStream::connect((url.host.as_str(), port)).await;
+    let stream = stream.map_err(|error| dial_error(&authority(&url.host, port), &error))?;
+    if url.scheme == "https" {
+        // Pods use self-signed certificates, and the answer is not trusted anyway.
+        let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
+        let stream = unverified_tls::connect(stream, name).await.map_err(|error| error.to_string())?;
+        return exchange(stream, request).await;
+    }
+    exchange(stream, request).await
 }
 
 /// The pod's headers replace the defaults. An empty `Accept` removes it.
-fn headers(action: &HTTPGetAction, target: &Target, purpose: &str) -> Result<HeaderMap, http::Error> {
+fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, http::Error> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
         headers.append(HeaderName::from_bytes(header.name.as_bytes())?, HeaderValue::from_str(&header.value)?);
     }
-    let defaults = [("host", target.authority()), ("accept", "*/*".to_owned()), ("user-agent", user_agent(purpose))];
+    let defaults = [("accept", "*/*".to_owned()), ("user-agent", user_agent(purpose))];
     for (name, value) in defaults {
         if !headers.contains_key(name) {
             headers.insert(name, HeaderValue::from_str(&value)?);
@@ -197,11 +197,13 @@ mod tests {
     #[tokio::test]
     async fn status_codes_decide_and_local_redirects_are_followed() {
         // `true` is a success with a warning.
-        let rows: [(&[&str], Result<bool, &str>); 5] = [
+        let rows: [(&[&str], Result<bool, &str>); 7] = [
             (&["200 OK"], Ok(false)),
             (&["302 Found"], Ok(true)),
             (&["302 Found\r\nlocation: http://elsewhere.example/"], Ok(true)),
             (&["302 Found\r\nlocation: /other", "500 Oh"], Err("HTTP probe failed with statuscode: 500")),
+            (&["307 Again\r\nlocation: ../two words", "500 Oh"], Err("HTTP probe failed with statuscode: 500")),
+            (&["300 Choose\r\nlocation: /other"], Ok(true)),
             (&["404 Not Found"], Err("HTTP probe failed with statuscode: 404")),
         ];
         for (responses, expected) in rows {
@@ -228,16 +230,14 @@ mod tests {
         assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));
     }
 
-    #[test]
-    fn redirects_are_resolved() {
-        let from = Target { is_https: false, host: "10.0.0.1".to_owned(), port: 8080, path: "/a/b?c".to_owned() };
-        let rows = [
-            ("/x?y", "http://10.0.0.1:8080/x?y"),
-            ("https://10.0.0.1/x", "https://10.0.0.1:443/x"),
-            ("http://[::1]:9/", "http://[::1]:9/"),
-        ];
-        for (location, expected) in rows {
-            assert_eq!(from.join(location).unwrap().url(), expected, "{location}");
-        }
+    #[tokio::test]
+    async fn a_relative_redirect_keeps_the_host_header() {
+        let host = k8s_openapi::api::core::v1::HTTPHeader { name: "Host".to_owned(), value: "app.example".to_owned() };
+        let action =
+            HTTPGetAction { path: Some("/a b/c".to_owned()), http_headers: Some(vec![host]), ..Default::default() };
+        let (result, request) = check(action, &["302 Found\r\nlocation: d?e={f}|`^\\ g", "200 OK"]).await;
+        assert_eq!(result, Ok(None));
+        assert!(request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nhost: app.example\r\n"), "{request}");
+        assert!(request.contains("/a%20b/c\r\n"), "the referer: {request}");
     }
 }
