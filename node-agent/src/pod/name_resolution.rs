@@ -149,11 +149,21 @@ fn cluster_resolver(namespace: &str, node: &NodeNames, cluster_dns: &[String]) -
 fn parse(resolv_conf: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in resolv_conf.lines() {
-        let mut words = line.split_whitespace();
+        let mut words = line.split_whitespace().take_while(|word| !word.starts_with(['#', ';']));
         match words.next() {
-            Some("nameserver") => resolver.nameservers.extend(words.next().map(str::to_owned)),
-            Some("search" | "domain") => resolver.searches = words.map(str::to_owned).collect(),
-            Some("options") => resolver.options.extend(words.map(str::to_owned)),
+            Some("nameserver") => append_new(&mut resolver.nameservers, words.next().map(str::to_owned).iter()),
+            Some("search" | "domain") => {
+                // systemd-resolved writes `search .` for no domain. At the end of a pod's list, it makes musl give up.
+                let domains = words.map(|domain| domain.trim_end_matches('.')).filter(|domain| !domain.is_empty());
+                resolver.searches.clear();
+                append_new(&mut resolver.searches, Vec::from_iter(domains.map(str::to_owned)).iter());
+            }
+            Some("options") => {
+                for option in words {
+                    resolver.options.retain(|earlier| earlier.split(':').next() != option.split(':').next());
+                    resolver.options.push(option.to_owned());
+                }
+            }
             _ => {}
         }
     }
@@ -269,6 +279,19 @@ mod tests {
             options ndots:2
         "#]]
         .assert_eq(&of(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.1"], "searches": ["a.b"], "options": [{"name": "ndots", "value": "2"}]}})));
+    }
+
+    #[test]
+    fn the_nodes_file_is_normalised() {
+        let of = |policy: &str, text: &str| {
+            let node = NodeNames { resolv_conf: text.into(), ..node() };
+            resolv_conf(&spec(json!({"dnsPolicy": policy})), "ns", &node, &["10.96.0.10".into()]).0
+        };
+        for text in ["search .\n", "search a\r\ndomain .\r\n", "search cluster.local. # from DHCP\n"] {
+            assert_eq!(of("ClusterFirst", text), of("ClusterFirst", ""), "{text}");
+        }
+        let text = "search a. . a b ;c\nnameserver ::1\nnameserver ::1\noptions ndots:1 edns0\noptions ndots:2\n";
+        assert_eq!(of("Default", text), "search a b\nnameserver ::1\noptions edns0 ndots:2\n");
     }
 
     #[test]
