@@ -9,6 +9,8 @@ mod attach;
 mod exec;
 #[path = "runtime/limits.rs"]
 mod limits;
+#[path = "runtime/nested_cgroups.rs"]
+mod nested_cgroups;
 #[path = "runtime/pids.rs"]
 mod pids;
 #[path = "runtime/pod_rules.rs"]

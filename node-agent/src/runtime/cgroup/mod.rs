@@ -98,6 +98,18 @@ pub(super) fn shim_path(parent: &Path) -> PathBuf {
     parent.join("shims")
 }
 
+/// The cgroup below `container` to which a process has moved in the unified hierarchy, if any.
+pub(super) fn child_with(container: &Path, pid: u32) -> Option<PathBuf> {
+    child_in(container, &std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+}
+
+/// The paths in `membership` start at the root of the cgroup namespace, which may lie above that of the mount.
+fn child_in(container: &Path, membership: &str) -> Option<PathBuf> {
+    let path = membership.lines().find_map(|line| line.strip_prefix("0::"))?;
+    let (_, below) = path.split_once(&format!("/{}/", container.file_name()?.to_str()?))?;
+    Some(container.join(below))
+}
+
 /// Kills all processes in `path` and removes it. Blocks for up to `timeout`.
 pub(super) fn kill_and_remove(driver: &dyn CgroupDriver, path: &Path, timeout: Duration) -> io::Result<()> {
     let deadline = Instant::now() + timeout;
@@ -179,6 +191,13 @@ mod tests {
         let parent = Path::new("kontiki/node-1");
         assert_eq!(pod_path(parent, QosClass::Guaranteed, "u"), Path::new("kontiki/node-1/kubepods/podu"));
         assert_eq!(pod_path(parent, QosClass::BestEffort, "u"), Path::new("kontiki/node-1/kubepods/besteffort/podu"));
+    }
+
+    #[test]
+    fn only_children_of_the_containers_cgroup_are_found() {
+        let child = |path: &str| child_in(Path::new("kontiki/podu/c0"), &format!("1:cpu:/c0/v1\n0::{path}\n"));
+        assert_eq!(child("/docker/kontiki/podu/c0/a/init.scope"), Some("kontiki/podu/c0/a/init.scope".into()));
+        assert_eq!(["/kontiki/podu/c0", "/kontiki/podu/c01/a", "/"].map(child), [None, None, None]);
     }
 
     #[test]

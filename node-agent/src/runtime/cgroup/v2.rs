@@ -4,12 +4,16 @@
 //! for its children ("no internal processes"). Pods are below the root, beside systemd's slices, as with the kubelet's
 //! `cgroupfs` driver. systemd ignores cgroups that it did not create, and cannot disable a controller at the root while
 //! a child has it enabled. So it does not matter in which slice the agent runs.
+//!
+//! In a container, what looks like the root is an ordinary cgroup with the container's processes in it. They are moved
+//! to the leaf `init`, as Docker-in-Docker and k3s do.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
@@ -18,6 +22,10 @@ use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set, weight_fr
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+
+/// Attempts to move all processes out of a container's root cgroup. Then pods start without limits, with a warning.
+const EVACUATION_ROUNDS_MAX: usize = 100;
+const EVACUATION_PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub(super) struct V2 {
@@ -46,12 +54,7 @@ impl V2 {
         for component in path.components() {
             self.enable_controllers(&current, warnings);
             current.push(component);
-            match std::fs::create_dir(&current) {
-                // Overrides the umask: programs that are not root read their limits too.
-                Ok(()) => std::fs::set_permissions(&current, std::os::unix::fs::PermissionsExt::from_mode(0o755))?,
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
+            make_directory(&current)?;
         }
         Ok(())
     }
@@ -64,10 +67,43 @@ impl V2 {
             .filter(|name| !enabled.split_whitespace().any(|enabled| enabled == **name))
             .map(|name| format!("+{name}"))
             .collect();
+        if missing.is_empty() {
+            return;
+        }
+        // Only the real root has no type.
+        if directory == self.root && directory.join("cgroup.type").exists() {
+            // Beside processes, `cpu` and `pids` can be enabled, but then no child can hold a process.
+            if let Err(error) = self.evacuate_root() {
+                return warnings
+                    .push(format!("cgroups: limits are not enforced: cannot empty the root cgroup: {error}"));
+            }
+        }
         // A single write enables all or none. If it fails, try them one by one.
-        if !missing.is_empty() && std::fs::write(&file, missing.join(" ")).is_err() {
+        if std::fs::write(&file, missing.join(" ")).is_err() {
             missing.iter().for_each(|controller| set(warnings, file.clone(), controller));
         }
+    }
+
+    /// Takes several rounds if the processes fork meanwhile.
+    fn evacuate_root(&self) -> io::Result<()> {
+        let leaf = self.root.join("init");
+        for _ in 0..EVACUATION_ROUNDS_MAX {
+            let processes = std::fs::read_to_string(self.root.join("cgroup.procs"))?;
+            if processes.is_empty() {
+                return Ok(());
+            }
+            make_directory(&leaf)?;
+            // Processes of another PID namespace are listed as 0, which would move the writer instead.
+            for pid in processes.lines().filter(|pid| *pid != "0") {
+                match std::fs::write(leaf.join("cgroup.procs"), pid) {
+                    Err(error) if error.raw_os_error() != Some(libc::ESRCH) => return Err(error),
+                    _ => {}
+                }
+            }
+            // One that is exiting is still listed, but cannot be moved.
+            std::thread::sleep(EVACUATION_PAUSE);
+        }
+        Err(io::Error::other("processes remain in it"))
     }
 
     fn set_limits(&self, path: &Path, limits: &CgroupLimits, warnings: &mut Vec<String>) {
@@ -90,6 +126,15 @@ impl V2 {
         if let (Some(pids), true) = (pids, has("pids")) {
             set(warnings, directory.join("pids.max"), &pids.to_string());
         }
+    }
+}
+
+fn make_directory(path: &Path) -> io::Result<()> {
+    match std::fs::create_dir(path) {
+        // Overrides the umask: programs that are not root read their limits too.
+        Ok(()) => std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

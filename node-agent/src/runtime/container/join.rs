@@ -21,7 +21,7 @@ use super::child::{Failure, Outcome, Step, at, drop_privileges, exec, take_stdio
 use super::pod_mounts::PodMounts;
 use super::prepare::{PreparedProcess, prepare_process, with_terminal};
 use super::streams::{self, ProcessStreams, Streams};
-use crate::runtime::cgroup::CgroupDriver;
+use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
 use crate::runtime::sys::{self, Child, SingleThreaded};
@@ -33,6 +33,7 @@ pub(in crate::runtime) struct Target<'a> {
     pub(in crate::runtime) env: &'a [String],
     /// Its first process.
     pub(in crate::runtime) pidfd: BorrowedFd<'a>,
+    pub(in crate::runtime) pid: u32,
     /// Its devpts instance.
     pub(in crate::runtime) terminals: &'a OwnedFd,
     pub(in crate::runtime) cgroup: &'a Path,
@@ -70,11 +71,18 @@ pub(in crate::runtime) fn join(
     rustix::io::ioctl_fionbio(&report, true).map_err(|error| cannot_open(error.into()))?;
     let ends = JoinEnds { release, report: reporting, streams: process_streams };
     let in_cgroup = |error: io::Error| StartError::io(Stage::Cgroup, "cannot enter the container's cgroup", &error);
-    let tracker = driver.open_tracker(target.cgroup).map_err(in_cgroup)?;
-    let cgroup = tracker.as_ref().map(|tracker| tracker.as_fd());
-    let helper = sys::clone3(proof, 0, cgroup, || run(target, &process, &ends))
-        .map_err(|error| StartError::io(Stage::Clone, "cannot create a process", &error))?;
-    if let Err(error) = driver.attach(target.cgroup, helper.pid, tracker.is_some()) {
+    let spawn_in = |path: &Path| -> Result<(Child, bool), StartError> {
+        let tracker = driver.open_tracker(path).map_err(in_cgroup)?;
+        let cgroup = tracker.as_ref().map(|tracker| tracker.as_fd());
+        let helper = sys::clone3(proof, 0, cgroup, || run(target, &process, &ends))
+            .map_err(|error| StartError::io(Stage::Clone, "cannot create a process", &error))?;
+        Ok((helper, tracker.is_some()))
+    };
+    // A cgroup takes no processes once the container has enabled controllers for children, as systemd and Docker do.
+    // Like runc, fall back to the cgroup of the first process.
+    let (helper, is_tracked) = spawn_in(target.cgroup)
+        .or_else(|error| spawn_in(&cgroup::child_with(target.cgroup, target.pid).ok_or(error)?))?;
+    if let Err(error) = driver.attach(target.cgroup, helper.pid, is_tracked) {
         // It waits for its release, so it has not entered the container.
         let _ = sys::signal_pidfd(helper.pidfd.as_fd(), libc::SIGKILL);
         return Err(in_cgroup(error));

@@ -120,6 +120,7 @@ impl Shim {
             plan,
             env: &container.env,
             pidfd: container.pidfd.as_fd(),
+            pid: container.started.pid,
             terminals: &container.terminals,
             cgroup: &container.cgroup,
         };
