@@ -100,7 +100,7 @@ async fn in_store(endpoints: &[String], access: &Access) -> Result<ClusterPki> {
 
 /// The current context of the file that [`read`] finds.
 pub async fn load(path: Option<&Path>) -> Result<kube::Config> {
-    kube::Config::from_custom_kubeconfig(read(path)?, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+    kontiki_kubeconfig::direct(read(path)?, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
 }
 
 /// Reads `path`, or else KUBECONFIG, or else the kubeconfig of a server on this machine.
@@ -125,7 +125,7 @@ pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
     let mut ready = usize::MAX;
     for context in &file.contexts {
         let options = KubeConfigOptions { context: Some(context.name.clone()), ..KubeConfigOptions::default() };
-        let config = kube::Config::from_custom_kubeconfig(file.clone(), &options).await?;
+        let config = kontiki_kubeconfig::direct(file.clone(), &options).await?;
         let client = kube::Client::try_from(config)?;
         client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
         let nodes = Api::<Node>::all(client).list(&ListParams::default()).await?;

@@ -56,7 +56,7 @@ impl Failover {
         let mut configured = servers_of(&file).context("the kubeconfig has no current cluster")?;
         configured.retain(|server| ![address.to_string(), format!("localhost:{}", address.port())].contains(server));
         ensure!(!configured.is_empty(), "the kubeconfig names no server other than this proxy");
-        let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await;
+        let config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await;
         let mut config = config.context("invalid kubeconfig")?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
         let servers = configured.iter().map(|address| Server::new(address, &config)).collect::<Result<_>>()?;

@@ -82,7 +82,7 @@ impl Cluster {
 
     pub async fn client(&self) -> Result<kube::Client> {
         let file = Kubeconfig::read_from(&self.ready.kubeconfig)?;
-        Ok(kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?.try_into()?)
+        Ok(kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await?.try_into()?)
     }
 
     /// Kills the server behind a client URL; returns its name.

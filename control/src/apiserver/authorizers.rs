@@ -57,7 +57,7 @@ pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String>
 impl WebhookClient {
     async fn new(settings: &Webhook) -> Result<Self, Box<dyn Error + Send + Sync>> {
         let file = Kubeconfig::read_from(&settings.connection_info.kube_config_file)?;
-        let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        let mut config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await?;
         // The client would append a slash to a path in the server's URL.
         let (mut url, root) = (config.cluster_url.into_parts(), PathAndQuery::from_static("/"));
         let path = url.path_and_query.replace(root.clone()).unwrap_or(root);

@@ -182,9 +182,7 @@ impl ClusterAccess {
             let options =
                 KubeConfigOptions { context: context_name.clone(), cluster: Some(name), user: context.user.clone() };
             servers.push(
-                kube::Config::from_custom_kubeconfig(file.clone(), &options)
-                    .await
-                    .map_err(|error| invalid(error.to_string()))?,
+                kontiki_kubeconfig::direct(file.clone(), &options).await.map_err(|error| invalid(error.to_string()))?,
             );
         }
         let user = file
@@ -211,7 +209,7 @@ fn pem_field(user: &serde_json::Value, name: &str) -> Result<Vec<u8>, String> {
         return base64::engine::general_purpose::STANDARD.decode(data).map_err(|error| format!("{name}-data: {error}"));
     }
     let path = user.get(name).and_then(serde_json::Value::as_str).ok_or_else(|| format!("no {name}"))?;
-    std::fs::read(path).map_err(|error| format!("{path}: {error}"))
+    std::fs::read(path).map(kontiki_encodings::text::unmarked).map_err(|error| format!("{path}: {error}"))
 }
 
 fn pem(label: &str, ders: &[Vec<u8>]) -> Vec<u8> {

@@ -60,7 +60,7 @@ impl Cluster {
         ensure!(!line.is_empty(), "the cluster did not start");
         let Ready { kubeconfig, servers, agents } = serde_json::from_str(&line)?;
         let file = Kubeconfig::read_from(kubeconfig)?;
-        let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+        let mut config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await?;
         config.cluster_url = servers[0].api_url.parse()?;
         Ok(Self { client: config.try_into()?, servers, agents, _dev: dev })
     }

@@ -1,0 +1,32 @@
+//! Turns a kubeconfig into the settings of a client that connects directly.
+//!
+//! `kube` applies `HTTPS_PROXY` to every kubeconfig. On a node, that variable is meant for pulls: a proxy rarely reaches
+//! the cluster, and its outage must not become the cluster's.
+
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+
+/// Keeps `kube` from parsing the environment, whose value it may refuse.
+const PLACEHOLDER: &str = "http://unused.invalid/";
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Invalid(#[from] KubeconfigError),
+    #[error("proxy-url is not supported: Kontiki connects to servers directly")]
+    Proxy,
+}
+
+/// # Errors
+/// If the selected context is incomplete, or its cluster asks for a proxy.
+pub async fn direct(mut file: Kubeconfig, options: &KubeConfigOptions) -> Result<kube::Config, Error> {
+    for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        if cluster.proxy_url.as_deref().is_none_or(str::is_empty) {
+            cluster.proxy_url = Some(PLACEHOLDER.to_owned());
+        }
+    }
+    let mut config = kube::Config::from_custom_kubeconfig(file, options).await?;
+    match config.proxy_url.take() {
+        Some(url) if url != PLACEHOLDER => Err(Error::Proxy),
+        _ => Ok(config),
+    }
+}
