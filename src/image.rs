@@ -1,16 +1,16 @@
 //! `kontiki image`: manages the images of a node agent, which may be running.
 
+pub mod registries;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_node_agent::image::export::export;
 use kontiki_node_agent::image::import::import;
-use kontiki_node_agent::image::mirror::Mirror;
 use kontiki_node_agent::image::pinned_images;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
-use kontiki_node_agent::image::signature::TrustedKey;
 use kontiki_node_agent::image::store::ImageStore;
 use kontiki_node_agent::image::{Image, Origin, pull_with_progress};
 use kontiki_node_agent::pod::pull_secrets;
@@ -28,29 +28,6 @@ pub struct Arguments {
     data_dir: PathBuf,
 }
 
-#[derive(clap::Args, Clone, Debug)]
-#[group(skip)]
-pub struct Registries {
-    /// Try this mirror before the registry. Repeatable.
-    #[arg(long, value_name = "REGISTRY=HOST[:PORT][/PATH]")]
-    registry_mirror: Vec<Mirror>,
-    /// Pull images of SCOPE (a registry with an optional path, or `*`) only if cosign has signed them with this key. Repeatable.
-    #[arg(long, value_name = "SCOPE=FILE", value_parser = trusted_key)]
-    cosign_key: Vec<TrustedKey>,
-}
-
-fn trusted_key(argument: &str) -> Result<TrustedKey, String> {
-    let (scope, path) = argument.split_once('=').ok_or("expected SCOPE=FILE")?;
-    TrustedKey::new(scope, &std::fs::read(path).map_err(|error| format!("{path}: {error}"))?)
-}
-
-impl Registries {
-    pub fn open_store(&self, data_dir: &Path) -> Result<PullingStore> {
-        let store = PullingStore::open(&store_dir(data_dir)).context("cannot open the image store")?;
-        Ok(store.with_mirrors(self.registry_mirror.clone()).with_trusted_keys(self.cosign_key.clone()))
-    }
-}
-
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Action {
     /// Pull an image from its registry, before a pod needs it.
@@ -60,7 +37,7 @@ enum Action {
         #[arg(long, value_name = "FILE")]
         docker_config: Option<PathBuf>,
         #[command(flatten)]
-        registries: Registries,
+        registries: registries::Arguments,
     },
     /// Import an OCI layout, a docker archive or a root filesystem as a tar file.
     Import {
@@ -115,7 +92,11 @@ fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Resu
     let credentials = match docker_config {
         Some(path) => {
             let text = std::fs::read(path).with_context(|| format!("--docker-config {}", path.display()))?;
-            pull_secrets::of_docker_config(&text)
+            let credentials = pull_secrets::of_docker_config(&kontiki_encodings::text::unmarked(text));
+            if credentials.is_empty() {
+                eprintln!("warning: {} has no passwords in `auths`; credential helpers are not run", path.display());
+            }
+            credentials
         }
         None => Vec::new(),
     };
@@ -144,7 +125,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let pinned = || pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use");
     match &arguments.action {
         Action::Pull { name, docker_config, registries } => {
-            let image = pull(&registries.open_store(&arguments.data_dir)?, name, docker_config.as_deref())?;
+            let image = pull(&registries.read()?.open_store(&arguments.data_dir)?, name, docker_config.as_deref())?;
             println!("{} {}", image.repo_tags.join(","), image.id);
         }
         Action::Import { path, name } => {

@@ -145,7 +145,7 @@ pub struct Arguments {
     #[arg(long, value_name = "NAME=PATH")]
     image: Vec<String>,
     #[command(flatten)]
-    registries: image::Registries,
+    registries: image::registries::Arguments,
     /// Seconds that pods get to stop when systemd shuts the machine down; 0 leaves them to systemd.
     #[arg(long, default_value_t = 30)]
     shutdown_grace_period: u32,
@@ -204,6 +204,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(path) = &arguments.resolv_conf {
         std::fs::read_to_string(path).with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
+    // A mistake in these files must not keep pods from being removed.
+    let registries = (!arguments.only_remove_pods).then(|| arguments.registries.read()).transpose()?;
     format::check(&arguments.data_dir)?;
     if arguments.end_with_parent {
         signals::end_with_parent()?;
@@ -225,10 +227,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         };
         // Only now, so that a refused join leaves nothing behind.
         open_data_dir(&arguments.data_dir)?;
-        if arguments.only_remove_pods {
+        let Some(registries) = registries else {
             return agent::remove_pods(&config).await.context("node agent");
-        }
-        let images = arguments.registries.open_store(&arguments.data_dir)?;
+        };
+        let images = registries.open_store(&arguments.data_dir)?;
         let ended = agent::run(config.clone(), Arc::new(images), shutdown).await.context("node agent");
         if arguments.remove_pods_at_exit {
             agent::remove_pods(&config).await.context("node agent")?;

@@ -8,12 +8,18 @@
 
 #[path = "images/artifacts.rs"]
 mod artifacts;
+#[path = "images/connections.rs"]
+mod connections;
+#[path = "images/credentials.rs"]
+mod credentials;
 #[path = "images/downloads.rs"]
 mod downloads;
 #[path = "images/import.rs"]
 mod import;
 #[path = "images/pull.rs"]
 mod pull;
+#[path = "images/quota.rs"]
+mod quota;
 #[path = "images/registry.rs"]
 mod registry;
 #[path = "images/store.rs"]

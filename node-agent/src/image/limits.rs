@@ -27,7 +27,27 @@ pub(crate) const LAYERS_MAX: usize = 500;
 pub(crate) const PARALLEL_LAYERS: usize = 3;
 /// Redirects followed per request.
 pub(crate) const REDIRECTS_MAX: usize = 5;
-/// For connecting, for a response's head, and for the whole body of a document.
+/// Indexes between a tag and its manifest.
+pub(crate) const INDEX_DEPTH_MAX: usize = 4;
+/// A longer `Retry-After` fails the pull, instead of delaying it.
+pub(crate) const RETRY_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How often one request is repeated after a `Retry-After`.
+pub(crate) const RETRIES_MAX: usize = 3;
+/// A request is repeated after this time, even if its `Retry-After` was longer.
+pub(crate) const EMBARGO_MAX: Duration = Duration::from_secs(60 * 60);
+/// Requests whose `Retry-After` is remembered. Further ones are repeated after the pod's back-off.
+pub(crate) const EMBARGOES_MAX: usize = 1000;
+/// Text of a registry or a credential provider in an error. The rest is left out.
+pub(crate) const EXCERPT_CHARS_MAX: usize = 400;
+/// One run of a credential provider, as under the kubelet. It is then killed, and the pull goes on without it.
+pub(crate) const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Each output stream of a credential provider, with the same consequence.
+pub(crate) const PROVIDER_OUTPUT_BYTES_MAX: u64 = 1 << 20;
+/// Cached responses of one credential provider. Further ones are not cached.
+pub(crate) const PROVIDER_CACHE_ENTRIES_MAX: usize = 1000;
+/// Shorter than [`RESPONSE_TIMEOUT`], so that the error can tell a silent proxy from a silent registry.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
+/// For a response's head, including the connection, and for the whole body of a document.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails a layer download that makes no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,6 +4,7 @@
 //! registry is unreachable, an imported image satisfies the policy, because no registry may ever have had it. A pulled
 //! image does not, as with any kubelet.
 
+pub mod credential_provider;
 pub mod export;
 pub mod import;
 pub mod mirror;
@@ -13,6 +14,7 @@ pub mod signature;
 pub mod store;
 
 mod archive;
+mod config_file;
 mod credentials;
 mod digest;
 mod download;
@@ -20,7 +22,9 @@ pub(crate) mod layer;
 mod limits;
 mod oci;
 pub mod pinned_images;
+mod platform;
 mod registry;
+mod resolve;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -31,6 +35,8 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 pub use credentials::{Access, Credential};
+pub use registry::config::Registries;
+pub use registry::proxy::Proxies;
 
 /// An image in the local store, unpacked and ready to run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -94,14 +100,14 @@ pub enum PullError {
 }
 
 impl PullError {
-    /// Prefixes the message with the reference.
-    fn with_reference(self, reference: &reference::Reference) -> Self {
+    /// Rewrites the message, and keeps the kind.
+    fn reworded(self, reword: impl FnOnce(String) -> String) -> Self {
         match self {
             Self::InvalidName { reference, what } => Self::InvalidName { reference, what },
-            Self::Unreachable(text) => Self::Unreachable(format!("{reference}: {text}")),
-            Self::Refused(text) => Self::Refused(format!("{reference}: {text}")),
-            Self::Untrusted(text) => Self::Untrusted(format!("{reference}: {text}")),
-            Self::Failed(text) => Self::Failed(format!("{reference}: {text}")),
+            Self::Unreachable(text) => Self::Unreachable(reword(text)),
+            Self::Refused(text) => Self::Refused(reword(text)),
+            Self::Untrusted(text) => Self::Untrusted(reword(text)),
+            Self::Failed(text) => Self::Failed(reword(text)),
         }
     }
 }

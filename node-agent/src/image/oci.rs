@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 use super::ImageConfig;
 use super::digest::Digest;
 use super::limits::CONFIG_TEXT_BYTES_MAX;
+use super::platform::{Machine, Platform};
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Index {
@@ -28,19 +29,13 @@ pub(super) struct Descriptor {
     pub(super) digest: Digest,
     pub(super) size: u64,
     pub(super) annotations: Option<BTreeMap<String, String>>,
-    platform: Option<Platform>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Platform {
-    architecture: String,
-    os: String,
+    pub(super) platform: Option<Platform>,
 }
 
 impl Descriptor {
     /// Whether the image runs on this machine; assumed when the descriptor names no platform.
     pub(super) fn is_for_this_machine(&self) -> bool {
-        self.platform.as_ref().is_none_or(|platform| platform.os == "linux" && platform.architecture == arch())
+        self.platform.as_ref().is_none_or(|platform| Machine::this().is_native(platform))
     }
 }
 

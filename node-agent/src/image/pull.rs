@@ -8,21 +8,22 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::OnceCell;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+use super::credential_provider::CredentialProvider;
 use super::credentials::matching;
 use super::digest::HashingReader;
 use super::download::download;
 use super::limits::{LAYER_BYTES_MAX, LAYERS_MAX, PARALLEL_LAYERS};
 use super::mirror::Mirror;
-use super::oci::{self, Descriptor, Index, Manifest};
+use super::oci::{self, Descriptor, Manifest};
 use super::reference::Reference;
-use super::registry::{ManifestBytes, Registry, Session};
+use super::registry::{Registry, Session};
+use super::resolve::{Content, Resolved, resolve};
 use super::signature::{self, TrustedKey};
 use super::store::{ImageStore, Record};
-use super::{Access, Credential, Image, Images, Origin, Progress, PullError};
+use super::{Access, Credential, Image, Images, Origin, Progress, Proxies, PullError, Registries};
 use crate::keyed_lock::KeyedLock;
 
 #[derive(Debug, Default)]
@@ -48,7 +49,9 @@ type LayerKey = (String, String);
 pub struct PullingStore {
     store: Arc<ImageStore>,
     registry: Registry,
+    registries: Registries,
     mirrors: Vec<Mirror>,
+    providers: Vec<CredentialProvider>,
     keys: Vec<TrustedKey>,
     /// Pulls in flight, shared by all pods that need the image.
     pulls: Mutex<HashMap<PullKey, Arc<Pull>>>,
@@ -59,20 +62,32 @@ pub struct PullingStore {
 
 impl PullingStore {
     /// # Errors
-    /// If the store cannot be opened or TLS cannot be set up.
+    /// If the store cannot be opened.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let store = Arc::new(ImageStore::open(dir)?);
         Ok(Self {
             store,
-            registry: Registry::new()?,
+            registry: Registry::new(&Registries::default(), Proxies::default()),
+            registries: Registries::default(),
             mirrors: Vec::new(),
+            providers: Vec::new(),
             keys: Vec::new(),
             pulls: Mutex::default(),
             layers: KeyedLock::default(),
         })
     }
 
-    /// Pulls try the mirrors in this order, and then the registry itself.
+    #[must_use]
+    pub fn with_registries(self, registries: Registries, proxies: Proxies) -> Self {
+        Self { registry: Registry::new(&registries, proxies), registries, ..self }
+    }
+
+    #[must_use]
+    pub fn with_credential_providers(self, providers: Vec<CredentialProvider>) -> Self {
+        Self { providers, ..self }
+    }
+
+    /// Pulls try the mirrors in this order, then those of the registries file, and then the registry itself.
     #[must_use]
     pub fn with_mirrors(self, mirrors: Vec<Mirror>) -> Self {
         Self { mirrors, ..self }
@@ -94,14 +109,20 @@ impl PullingStore {
         credentials: &[Credential],
         pull: &Arc<Pull>,
     ) -> Result<Image, PullError> {
-        for mirror in &self.mirrors {
+        let mut failures = String::new();
+        for mirror in self.mirrors.iter().chain(&self.registries.mirrors) {
             let Some(source) = mirror.locate(reference) else { continue };
             match self.pull_from(&source, reference, credentials, pull).await {
                 Ok(image) => return Ok(image),
-                Err(error) => tracing::warn!(%source, %error, "cannot pull from a mirror"),
+                Err(error) => {
+                    tracing::warn!(%source, %error, "cannot pull from a mirror");
+                    failures.push_str(&format!("; mirror {}: {error}", source.registry));
+                }
             }
         }
-        self.pull_from(reference, reference, credentials, pull).await
+        // Where only the mirror is reachable, its error is the one that helps.
+        let pulled = self.pull_from(reference, reference, credentials, pull).await;
+        pulled.map_err(|error| error.reworded(|text| format!("{reference}: {text}{failures}")))
     }
 
     /// Stores `source` as `reference`. A mirror gets only the credentials that name it.
@@ -112,13 +133,78 @@ impl PullingStore {
         credentials: &[Credential],
         pull: &Arc<Pull>,
     ) -> Result<Image, PullError> {
-        let (session, manifest_digest, manifest) = self.resolve_with(source, credentials).await?;
-        let signers = match &self.keys_for(reference)[..] {
-            [] => BTreeSet::new(),
-            keys => [signature::verify(&session, &manifest_digest, keys).await?].into(),
+        let (session, access, Resolved { digest, content }) = self.resolve_with(source, reference, credentials).await?;
+        let keys = self.keys_for(reference);
+        let is_verified = matches!(&content, Content::Stored { record, .. } if is_signed(&record.signers, &keys));
+        let mut signers = BTreeSet::new();
+        if !keys.is_empty() && !is_verified {
+            signers.insert(signature::verify(&session, &digest, &keys).await?);
+        }
+        let store = self.store.clone();
+        let _guard = blocking(move || store.protect_layers()).await?;
+        let (id, record) = match content {
+            Content::Stored { id, record } => (id, *record),
+            Content::Remote(manifest) => {
+                (manifest.config.digest.to_string(), self.fetch(&session, source, &manifest, pull).await?)
+            }
         };
-        let config_digest = manifest.config.digest.as_str();
-        let config = session.document(config_digest).await?;
+        let record = Record { repo_digests: vec![format!("{}@{digest}", reference.name())], access, signers, ..record };
+        let (store, reference) = (self.store.clone(), reference.clone());
+        blocking(move || store.insert(&id, record, &[reference])).await
+    }
+
+    /// Resolves `source` with the first credential that the registry accepts: the pod's, and then the node's. Also
+    /// returns who may use the image.
+    async fn resolve_with(
+        &self,
+        source: &Reference,
+        reference: &Reference,
+        credentials: &[Credential],
+    ) -> Result<(Arc<Session>, Access, Resolved), PullError> {
+        let (of_node, failures) = self.node_credentials(source).await;
+        let mut attempts = Vec::new();
+        for credential in matching(source, credentials) {
+            attempts.push((Some(credential), Access::of(Some(credential))));
+        }
+        for credential in matching(source, &of_node) {
+            attempts.push((Some(credential), Access::Everyone));
+        }
+        let mut left = attempts.into_iter();
+        loop {
+            let (credential, access) = left.next().unwrap_or((None, Access::Everyone));
+            let session = self.registry.session(source, credential)?;
+            match resolve(&session, &self.store, reference).await {
+                Ok(resolved) => return Ok((Arc::new(session), access, resolved)),
+                Err(PullError::Refused(_)) if left.len() > 0 => {}
+                Err(error) => return Err(error.reworded(|text| format!("{text}{failures}"))),
+            }
+        }
+    }
+
+    /// Also returns the failures of providers, for an error message. They do not fail the pull: the image may be public.
+    async fn node_credentials(&self, image: &Reference) -> (Vec<Credential>, String) {
+        let (mut credentials, mut failures) = (self.registries.credentials.clone(), String::new());
+        for provider in &self.providers {
+            match provider.provide(image).await {
+                Ok(more) => credentials.extend(more),
+                Err(error) => {
+                    tracing::warn!(%image, %error, "cannot get credentials");
+                    failures.push_str(&format!("; {error}"));
+                }
+            }
+        }
+        (credentials, failures)
+    }
+
+    /// Downloads the configuration and the missing layers. The record has no digest and no signer, and is open to no pod.
+    async fn fetch(
+        &self,
+        session: &Arc<Session>,
+        source: &Reference,
+        manifest: &Manifest,
+        pull: &Arc<Pull>,
+    ) -> Result<Record, PullError> {
+        let config = session.document(manifest.config.digest.as_str()).await?;
         let parsed = oci::parse_config(&config).map_err(PullError::Failed)?;
         let layers = &manifest.layers;
         if parsed.diff_ids.len() != layers.len() || layers.len() > LAYERS_MAX {
@@ -126,44 +212,22 @@ impl PullingStore {
             let text = format!("{configured} layers in the image configuration, {listed} in the manifest");
             return Err(PullError::Failed(text));
         }
-        let store = self.store.clone();
-        let _guard = blocking(move || store.protect_layers()).await?;
         let size_bytes = layers.iter().map(|layer| layer.size).fold(0, u64::saturating_add);
         *pull.progress.lock() = Progress { done: 0, total: size_bytes };
         let wanted = parsed.diff_ids.iter().zip(layers);
         let fetches: Vec<_> = wanted
-            .map(|(diff_id, layer)| self.fetch_layer(&session, source, layer, diff_id.clone(), pull.clone()))
+            .map(|(diff_id, layer)| self.fetch_layer(session, source, layer, diff_id.clone(), pull.clone()))
             .collect();
         futures::stream::iter(fetches).buffer_unordered(PARALLEL_LAYERS).try_collect::<()>().await?;
-        let record = Record {
-            repo_digests: vec![format!("{}@{manifest_digest}", reference.name())],
+        Ok(Record {
+            repo_digests: Vec::new(),
             diff_ids: parsed.diff_ids,
             config: parsed.config,
             size_bytes,
             origin: Origin::Pulled,
-            access: Access::of(session.credential()),
-            signers,
-        };
-        let (store, id, reference) = (self.store.clone(), config_digest.to_owned(), reference.clone());
-        blocking(move || store.insert(&id, record, &[reference])).await
-    }
-
-    /// Fetches the manifest with the first credential that the registry accepts, most specific first.
-    async fn resolve_with(
-        &self,
-        reference: &Reference,
-        credentials: &[Credential],
-    ) -> Result<(Arc<Session>, String, Manifest), PullError> {
-        let mut left = matching(reference, credentials).into_iter();
-        let mut credential = left.next();
-        loop {
-            let session = self.registry.session(reference, credential);
-            match resolve(&session, reference).await {
-                Ok((manifest_digest, manifest)) => return Ok((Arc::new(session), manifest_digest, manifest)),
-                Err(PullError::Refused(_)) if left.len() > 0 => credential = left.next(),
-                Err(error) => return Err(error),
-            }
-        }
+            access: Access::Holders(BTreeSet::new()),
+            signers: BTreeSet::new(),
+        })
     }
 
     async fn fetch_layer(
@@ -218,18 +282,14 @@ impl Images for PullingStore {
         let found = blocking(move || store.find(&reference)).await;
         let image = found.inspect_err(|error| tracing::error!(%error, "cannot read the image store")).ok()??;
         // One that was pulled before the keys changed must be pulled, and so verified, again.
-        let is_signed = keys.iter().any(|key| image.signers.contains(&key.fingerprint()));
-        (keys.is_empty() || is_signed || image.origin == Origin::Imported).then_some(image)
+        (keys.is_empty() || is_signed(&image.signers, &keys) || image.origin == Origin::Imported).then_some(image)
     }
 
     async fn pull(&self, text: &str, credentials: &[Credential]) -> Result<Image, PullError> {
         let reference = parse(text)?;
         let key = (reference.clone(), credentials.to_vec());
         let shared = self.pulls.lock().entry(key.clone()).or_default().clone();
-        let result = shared.result.get_or_init(|| async {
-            self.pull_now(&reference, credentials, &shared).await.map_err(|error| error.with_reference(&reference))
-        });
-        let result = result.await.clone();
+        let result = shared.result.get_or_init(|| self.pull_now(&reference, credentials, &shared)).await.clone();
         let mut pulls = self.pulls.lock();
         if pulls.get(&key).is_some_and(|current| Arc::ptr_eq(current, &shared)) {
             pulls.remove(&key);
@@ -258,37 +318,17 @@ impl Images for PullingStore {
     }
 }
 
-/// Fetches the manifest for this machine, directly or through an index. Returns the digest of the first document, which
-/// users see and pin.
-async fn resolve(session: &Session, reference: &Reference) -> Result<(String, Manifest), PullError> {
-    let first = session.manifest(reference.version()).await?;
-    let document: Value = parse_json(&first)?;
-    if document.get("manifests").is_none() {
-        return Ok((first.digest.clone(), parse_json(&first)?));
-    }
-    if document.get("layers").is_some() {
-        // Each client would choose for itself which of the two it is (CVE-2021-41190).
-        return Err(PullError::Failed(format!("{} is both an index and a manifest", first.digest)));
-    }
-    let index: Index = parse_json(&first)?;
-    let chosen = index.manifests.iter().find(|descriptor| descriptor.is_for_this_machine());
-    let chosen = chosen
-        .ok_or_else(|| PullError::Refused(format!("no match for platform linux/{} in the index", oci::arch())))?;
-    let manifest = session.manifest(chosen.digest.as_str()).await?;
-
-    Ok((first.digest, parse_json(&manifest)?))
-}
-
-fn parse_json<T: serde::de::DeserializeOwned>(manifest: &ManifestBytes) -> Result<T, PullError> {
-    let what = |error| PullError::Failed(format!("manifest {}: {error}", manifest.digest));
-    serde_json::from_slice(&manifest.bytes).map_err(what)
+fn is_signed(signers: &BTreeSet<String>, keys: &[&TrustedKey]) -> bool {
+    keys.iter().any(|key| signers.contains(&key.fingerprint()))
 }
 
 fn parse(text: &str) -> Result<Reference, PullError> {
     Reference::parse(text).map_err(|what| PullError::InvalidName { reference: text.to_owned(), what })
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, PullError> {
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, PullError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| PullError::Failed(error.to_string())),
         Err(error) => Err(PullError::Failed(format!("the image store's task failed: {error}"))),

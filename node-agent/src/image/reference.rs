@@ -122,7 +122,7 @@ fn check_registry(registry: &str) -> Result<(), String> {
 }
 
 /// Ignores colons inside a bracketed IPv6 address.
-fn split_port(registry: &str) -> (&str, Option<&str>) {
+pub(super) fn split_port(registry: &str) -> (&str, Option<&str>) {
     match registry.rsplit_once(':') {
         Some((host, port)) if !port.contains(']') => (host, Some(port)),
         _ => (registry, None),

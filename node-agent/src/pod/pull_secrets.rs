@@ -18,7 +18,7 @@ pub fn of(secret: &Secret) -> Vec<Credential> {
 
 /// The credentials in the file that `docker login` writes.
 pub fn of_docker_config(text: &[u8]) -> Vec<Credential> {
-    let config: Option<Value> = serde_json::from_slice(text).ok();
+    let config: Option<Value> = serde_json::from_slice(&kontiki_encodings::text::unmarked(text.to_vec())).ok();
     of_registries(config.and_then(|config| config.get("auths").cloned()))
 }
 
@@ -27,16 +27,20 @@ fn of_registries(registries: Option<Value>) -> Vec<Credential> {
     registries.iter().filter_map(|(registry, entry)| credential(registry, entry)).collect()
 }
 
+/// As in the kubelet, `auth` takes precedence over `username` and `password`.
 fn credential(registry: &str, entry: &Value) -> Option<Credential> {
-    let field = |name: &str| entry.get(name).and_then(Value::as_str).filter(|text| !text.is_empty()).map(str::to_owned);
-    let registry =
-        registry.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/').to_owned();
-    if let (Some(username), Some(password)) = (field("username"), field("password")) {
-        return Some(Credential { registry, username, password });
-    }
-    let auth = base64::engine::general_purpose::STANDARD.decode(field("auth")?).ok()?;
-    let (username, password) = std::str::from_utf8(&auth).ok()?.split_once(':')?;
-    Some(Credential { registry, username: username.to_owned(), password: password.to_owned() })
+    let field = |name: &str| entry.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
+    let separate = || Some((field("username")?.to_owned(), field("password")?.to_owned()));
+    let (username, password) = field("auth").and_then(login).or_else(separate)?;
+    let registry = registry.trim_start_matches("https://").trim_start_matches("http://").to_owned();
+    Some(Credential { registry, username, password })
+}
+
+/// Decodes `USERNAME:PASSWORD`. The base64 may have line breaks, and may lack its padding.
+fn login(auth: &str) -> Option<(String, String)> {
+    let bytes = base64::engine::general_purpose::STANDARD_NO_PAD.decode(auth.replace(['\r', '\n', '='], "")).ok()?;
+    let (username, password) = std::str::from_utf8(&bytes).ok()?.split_once(':')?;
+    Some((username.to_owned(), password.to_owned()))
 }
 
 #[cfg(test)]
@@ -52,12 +56,14 @@ mod tests {
         };
         let new = secret(
             ".dockerconfigjson",
-            r#"{"auths": {"https://r.example/": {"auth": "dTpwOnE="}, "bad": {"auth": "?"}}}"#,
+            r#"{"auths": {"https://r.example": {"auth": "dTpwOnE="}, "bad": {"auth": "?"}}}"#,
         );
         let old = secret(".dockercfg", r#"{"r.example": {"username": "u", "password": "p:q"}}"#);
         let expected = [Credential { registry: "r.example".into(), username: "u".into(), password: "p:q".into() }];
         assert_eq!(of(&new), expected);
         assert_eq!(of(&old), expected);
         assert_eq!(of(&Secret::default()), []);
+        let by_hand = r#"{"r.example": {"auth": "dTpw\nOnE", "username": "old", "password": "old"}}"#;
+        assert_eq!(of(&secret(".dockercfg", by_hand)), expected);
     }
 }

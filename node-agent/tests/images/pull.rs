@@ -84,7 +84,7 @@ async fn the_image_for_this_platform_is_chosen_from_an_index() {
     let foreign = Artifact::one_file("file", b"foreign");
     fixture.registry.push_blobs(&ours);
     fixture.registry.push_blobs(&foreign);
-    let both = index(&[("s390x", &foreign), (arch(), &ours)]);
+    let both = index(&[("s390x", &foreign), ("386", &foreign), (arch(), &ours)]);
     fixture.registry.tag("app:1", &both);
     fixture.registry.tag("app:foreign", &index(&[("s390x", &foreign)]));
     let image = fixture.pull("app:1").await.unwrap();
@@ -133,7 +133,7 @@ async fn concurrent_pulls_of_one_reference_are_coalesced() {
     }
     // The next pull resolves the tag again, but downloads no layer.
     fixture.pull("app:1").await.unwrap();
-    assert_eq!(fixture.registry.served("team/app:1"), 2);
+    assert_eq!(fixture.registry.served("HEAD team/app:1"), 1);
     assert_eq!(fixture.registry.served(&digest(&artifact.layers[0].blob)), 1);
 }
 
@@ -318,7 +318,7 @@ async fn the_target_of_a_redirect_gets_no_credentials() {
     let credential = Credential { registry, username: "user".to_owned(), password: "secret".to_owned() };
     let error = fixture.store.pull(&fixture.registry.name("app:1"), &[credential]).await.unwrap_err();
     assert!(matches!(error, PullError::Refused(_)), "{error:?}");
-    assert_eq!(fixture.registry.served("stolen"), 0, "the target's token service was contacted");
+    assert_eq!(["stolen", "anonymous"].map(|key| fixture.registry.served(key)), [0, 1], "requests for a token");
 }
 
 #[tokio::test]

@@ -9,9 +9,9 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
-use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, LOCATION, RANGE, WWW_AUTHENTICATE};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, LOCATION, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
@@ -40,6 +40,11 @@ pub(crate) enum Fault {
     Endless,
     /// An authentication challenge that directs the client to `/stolen`.
     Challenge,
+    /// Status 429 with a message and this `Retry-After`, for this many requests.
+    Throttled {
+        seconds: u32,
+        times: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,10 +63,12 @@ struct Content {
     /// `<repository>:<tag>` → manifest or index.
     tags: HashMap<String, Vec<u8>>,
     blobs: HashMap<String, Vec<u8>>,
-    /// By digest, or `<repository>:<tag>`.
+    /// By digest, or `<repository>:<tag>`. For HEAD requests, the key starts with `HEAD `.
     faults: HashMap<String, Fault>,
-    /// Number of requests, by digest or `<repository>:<tag>`.
+    /// Number of requests, by the same keys.
     served: HashMap<String, usize>,
+    /// The registry that all authorized requests are redirected to.
+    successor: Option<String>,
 }
 
 struct Shared {
@@ -118,6 +125,10 @@ impl Registry {
         self.0.content.lock().faults.insert(key.to_owned(), fault);
     }
 
+    pub(crate) fn redirect_to(&self, other: &Self) {
+        self.0.content.lock().successor = Some(other.0.address.clone());
+    }
+
     pub(crate) fn clear_faults(&self) {
         self.0.content.lock().faults.clear();
     }
@@ -131,6 +142,10 @@ impl Registry {
         *content.served.entry(key.to_owned()).or_default() += 1;
         match (content.faults.get(key).cloned(), bytes) {
             (Some(Fault::Status(status)), _) => StatusCode::from_u16(status).unwrap().into_response(),
+            (Some(Fault::Throttled { seconds, times }), _) if content.served[key] <= times => {
+                let errors = json!({"errors": [{"code": "TOOMANYREQUESTS", "message": "your quota is spent"}]});
+                (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, seconds)], axum::Json(errors)).into_response()
+            }
             (Some(Fault::Replaced(other)), _) => other.into_response(),
             (Some(Fault::Endless), Some(bytes)) => {
                 let zeros = futures::stream::repeat(Bytes::from(vec![0; 1 << 16]));
@@ -155,9 +170,17 @@ impl Registry {
                 let silent = futures::stream::iter([Ok::<_, std::io::Error>(half)]).chain(futures::stream::pending());
                 ([(CONTENT_LENGTH, bytes.len())], Body::from_stream(silent)).into_response()
             }
-            (None, Some(bytes)) => bytes.into_response(),
+            (None | Some(Fault::Throttled { .. }), Some(bytes)) => {
+                ([("docker-content-digest", digest(&bytes))], bytes).into_response()
+            }
             (_, None) => StatusCode::NOT_FOUND.into_response(),
         }
+    }
+
+    fn challenge_or_redirect(&self, url: &Uri, headers: &HeaderMap) -> Option<Response> {
+        let successor = self.0.content.lock().successor.clone();
+        let redirect = successor.map(|address| Redirect::temporary(&format!("http://{address}{}", url.path())));
+        self.challenge(headers).or(redirect.map(IntoResponse::into_response))
     }
 
     /// The authentication challenge, unless the request is authorized.
@@ -178,10 +201,12 @@ impl Registry {
 async fn manifest(
     State(registry): State<Registry>,
     Path((owner, name, version)): Path<(String, String, String)>,
+    method: Method,
+    url: Uri,
     headers: HeaderMap,
 ) -> Response {
-    if let Some(challenge) = registry.challenge(&headers) {
-        return challenge;
+    if let Some(response) = registry.challenge_or_redirect(&url, &headers) {
+        return response;
     }
     let is_digest = version.starts_with("sha256:");
     let key = if is_digest { version } else { format!("{owner}/{name}:{version}") };
@@ -189,24 +214,19 @@ async fn manifest(
         let content = registry.0.content.lock();
         content.tags.get(&key).or_else(|| content.blobs.get(&key)).cloned()
     };
-    registry.respond(&key, found)
+    registry.respond(&if method == Method::HEAD { format!("HEAD {key}") } else { key }, found)
 }
 
 async fn blob(
     State(registry): State<Registry>,
     Path((_, _, digest)): Path<(String, String, String)>,
+    url: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let redirect = || (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, registry.storage_url(&digest))]).into_response();
-    registry.challenge(&headers).unwrap_or_else(redirect)
-}
-
-impl Registry {
-    /// Uses another host name than the registry, so that clients treat it as another host.
-    fn storage_url(&self, digest: &str) -> String {
-        let port = self.0.address.rsplit_once(':').unwrap().1;
-        format!("http://localhost:{port}/storage/{digest}")
-    }
+    // Another host name than the registry's, so that clients treat it as another host.
+    let host = headers[HOST].to_str().unwrap().replace("127.0.0.1", "localhost").replace("registry.", "storage.");
+    let redirect = || (StatusCode::TEMPORARY_REDIRECT, [(LOCATION, format!("//{host}/storage/{digest}"))]);
+    registry.challenge_or_redirect(&url, &headers).unwrap_or_else(|| redirect().into_response())
 }
 
 async fn storage(State(registry): State<Registry>, Path(digest): Path<String>, headers: HeaderMap) -> Response {
@@ -224,8 +244,9 @@ async fn storage(State(registry): State<Registry>, Path(digest): Path<String>, h
     registry.respond(&digest, found)
 }
 
-async fn stolen(State(registry): State<Registry>) -> Response {
-    registry.respond("stolen", Some(br#"{"token": "none"}"#.to_vec()))
+async fn stolen(State(registry): State<Registry>, headers: HeaderMap) -> Response {
+    let key = if headers.contains_key(AUTHORIZATION) { "stolen" } else { "anonymous" };
+    registry.respond(key, Some(br#"{"token": "none"}"#.to_vec()))
 }
 
 async fn token(

@@ -1,5 +1,5 @@
 //! An exported image goes to a real registry with skopeo, and comes back through a mirror once it is signed. Another one
-//! needs a pull secret, and is removed when the disk fills up.
+//! needs a pull secret, and is removed when the disk fills up. A third needs all that the registries file offers.
 
 use std::path::Path;
 
@@ -8,10 +8,11 @@ use serde_json::json;
 use super::{AGENT, await_log, boot, pod};
 use crate::support::await_eq;
 use crate::support::images::image_of;
-use crate::support::machines::{Machine, Network};
+use crate::support::machines::{KUBECONFIG, Machine, Network};
 
 const REGISTRY: &str = "127.0.0.1:5000";
 const PRIVATE_REGISTRY: &str = "127.0.0.1:5001";
+const TLS_REGISTRY: &str = "127.0.0.1:5002";
 /// The password is `sesame`.
 const HTPASSWD: &str = "ali:$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW";
 
@@ -21,6 +22,7 @@ fn images_are_pulled_with_secrets_and_signatures_and_removed_when_unused() {
     let mut network = Network::enter().unwrap();
     let node = boot(&mut network, dir.path());
     a_private_image_needs_a_pull_secret(&node, dir.path());
+    a_node_with_a_proxy_pulls_from_a_registry_with_its_own_certificate(&node, dir.path());
     only_a_signed_image_is_pulled(&node);
     a_full_disk_loses_the_images_that_no_pod_needs(&node);
 }
@@ -48,11 +50,13 @@ fn a_private_image_needs_a_pull_secret(node: &Machine, dir: &Path) {
         node.kubectl(&format!("create secret docker-registry {name} {login}"));
         let mut pod = pod(name, "cat /usr/bin/treasure");
         pod["spec"]["containers"][0]["image"] = image.as_str().into();
-        pod["spec"]["imagePullSecrets"] = json!([{"name": name}]);
+        pod["spec"]["imagePullSecrets"] = json!([{"name": "empty"}, {"name": name}]);
         node.apply(&pod.to_string());
     };
+    node.kubectl("create secret generic empty");
     run("owner", "sesame");
     await_log(node, "owner", "gold\n");
+    await_eq(|| node.kubectl("get events").contains("pull secret empty has no username").to_string(), "true");
     // Although the node has the image by now.
     run("thief", "barley");
     await_eq(
@@ -60,6 +64,58 @@ fn a_private_image_needs_a_pull_secret(node: &Machine, dir: &Path) {
         "ImagePull\n",
     );
     node.kubectl("delete pod owner thief");
+}
+
+fn a_node_with_a_proxy_pulls_from_a_registry_with_its_own_certificate(node: &Machine, dir: &Path) {
+    let tls = json!({"certificate": "server.cert", "key": "server.key", "clientcas": ["client.cert"]});
+    let config = json!({
+        "version": 0.1, "storage": {"inmemory": {}}, "http": {"addr": TLS_REGISTRY, "tls": tls},
+        "auth": {"htpasswd": {"realm": "private", "path": dir.join("htpasswd")}},
+    });
+    let openssl = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \
+                   -addext subjectAltName=IP:127.0.0.1 -keyout $name.key -out $name.cert";
+    node.succeed(&format!("cd && for name in server client; do {openssl}; done && echo '{config}' > tls.yaml"));
+    node.spawn("tls", "cd; docker-registry serve tls.yaml");
+    await_eq(|| node.logged("tls").contains("listening on").to_string(), "true");
+    node.succeed("cd && mkdir certs && cp client.* certs && cp server.cert certs/ca.crt");
+    let image = format!("{TLS_REGISTRY}/vault:latest");
+    let flags = "--quiet --dest-cert-dir certs --dest-creds ali:sesame --src-tls-verify=false --src-creds ali:sesame";
+    node.succeed(&format!("cd && skopeo copy {flags} docker://{PRIVATE_REGISTRY}/cave:1 docker://{image}"));
+
+    let configure = |password: &str| {
+        let entry = json!({
+            "caFile": "server.cert", "certFile": "client.cert", "keyFile": "client.key",
+            "username": "ali", "password": password,
+        });
+        node.succeed(&format!("echo '{}' > ~/registries.yaml", json!({"registries": {TLS_REGISTRY: entry}})));
+    };
+    configure("barley");
+    let error = node.succeed(&format!("! kontiki image pull --registries-config ~/registries.yaml {image} 2>&1"));
+    assert!(error.contains("401 Unauthorized: authentication required"), "{error}");
+    configure("sesame");
+
+    // Nothing listens there.
+    let proxy = "env HTTPS_PROXY=http://127.0.0.1:1";
+    node.succeed(&format!("{proxy} kontiki token list && env HTTPS_PROXY='no URL' kontiki token list"));
+    node.succeed(&format!("cp {KUBECONFIG} ~/proxied"));
+    let cluster = node.kubectl("config view --minify -o jsonpath={.clusters[0].name}");
+    node.kubectl(&format!("--kubeconfig ~/proxied config set-cluster {cluster} --proxy-url http://127.0.0.1:1"));
+    let error = node.succeed("! kontiki token list --kubeconfig ~/proxied 2>&1");
+    assert!(error.contains("proxy-url is not supported"), "{error}");
+    node.stop("agent");
+    node.spawn_agent(&format!("{proxy} {AGENT} --registries-config ~/registries.yaml"));
+    for name in ["first", "second"] {
+        let mut pod = pod(name, "cat /usr/bin/treasure");
+        pod["spec"]["containers"][0]["image"] = image.as_str().into();
+        node.apply(&pod.to_string());
+        await_log(node, name, "gold\n");
+    }
+    let requests = |method: &str| {
+        let (log, request) = (node.printed("tls"), format!("\"{method} /v2/vault/manifests/latest HTTP/1.1\" 200"));
+        log.lines().filter(|line| line.contains(&request) && line.contains("kontiki/")).count()
+    };
+    await_eq(|| format!("{} GET, {} HEAD", requests("GET"), requests("HEAD")), "1 GET, 1 HEAD");
+    node.kubectl("delete pod first second");
 }
 
 fn a_full_disk_loses_the_images_that_no_pod_needs(node: &Machine) {

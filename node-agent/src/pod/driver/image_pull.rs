@@ -180,19 +180,18 @@ async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> 
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut found = Vec::new();
     for reference in pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten()) {
-        match context.api.secret(namespace, &reference.name).await {
-            Ok(Some(secret)) => found.extend(pull_secrets::of(&secret)),
-            Ok(None) | Err(_) => {
-                let message = format!(
-                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-                    reference.name
-                );
-                context.api.record(
-                    pod,
-                    Note { is_warning: true, reason: "FailedToRetrieveImagePullSecret", message, field_path: None },
-                );
+        let name = &reference.name;
+        let problem = match context.api.secret(namespace, name).await.map(|it| it.as_ref().map(pull_secrets::of)) {
+            Ok(Some(credentials)) if !credentials.is_empty() => {
+                found.extend(credentials);
+                continue;
             }
-        }
+            Ok(Some(_)) => format!("The image pull secret {name} has no username and password for any registry"),
+            Ok(None) | Err(_) => format!("Unable to retrieve some image pull secrets ({name})"),
+        };
+        let message = format!("{problem}; attempting to pull the image may not succeed.");
+        let note = Note { is_warning: true, reason: "FailedToRetrieveImagePullSecret", message, field_path: None };
+        context.api.record(pod, note);
     }
     found
 }
