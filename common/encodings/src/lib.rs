@@ -2,6 +2,9 @@
 //!
 //! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes' types.
 
+pub mod bytes;
 pub mod duration;
 pub mod jwt;
 pub mod metrics;
+pub mod text;
+pub mod yaml;
