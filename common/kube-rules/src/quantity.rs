@@ -30,40 +30,35 @@ pub struct Quantity {
 pub struct MalformedQuantity;
 
 const NANO: i128 = 1_000_000_000;
-/// Larger amounts are capped at 2^63 - 1 units, as upstream does.
+/// Larger amounts count as 2^63 - 1 units.
 const NANOS_MAX: i128 = i64::MAX as i128 * NANO;
 const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
-/// More digits are rejected: an exact value below 2^63 never needs them.
-const DIGITS_MAX: usize = 38;
+/// With a larger exponent a quantity is stored capped, because Go clients would calculate the power to compare it.
+const SCALE_MAX: i64 = 1000;
+const MILLI: i128 = NANO / 1000;
+
+/// The parts of a quantity's text.
+struct Written<'a> {
+    is_negative: bool,
+    /// Without leading zeros.
+    whole: &'a str,
+    fraction: &'a str,
+    format: Format,
+    /// Of 1024 in binary notation, otherwise of 10.
+    exponent: i32,
+}
 
 impl Quantity {
     pub fn parse(text: &str) -> Result<Self, MalformedQuantity> {
-        let (negative, unsigned) = match text.as_bytes().first() {
-            Some(b'-') => (true, &text[1..]),
-            Some(b'+') => (false, &text[1..]),
-            _ => (false, text),
-        };
-        let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
-        let (number, suffix) = unsigned.split_at(end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let digits = format!("{whole}{fraction}");
-        if digits.is_empty() || digits.len() > DIGITS_MAX || fraction.contains('.') {
-            return Err(MalformedQuantity);
-        }
-        let (format, factor, exponent) = suffix_factor(suffix).ok_or(MalformedQuantity)?;
-        let mantissa: i128 = digits.trim_start_matches('0').parse().or_else(|_| zero(&digits))?;
-        let shift = exponent.saturating_add(9 - i32::try_from(fraction.len()).map_err(|_| MalformedQuantity)?);
-        let exact = mantissa.checked_mul(factor).and_then(|scaled| shift_decimal(scaled, shift));
-        let nanos = exact.map_or(NANOS_MAX, |nanos| nanos.min(NANOS_MAX));
-        Ok(Self { nanos: if negative { -nanos } else { nanos }, format })
+        Written::parse(text).map(|written| written.quantity())
     }
 
     /// Parses a JSON string or number.
     pub fn from_json(value: &Value) -> Result<Self, MalformedQuantity> {
         match value {
-            Value::String(text) => Self::parse(text),
+            Value::String(text) => Self::parse(text.trim()),
             Value::Number(number) => Self::parse(&number.to_string()),
             _ => Err(MalformedQuantity),
         }
@@ -84,7 +79,7 @@ impl Quantity {
     /// Thousandths, rounded up; for CPU.
     #[must_use]
     pub fn millis(self) -> i64 {
-        saturate(div_up(self.nanos, NANO / 1000))
+        saturate(div_up(self.nanos, MILLI))
     }
 }
 
@@ -119,47 +114,128 @@ impl fmt::Display for Quantity {
     }
 }
 
+/// The text that upstream stores for a JSON string or number.
 pub fn canonical(value: &Value) -> Result<String, MalformedQuantity> {
-    Quantity::from_json(value).map(|quantity| quantity.to_string())
+    let text = match value {
+        Value::String(text) => text.trim().to_owned(),
+        Value::Number(number) => number.to_string(),
+        _ => return Err(MalformedQuantity),
+    };
+    let written = Written::parse(&text)?;
+    let quantity = written.quantity();
+    if written.scale() > SCALE_MAX {
+        return Ok(quantity.to_string());
+    }
+    if written.looks_canonical() {
+        return Ok(text);
+    }
+    let is_capped = quantity.nanos.abs() == NANOS_MAX && quantity.format != Format::BinarySi;
+    Ok(if is_capped { written.uncapped() } else { quantity.to_string() })
 }
 
-/// Canonicalises the quantities of a resource list (`{cpu: 1000m}`). Malformed ones are left for validation.
+/// Canonicalises the quantities of a resource list (`{cpu: 1000m}`), and rounds them up to thousandths. Malformed ones
+/// are left for validation.
 pub fn canonicalise_list(list: Option<&mut Value>) {
     for value in list.and_then(Value::as_object_mut).into_iter().flat_map(|map| map.values_mut()) {
-        if let Ok(text) = canonical(value) {
+        let Ok(Quantity { nanos, format }) = Quantity::from_json(value) else { continue };
+        let rounded = nanos.signum() * div_up(nanos.abs(), MILLI) * MILLI;
+        if rounded != nanos {
+            *value = Quantity { nanos: rounded, format }.to_string().into();
+        } else if let Ok(text) = canonical(value) {
             *value = text.into();
         }
     }
 }
 
-/// Format, factor and decimal exponent of a suffix.
-fn suffix_factor(suffix: &str) -> Option<(Format, i128, i32)> {
+impl<'a> Written<'a> {
+    fn parse(text: &'a str) -> Result<Self, MalformedQuantity> {
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
+        let (number, suffix) = unsigned.split_at(end);
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let (format, exponent) = notation(suffix).ok_or(MalformedQuantity)?;
+        let is_negative = text.starts_with('-');
+        let written = Self { is_negative, whole: whole.trim_start_matches('0'), fraction, format, exponent };
+        // A suffix alone is zero, but only on upstream's fast path.
+        let lacks_digits = whole.is_empty() && fraction.is_empty() && !written.fits_64_bits();
+        if text.is_empty() || fraction.contains('.') || lacks_digits {
+            return Err(MalformedQuantity);
+        }
+        Ok(written)
+    }
+
+    /// The power of ten of the last digit.
+    fn scale(&self) -> i64 {
+        let exponent = if self.format == Format::BinarySi { 0 } else { self.exponent };
+        i64::from(exponent) - self.fraction.len() as i64
+    }
+
+    /// Calculates digit by digit, because there may be any number of them.
+    fn quantity(&self) -> Quantity {
+        let factor = if self.format == Format::BinarySi { 1_i128 << (10 * self.exponent) } else { 1 };
+        let (mut nanos, mut carry, mut is_inexact) = (0_i128, 0, false);
+        let mut digits = self.whole.bytes().chain(self.fraction.bytes()).rev().map(|digit| i128::from(digit - b'0'));
+        for power in self.scale() + 9.. {
+            let next = digits.next();
+            if next.is_none() && carry == 0 {
+                break;
+            }
+            let product = next.unwrap_or(0) * factor + carry;
+            let digit = product % 10;
+            carry = product / 10;
+            match u32::try_from(power) {
+                Ok(power) => nanos = nanos.saturating_add(digit.saturating_mul(10_i128.saturating_pow(power))),
+                Err(_) => is_inexact |= digit != 0,
+            }
+        }
+        let nanos = nanos.saturating_add(i128::from(is_inexact)).min(NANOS_MAX);
+        Quantity { nanos: if self.is_negative { -nanos } else { nanos }, format: self.format }
+    }
+
+    /// Upstream's estimate of whether it can do without big numbers.
+    fn fits_64_bits(&self) -> bool {
+        let digits = (self.whole.len().max(1) + self.fraction.len()) as i64;
+        match self.format {
+            Format::BinarySi => self.fraction.is_empty() && digits + 3 * i64::from(self.exponent) <= 14,
+            Format::DecimalSi | Format::DecimalExponent => digits <= 18 && self.scale() >= -9,
+        }
+    }
+
+    /// Upstream keeps such a text as it is. Its test also passes a few others, such as `+3`, `1E3` and `1.250`.
+    fn looks_canonical(&self) -> bool {
+        if self.whole.is_empty() || !self.fits_64_bits() {
+            return false;
+        }
+        let digits = [self.whole, self.fraction].concat();
+        match self.format {
+            Format::BinarySi => digits.parse().is_ok_and(|number: u64| !number.is_multiple_of(8)),
+            Format::DecimalSi | Format::DecimalExponent => self.scale() % 3 == 0 && !digits.ends_with("000"),
+        }
+    }
+
+    /// The canonical form of a decimal amount of any size.
+    fn uncapped(&self) -> String {
+        let digits = [self.whole, self.fraction].concat();
+        let scale = self.scale() + (digits.len() - digits.trim_end_matches('0').len()) as i64;
+        let (zeros, exponent) = ("0".repeat(scale.rem_euclid(3) as usize), scale - scale.rem_euclid(3));
+        let named = DECIMAL.iter().find(|(_, known)| i64::from(*known) == exponent);
+        let suffix = match named {
+            Some((name, _)) if self.format == Format::DecimalSi || exponent == 0 => (*name).to_owned(),
+            _ => format!("e{exponent}"),
+        };
+        format!("{}{}{zeros}{suffix}", if self.is_negative { "-" } else { "" }, digits.trim_matches('0'))
+    }
+}
+
+/// Format and exponent of a suffix.
+fn notation(suffix: &str) -> Option<(Format, i32)> {
     if let Some(&(_, exponent)) = DECIMAL.iter().find(|(name, _)| *name == suffix) {
-        return Some((Format::DecimalSi, 1, exponent));
+        return Some((Format::DecimalSi, exponent));
     }
     if let Some(step) = BINARY.iter().position(|name| *name == suffix) {
-        return Some((Format::BinarySi, 1024_i128.pow(u32::try_from(step).ok()?), 0));
+        return Some((Format::BinarySi, i32::try_from(step).ok()?));
     }
-    let exponent = suffix.strip_prefix(['e', 'E'])?;
-    let exponent: i32 = exponent.parse().ok()?;
-    Some((Format::DecimalExponent, 1, exponent))
-}
-
-fn zero(digits: &str) -> Result<i128, MalformedQuantity> {
-    if digits.bytes().all(|b| b == b'0') { Ok(0) } else { Err(MalformedQuantity) }
-}
-
-/// `value * 10^shift`, rounded up; `None` on overflow.
-fn shift_decimal(value: i128, shift: i32) -> Option<i128> {
-    if value == 0 {
-        return Some(0);
-    }
-    match 10_i128.checked_pow(shift.unsigned_abs()) {
-        Some(power) if shift >= 0 => value.checked_mul(power),
-        Some(power) => Some(div_up(value, power)),
-        None if shift >= 0 => None,
-        None => Some(1),
-    }
+    Some((Format::DecimalExponent, suffix.strip_prefix(['e', 'E'])?.parse().ok()?))
 }
 
 fn div_up(value: i128, by: i128) -> i128 {
@@ -171,67 +247,4 @@ fn saturate(value: i128) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantities_have_one_canonical_form() {
-        let table = [
-            ("0", "0"),
-            ("0Mi", "0"),
-            ("1000m", "1"),
-            ("1024Mi", "1Gi"),
-            ("1536Mi", "1536Mi"),
-            ("0.5", "500m"),
-            ("1.5Gi", "1536Mi"),
-            ("100Ki", "100Ki"),
-            ("0.5Ki", "512"),
-            ("2000", "2k"),
-            ("128974848", "128974848"),
-            ("129e6", "129e6"),
-            ("129M", "129M"),
-            ("1e3", "1e3"),
-            ("1E3", "1e3"),
-            ("1E", "1E"),
-            ("-250m", "-250m"),
-            ("+3", "3"),
-            ("1n", "1n"),
-            ("0.1n", "1n"),
-            (".5", "500m"),
-            ("5.", "5"),
-            ("1500u", "1500u"),
-            ("7Ei", "7Ei"),
-            ("8Ei", "9223372036854775807"),
-            ("1e400", "9223372036854775807"),
-        ];
-        for (text, expected) in table {
-            assert_eq!(Quantity::parse(text).unwrap().to_string(), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn malformed_quantities_are_rejected() {
-        for text in ["", "m", "-", "1 Gi", "1gb", "1.2.3", "one", "1e", "1KiB", "0x10"] {
-            assert_eq!(Quantity::parse(text), Err(MalformedQuantity), "{text}");
-        }
-    }
-
-    #[test]
-    fn amounts_round_up() {
-        let cpu = |text| Quantity::parse(text).unwrap().millis();
-        assert_eq!((cpu("1"), cpu("250m"), cpu("0.1u"), cpu("1.0005")), (1000, 250, 1, 1001));
-        assert_eq!(Quantity::parse("1Gi").unwrap().units(), 1 << 30);
-        assert_eq!(Quantity::parse("1500m").unwrap().units(), 2);
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn the_canonical_form_has_the_same_value(whole in 0_u64..1_000_000_000_000, suffix in 0_usize..17) {
-            let suffixes: Vec<&str> = BINARY.iter().copied().chain(DECIMAL.iter().map(|(name, _)| *name)).collect();
-            let first = Quantity::parse(&format!("{whole}{}", suffixes[suffix])).unwrap();
-            let again = Quantity::parse(&first.to_string()).unwrap();
-            proptest::prop_assert_eq!(first.nanos, again.nanos);
-            proptest::prop_assert_eq!(first.to_string(), again.to_string());
-        }
-    }
-}
+mod tests;

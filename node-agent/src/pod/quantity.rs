@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn invalid_quantities_are_rejected() {
-        for text in ["", "abc", "1Q", "1.2.3", "e3", "--1"] {
+        for text in ["", "abc", "1Q", "1.2.3", "1e", "--1"] {
             assert_eq!(units(text), None, "{text}");
         }
     }

@@ -16,7 +16,7 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     set_default(spec, "securityContext", json!({}));
     set_default_zero(spec, "schedulerName", "default-scheduler");
     service_account(spec);
-    for list in ["/resources/limits", "/resources/requests"] {
+    for list in ["/resources/limits", "/resources/requests", "/overhead"] {
         quantity::canonicalise_list(spec.pointer_mut(list));
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
