@@ -43,7 +43,7 @@ pub(crate) const JSON_PATCH_MOVED_ITEMS_MAX: usize = 20_000_000;
 pub(crate) const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 /// Nesting depth of YAML bodies (deeper ones get 400) and of patched and stored objects (413). The JSON parser's own
 /// limit is 127, of which a list or a Table around the object takes up to three.
-pub(crate) const OBJECT_DEPTH_MAX: usize = 120;
+pub(crate) const OBJECT_DEPTH_MAX: usize = kontiki_encodings::yaml::DEPTH_MAX;
 /// `$setElementOrder` directives per object in a strategic merge patch. More get 400. No kind has as many lists.
 pub(crate) const PATCH_ORDERS_MAX: usize = 100;
 /// How often a strategic merge patch may name one item of a list, as it does for a port with several protocols. Each
@@ -67,9 +67,3 @@ pub(crate) const STATUS_MESSAGE_SIZE_MAX: usize = 32 << 10;
 pub(crate) const STRICT_ERRORS_MAX: usize = 100;
 /// Managers of updates (not of applies) whose fields are recorded separately. The oldest are joined, as in Kubernetes.
 pub(crate) const UPDATE_MANAGERS_MAX: usize = 10;
-/// Values that YAML aliases may expand to. More get 400.
-pub(crate) const YAML_ALIASED_VALUES_MAX: usize = 100_000;
-/// Stack size for parsing YAML of depth [`OBJECT_DEPTH_MAX`].
-pub(crate) const YAML_STACK_SIZE: usize = 16 << 20;
-/// Text that a YAML body may expand to, including aliases. More gets 400.
-pub(crate) const YAML_TEXT_SIZE_MAX: usize = 6 << 20;

@@ -2,7 +2,7 @@
 //!
 //! It does so in one pass over the text, because a `Value` no longer contains duplicates, and errors should follow the
 //! order of the document. Like Go's decoder it treats `null` as absent, keeps the last duplicate, and normalizes values
-//! (times to UTC, numeric quantities to text). Messages match Kubernetes'.
+//! (times to UTC, quantities and bytes to their canonical text). Messages match Kubernetes'.
 //!
 //! To keep small bodies from expanding into large objects, the number of values is limited, YAML aliases included.
 //! Reported errors are limited to 100, as in `sigs.k8s.io/json`.
@@ -10,12 +10,11 @@
 mod leaf;
 mod walk;
 
-use serde::de::DeserializeSeed;
+use kontiki_encodings::yaml;
+use serde::de::{DeserializeSeed, IgnoredAny};
 use serde_json::Value;
-use serde_saphyr::options::DuplicateKeyPolicy;
 
 use crate::Gvk;
-use crate::limits;
 use crate::status::ApiError;
 use crate::table::{Message, Table};
 use walk::{Expect, Node, Walk};
@@ -41,52 +40,27 @@ pub fn check(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
 
 /// Decodes a YAML body. Behaves like `sigs.k8s.io/yaml`, except that it rejects multiple documents.
 pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
-    let mut walk = Walk::of_yaml();
+    let mut walk = Walk::default();
     let value = read_yaml(raw, &mut walk, expectation(gvk))?;
     finish(gvk, walk, value)
 }
 
-/// Parses a YAML document without a schema.
-pub fn plain_yaml(raw: &[u8]) -> Result<Value, ApiError> {
-    let mut walk = Walk::of_yaml();
-    Ok(read_yaml(raw, &mut walk, Expect::Anything)?.unwrap_or(Value::Null))
-}
-
-fn read_yaml(raw: &[u8], walk: &mut Walk, expect: Expect) -> Result<Option<Value>, ApiError> {
-    with_deep_stack(|| {
-        serde_saphyr::with_deserializer_from_slice_with_options(raw, yaml_options(), |document| {
-            Node { walk, expect }.deserialize(document)
-        })
-        .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: {error}")))
-    })?
-}
-
-fn yaml_options() -> serde_saphyr::Options {
-    serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_depth: limits::OBJECT_DEPTH_MAX,
-            max_documents: 1,
-            max_nodes: limits::BODY_VALUES_MAX,
-            max_total_scalar_bytes: limits::YAML_TEXT_SIZE_MAX,
-            // Expansion is limited by events and text size instead.
-            enforce_alias_anchor_ratio: false,
-        },
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: limits::YAML_ALIASED_VALUES_MAX },
-        // Reported as strict errors.
-        duplicate_keys: DuplicateKeyPolicy::PassThrough,
-        legacy_octal_numbers: true,
-        with_snippet: false,
+/// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to read.
+pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
+    match check(gvk, raw) {
+        Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => check_yaml(gvk, raw),
+        decoded => decoded,
     }
 }
 
-/// The YAML parser needs up to 20 KB of stack per level, so deep documents would overflow a normal thread's stack and
-/// abort the process.
-fn with_deep_stack<T: Send>(read: impl FnOnce() -> T + Send) -> Result<T, ApiError> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("yaml".into()).stack_size(limits::YAML_STACK_SIZE);
-        let reading = thread.spawn_scoped(scope, read).map_err(ApiError::internal)?;
-        reading.join().map_err(|panic| std::panic::resume_unwind(panic))
-    })
+/// Parses a YAML document without a schema.
+pub fn plain_yaml(raw: &[u8]) -> Result<Value, ApiError> {
+    Ok(read_yaml(raw, &mut Walk::default(), Expect::Anything)?.unwrap_or(Value::Null))
+}
+
+fn read_yaml(raw: &[u8], walk: &mut Walk, expect: Expect) -> Result<Option<Value>, ApiError> {
+    yaml::from_slice_seed(raw, Node { walk, expect })
+        .map_err(|error| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {error}")))
 }
 
 /// Duplicate fields in a body without a schema, such as a patch.

@@ -70,7 +70,7 @@ mod tests {
             ["a\nb", "a\nb\n", "a\n\n\n", "\n a", "  a\n b\n", "a\tb\n", "\u{0}\u{7f}\u{85}\u{2028}", "a \nb", "\r\n"]
         {
             let object = json!({ "data": { "key": text } });
-            let read: Value = serde_saphyr::from_str(&to_string(&object)).unwrap();
+            let read: Value = kontiki_encodings::yaml::from_slice(to_string(&object).as_bytes()).unwrap();
             assert_eq!(read, object, "{text:?}");
         }
     }

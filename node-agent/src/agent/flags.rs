@@ -62,10 +62,11 @@ pub fn size(text: &str) -> Result<u64, String> {
     Ok(bytes.unsigned_abs())
 }
 
-/// Such as `90s` or `1h30m`.
+/// Go's forms, such as `90s` or `1h30m`, and others such as `5min`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = if text == "0" { Some(SignedDuration::ZERO) } else { text.parse::<SignedDuration>().ok() };
-    parsed.and_then(|parsed| Duration::try_from(parsed).ok()).ok_or_else(|| "expected a duration such as 2m".to_owned())
+    let other = || Duration::try_from(text.parse::<SignedDuration>().ok()?).ok();
+    let parsed = kontiki_encodings::duration::parse(text).ok().or_else(other);
+    parsed.ok_or_else(|| "expected a duration such as 2m".to_owned())
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
@@ -94,7 +95,7 @@ mod tests {
     fn limits_are_parsed() {
         assert_eq!(["100", "-1", "0", "99999999"].map(|text| pids(text).unwrap()), [100, 4 << 20, 4 << 20, 4 << 20]);
         assert_eq!(["1Ki", "0", "much"].map(|text| size(text).ok()), [Some(1024), None, None]);
-        let seconds = ["0", "2m0s", "1h30m", "-1s", "5"].map(|text| duration(text).ok().map(|found| found.as_secs()));
+        let seconds = ["0", "2m0s", ".5h60m", "-1s", "5"].map(|text| duration(text).ok().map(|found| found.as_secs()));
         assert_eq!(seconds, [Some(0), Some(120), Some(5400), None, None]);
     }
 }

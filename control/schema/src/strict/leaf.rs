@@ -1,9 +1,8 @@
 //! Checks and normalizes scalars.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kontiki_rules::quantity::Quantity;
+use kontiki_encodings::bytes;
+use kontiki_rules::quantity;
 use serde_json::{Map, Value};
 
 use crate::table::{Element, Simpler};
@@ -31,12 +30,12 @@ pub(super) fn read(element: Element, value: Value) -> Result<Value, Invalid> {
         },
         (Element::Int64, Value::Number(number)) if number.is_i64() => Ok(value),
         (Element::Int64, Value::Number(number)) => Err(Invalid::Number(number.to_string())),
-        (Element::Bytes, Value::String(text)) => match STANDARD.decode(text) {
-            Ok(_) => Ok(value),
-            Err(error) => Err(Invalid::Format(format!("illegal base64 data at input byte {}", offset(&error)))),
-        },
-        (Element::Quantity, Value::Number(number)) => quantity(number.to_string()),
-        (Element::Quantity, Value::String(text)) => quantity(text.clone()),
+        (Element::Bytes, Value::String(text)) => {
+            bytes::decode(text).map(|decoded| bytes::encode(&decoded).into()).map_err(Invalid::Format)
+        }
+        (Element::Quantity, Value::Number(_) | Value::String(_)) => {
+            quantity::canonical(&value).map(Value::from).map_err(|error| Invalid::Format(error.to_string()))
+        }
         (Element::IntOrString, Value::String(_)) => Ok(value),
         (Element::IntOrString, Value::Number(_)) => read(Element::Int32, value),
         (Element::Time, Value::String(text)) => time(text, 0),
@@ -59,19 +58,10 @@ pub(super) fn zero(element: Option<Element>) -> Value {
     }
 }
 
-fn offset(error: &base64::DecodeError) -> usize {
-    match error {
-        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => *at,
-        base64::DecodeError::InvalidLength(length) => *length,
-        base64::DecodeError::InvalidPadding => 0,
-    }
-}
-
-fn quantity(text: String) -> Result<Value, Invalid> {
-    match Quantity::parse(&text) {
-        Ok(_) => Ok(text.into()),
-        Err(error) => Err(Invalid::Format(error.to_string())),
-    }
+/// Go also takes bytes as a list of numbers. The error is an item that is no byte.
+pub(super) fn listed_bytes(items: &[Value]) -> Result<Value, &Value> {
+    let listed = items.iter().map(|item| item.as_u64().and_then(|number| u8::try_from(number).ok()).ok_or(item));
+    Ok(bytes::encode(&listed.collect::<Result<Vec<u8>, _>>()?).into())
 }
 
 /// Parses an RFC 3339 time. Returns it in UTC with `digits` fractional digits.
@@ -90,16 +80,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn quantities_follow_kubernetes_grammar() {
-        for good in ["1", "0.5", "100m", "1Gi", "-2", "+.5", "1e3", "1E-3", "5.", "1E", "12k", "1n"] {
-            assert!(quantity(good.to_owned()).is_ok(), "{good}");
-        }
-        for bad in ["", "x", "1 Gi", "1gi", "1KB", "1.2.3", "m", "1e", "--1", "1Mii"] {
-            assert!(quantity(bad.to_owned()).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn scalars_are_normalized() {

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::limits;
 
 fn pod() -> Gvk {
     Gvk::new("", "v1", "Pod")
@@ -131,28 +132,33 @@ fn strict_errors_are_limited_in_number_and_length() {
     assert!(errors.len() == 1 && errors[0].len() < 2 * limits::FIELD_PATH_SIZE_MAX, "{}", errors[0].len());
 }
 
-/// Expected values are the output of `sigs.k8s.io/yaml` v1.6.0.
 #[test]
-fn yaml_is_parsed_as_in_go() {
-    let read = |text: &str| plain_yaml(text.as_bytes()).map(|value| value.to_string()).map_err(|error| error.code);
-    for (text, expected) in [
-        ("a: yes\nb: on\nc: n\nd: True\ne: ~", r#"{"a":true,"b":true,"c":false,"d":true,"e":null}"#),
-        ("a: 0x1F\nb: 1e3\nc: 1.50\nd: 010\ne: '010'", r#"{"a":31,"b":1000,"c":1.5,"d":8,"e":"010"}"#),
-        ("a: 18446744073709551615\nb: 1.0", r#"{"a":18446744073709551615,"b":1}"#),
-        ("a: 2020-01-01T00:00:00Z\nb: 12:30:45", r#"{"a":"2020-01-01T00:00:00Z","b":"12:30:45"}"#),
-        ("1: a\ntrue: b", r#"{"1":"a","true":"b"}"#),
-        ("a: 1\na: 2", r#"{"a":2}"#),
-        ("x: &x {a: 1, b: 2}\nz:\n  <<: *x\n  b: 3", r#"{"x":{"a":1,"b":2},"z":{"b":3,"a":1}}"#),
-        ("a: |\n  text\n  more\nb: >-\n  folded\n  text", r#"{"a":"text\nmore\n","b":"folded text"}"#),
-        ("a: !!binary aGVsbG8=\nb: !!str 12\nc: !foo bar", r#"{"a":"hello","b":"12","c":"bar"}"#),
-        ("{\"a\": [true, null]}", r#"{"a":[true,null]}"#),
-        ("", "null"),
-    ] {
-        assert_eq!(read(text).as_deref(), Ok(expected), "{text}");
+fn bytes_are_stored_as_one_line_of_base64() {
+    let read = |data: Value| {
+        let body = json!({"data": {"a": data}}).to_string();
+        let decoded = check(&Gvk::new("", "v1", "Secret"), body.as_bytes());
+        decoded.map(|mut decoded| decoded.value["data"]["a"].take()).map_err(|error| error.message)
+    };
+    for data in [json!("b25l\r\nIQ==\n"), json!("b25lIR=="), json!([111, 110, 101, 33])] {
+        assert_eq!(read(data), Ok(json!("b25lIQ==")));
     }
-    for wrong in ["a: [1, 2", "a: *nope", "a: foo: bar", "a: @x", "[a, b]: c", "a: -.inf", "a: 1\n---\nb: 2"] {
-        assert_eq!(read(wrong), Err(400), "{wrong}");
+    assert!(read(json!("b25l\nI?==")).unwrap_err().ends_with("illegal base64 data at input byte 6"));
+    assert!(read(json!([256])).unwrap_err().ends_with("number 256 into Go struct field Secret.data of type uint8"));
+}
+
+#[test]
+fn quantities_are_canonical_in_every_field() {
+    let raw = br#"{"spec": {"overhead": {"cpu": 0.5}, "volumes": [{"emptyDir": {"sizeLimit": " 0.5Gi "}}]}}"#;
+    let expected = json!({"overhead": {"cpu": "500m"}, "volumes": [{"emptyDir": {"sizeLimit": "512Mi"}}]});
+    assert_eq!(check(&pod(), raw).unwrap().value["spec"], expected);
+}
+
+#[test]
+fn yaml_in_flow_style_is_not_taken_for_invalid_json() {
+    for raw in ["{spec: {priority: 1}}", "{\"spec\": {\"priority\": 1}}\n---\n", "spec:\n  priority: 1\n"] {
+        assert_eq!(check_json_or_yaml(&pod(), raw.as_bytes()).unwrap().value, json!({"spec": {"priority": 1}}));
     }
+    assert_eq!(check_json_or_yaml(&pod(), b"{spec: {").unwrap_err().code, 400);
 }
 
 #[test]

@@ -15,8 +15,6 @@ use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 pub(super) struct Walk {
     /// Without duplicates, at most [`limits::STRICT_ERRORS_MAX`].
     pub(super) strict_errors: Vec<String>,
-    /// Integral floats are integers, because YAML does not distinguish them.
-    is_yaml: bool,
     /// Number of values and typed objects so far, aliases included.
     values: usize,
     objects: usize,
@@ -47,7 +45,7 @@ pub(super) enum Expect {
     Element(&'static Field),
     /// A list in a map of lists.
     ListInMap(&'static Field),
-    /// An item of a list that replaces a JSON schema.
+    /// An item of a list that replaces a JSON schema, or base64.
     SimplerItem(Element),
     /// Any JSON.
     Anything,
@@ -60,10 +58,6 @@ pub(super) struct Node<'w> {
 }
 
 impl Walk {
-    pub(super) fn of_yaml() -> Self {
-        Self { is_yaml: true, ..Self::default() }
-    }
-
     /// Reports paths below `path`.
     pub(super) fn below(path: &str) -> Self {
         Self { path: vec![Step::Key(path.to_owned())], ..Self::default() }
@@ -223,9 +217,6 @@ fn go_element(element: Element) -> String {
     name.to_owned()
 }
 
-/// 2^53: smaller integral floats are exact.
-const EXACT_INTEGERS: f64 = 9_007_199_254_740_992.0;
-
 impl<'de> DeserializeSeed<'de> for Node<'_> {
     type Value = Option<Value>;
 
@@ -259,9 +250,6 @@ impl<'de> Visitor<'de> for Node<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Self::Value, E> {
-        if self.walk.is_yaml && value.fract() == 0.0 && value.abs() < EXACT_INTEGERS {
-            return self.visit_i64(value as i64);
-        }
         let number = Number::from_f64(value).ok_or_else(|| E::custom("a number is not finite"))?;
         Ok(self.scalar(number.into(), "number"))
     }
@@ -280,6 +268,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             Expect::Field(field) if field.shape == Shape::List => Expect::Element(field),
             Expect::ListInMap(field) => Expect::Element(field),
             expect if expect.is_untyped() => Expect::Anything,
+            expect if matches!(expect.element(), Some(Element::Bytes)) => Expect::SimplerItem(Element::Int64),
             expect => match expect.simpler_item() {
                 Some(item) => item,
                 None => {
@@ -299,7 +288,10 @@ impl<'de> Visitor<'de> for Node<'_> {
             items.push(value.unwrap_or_else(|| leaf::zero(item.element())));
         }
         walk.lenient_levels -= usize::from(expect.is_lenient());
-        Ok(Some(Value::Array(items)))
+        if !matches!(expect.element(), Some(Element::Bytes)) {
+            return Ok(Some(Value::Array(items)));
+        }
+        Ok(leaf::listed_bytes(&items).inspect_err(|number| walk.wrong_type(&format!("number {number}"), "uint8")).ok())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {

@@ -72,11 +72,7 @@ pub(super) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u
     require_manager(call)?;
     let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
     let api_version = group_version(&gvk.group, &gvk.version);
-    let is_json = raw.trim_ascii_start().starts_with(b"{");
-    let decoded = body::blocking(raw.len(), || match is_json {
-        true => strict::check(gvk, raw),
-        false => strict::check_yaml(gvk, raw),
-    })?;
+    let decoded = body::blocking(raw.len(), || strict::check_json_or_yaml(gvk, raw))?;
     let (mut applied, mut errors) = (decoded.value, decoded.strict_errors);
     if key.kind.strategy.custom().is_some() && *gvk == key.kind.gvk() {
         errors.extend(structural::decode_configuration(&mut applied).map_err(|why| strict::decoding_error(gvk, &why))?);

@@ -7,7 +7,7 @@ use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, Uri};
-use k8s_openapi::jiff::SignedDuration;
+use kontiki_encodings::duration;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::verbs::list::{Query as _, flag};
@@ -187,13 +187,12 @@ impl HttpServer {
 
 /// The timeout of a request, from its parameter, such as `32s`.
 fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
-    let Some(text) = parameter.filter(|text| !matches!(*text, "" | "0")) else {
+    let Some(text) = parameter.filter(|text| !text.is_empty()) else {
         return Ok(limits::REQUEST_TIMEOUT_MAX);
     };
-    let wanted: SignedDuration = text.parse().map_err(|_| {
-        ApiError::bad_request(format!("invalid timeout specified in the request URL - time: invalid duration {text:?}"))
-    })?;
-    let wanted = if wanted.is_positive() { wanted.unsigned_abs() } else { Duration::MAX };
+    let nanos = duration::parse_nanos(text)
+        .map_err(|why| ApiError::bad_request(format!("invalid timeout specified in the request URL - time: {why}")))?;
+    let wanted = if nanos > 0 { Duration::from_nanos(nanos.unsigned_abs()) } else { Duration::MAX };
     Ok(wanted.min(limits::REQUEST_TIMEOUT_MAX))
 }
 

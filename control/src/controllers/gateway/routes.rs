@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use k8s_openapi::jiff::SignedDuration;
+use kontiki_encodings::duration;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_rules::gateway::{Backend, Filter, Match, PathMatch, Rule, covers};
 use serde::Deserialize;
@@ -147,7 +147,7 @@ impl<'a> Route<'a> {
         };
         // There are no retries, so both timeouts mean the same.
         let timeouts = ["request", "backendRequest"].into_iter().filter_map(|field| rule["timeouts"][field].as_str());
-        let timeouts: Result<Vec<SignedDuration>, _> = timeouts.map(str::parse).collect();
+        let timeouts: Result<Vec<_>, _> = timeouts.map(duration::parse).collect();
         let timeouts = timeouts.map_err(|error| format!("timeouts: {error}"))?.into_iter();
         let any = Rule {
             hostname: String::new(),
