@@ -90,7 +90,9 @@ fn ipv4_network(text: &str) -> Result<Network, &'static str> {
 
 /// Parses the file that a flag names.
 fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
-    move |path| parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?)
+    move |path| {
+        parse(&std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())?)
+    }
 }
 
 #[derive(clap::Args, Clone, Debug)]

@@ -62,7 +62,8 @@ impl Join {
         let Some(url) = self.join.clone() else { return Ok(None) };
         let text = match (&self.token_file, &self.token) {
             (Some(path), _) => {
-                std::fs::read_to_string(path).with_context(|| format!("--token-file {}", path.display()))?
+                let text = std::fs::read(path).and_then(kontiki_encodings::text::decode);
+                text.with_context(|| format!("--token-file {}", path.display()))?
             }
             (None, Some(Secret(token))) => token.clone(),
             (None, None) => anyhow::bail!(
@@ -88,5 +89,18 @@ pub async fn retry<T>(mut join: impl AsyncFnMut() -> Result<T, JoinError>) -> Re
             }
             other => return other.context("cannot join the cluster"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_file_may_have_a_byte_order_mark_and_crlf() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("\u{feff}K1{:064}.abcdef.0123456789abcdef\r\n", 0)).unwrap();
+        let join = Join { join: Some("https://a".to_owned()), token: None, token_file: Some(file.path().to_owned()) };
+        assert!(join.target().unwrap().is_some());
     }
 }

@@ -90,7 +90,8 @@ struct Started {
 fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
     let text = |word: std::ffi::OsString| word.to_string_lossy().into_owned();
     let variables: Vec<(String, String)> = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-    Ok(config::gather(values, &variables, |path: &Path| std::fs::read_to_string(path), notices)?)
+    let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
+    Ok(config::gather(values, &variables, read, notices)?)
 }
 
 impl Arguments {

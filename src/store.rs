@@ -94,7 +94,8 @@ fn run(settings: &StoreSettings) -> Result<()> {
 pub fn settings(values: Values, notices: &mut Vec<Notice>) -> Result<StoreSettings, ConfigError> {
     let text = |word: OsString| word.to_string_lossy().into_owned();
     let variables: Vec<(String, String)> = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
-    config::settle(values, &variables, |path: &Path| std::fs::read_to_string(path), notices)
+    let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
+    config::settle(values, &variables, read, notices)
 }
 
 /// Logs the notices collected while reading the settings, which come before there is a log.

@@ -281,7 +281,8 @@ fn a_member_runs_from_a_configuration_file() {
          heartbeat-interval: 50\nelection-timeout: 500\nwatch-progress-notify-interval: 5000000000\n\
          log-outputs: [stderr, etcd.log]\nenable-v2: false\nnonsense: 1\n"
     );
-    fs::write(place.path("etcd.yaml"), file).unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{file}---\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(place.path("etcd.yaml"), utf16).unwrap();
     let mut member = place.start("m1", &mut place.etcd(&["--config-file", "etcd.yaml", "--name", "ignored"]));
     member.await_ready();
     let log = fs::read_to_string(&member.log).unwrap();

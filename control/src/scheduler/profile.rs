@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_encodings::yaml;
 use serde::Deserialize;
 
 use super::NAME;
@@ -74,7 +75,7 @@ struct Entry {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 struct Plugins {
     score: PluginSet,
 }
@@ -100,7 +101,7 @@ impl Profiles {
     /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
         let Configuration { api_version, kind, profiles } =
-            serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+            yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
         if api_version != "kubescheduler.config.k8s.io/v1" || kind != "KubeSchedulerConfiguration" {
             return Err(format!(
                 "{api_version} {kind} is not a KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1"

@@ -2,8 +2,8 @@
 //!
 //! Durations are integers of nanoseconds, as in etcd. The result is the same [`Values`] as from a command line.
 
+use kontiki_encodings::yaml;
 use serde_json::Value;
-use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::ConfigError;
 use super::flags::{self, Flag, Kind, SECTIONS};
@@ -13,14 +13,7 @@ use super::values::{Origin, Values};
 /// # Errors
 /// Invalid YAML, or a value of the wrong type; names the key.
 pub fn parse(text: &str) -> Result<(Values, Vec<Notice>), ConfigError> {
-    // As etcd: `yes` is true, and the last duplicate key wins.
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
-        legacy_octal_numbers: true,
-        with_snippet: false,
-    };
-    let root: Value = serde_saphyr::from_str_with_options(text, options)
-        .map_err(|error| ConfigError(format!("not YAML: {error}")))?;
+    let root: Value = yaml::from_slice(text.as_bytes()).map_err(|error| ConfigError(format!("not YAML: {error}")))?;
     let mut reading = Reading { values: Values::default(), notices: Vec::new() };
     match root {
         // Empty, or only comments.
@@ -172,6 +165,7 @@ socket-options:
     fn json_is_accepted_and_an_empty_file_means_defaults() {
         let (values, _) = parse(r#"{"name": "m1", "peer-transport-security": {"auto-tls": true}}"#).unwrap();
         assert!(values.text("name") == "m1" && values.bool("peer-auto-tls"));
+        assert_eq!(parse("\u{feff}name: m1\r\n---\r\n").unwrap().0.text("name"), "m1");
         assert_eq!(parse("# nothing\n").unwrap(), (Values::default(), Vec::new()));
     }
 

@@ -25,7 +25,7 @@ pub fn load(options: &JwtOptions) -> Result<Jwt, AuthOptionsError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+    std::fs::read(path).map(kontiki_encodings::text::unmarked).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Generates the letters of a simple token, with 91 bits of entropy.

@@ -1,5 +1,6 @@
 //! Audit policies: the first rule that matches a request decides how much of it is recorded.
 
+use kontiki_encodings::yaml;
 use kontiki_kinds::catalog::User;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ impl Policy {
     /// # Errors
     /// What is wrong with the file.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let policy: Self = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+        let policy: Self = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
         let Self { api_version, kind, rules, .. } = &policy;
         if api_version != "audit.k8s.io/v1" || kind != "Policy" {
             return Err(format!("{api_version} {kind} is not a Policy of audit.k8s.io/v1"));

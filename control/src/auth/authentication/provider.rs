@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_encodings::yaml;
 use kontiki_kinds::catalog::User;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
@@ -73,7 +74,8 @@ struct Mapping {
 /// # Errors
 /// What is wrong with it.
 pub fn read(text: &str) -> Result<Vec<Provider>, String> {
-    let Configuration { api_version, kind, jwt } = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let Configuration { api_version, kind, jwt } =
+        yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
     if kind != "AuthenticationConfiguration" || !versions.contains(&api_version.as_str()) {
         return Err(format!(

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::jiff::SignedDuration;
+use kontiki_encodings::{duration, yaml};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{flag, text};
 use kontiki_schema::cel::{self, Budget, Place, Program, Type};
@@ -98,7 +99,7 @@ pub fn built_in() -> Vec<Authorizer> {
 /// What is wrong with it.
 pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
     let Configuration { api_version, kind, authorizers } =
-        serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+        yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
     let versions = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
     if kind != "AuthorizationConfiguration" || !versions.contains(&api_version.as_str()) {
         return Err(format!("{api_version} {kind} is not an AuthorizationConfiguration of {}", versions[0]));
@@ -217,8 +218,9 @@ fn compile<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Program, D::Err
 impl TryFrom<String> for Span {
     type Error = String;
 
+    /// Takes Go's forms, and others such as `2 min`.
     fn try_from(text: String) -> Result<Self, String> {
-        let parsed = text.parse::<SignedDuration>().ok().and_then(|span| span.try_into().ok());
+        let parsed = duration::parse(&text).ok().or_else(|| text.parse::<SignedDuration>().ok()?.try_into().ok());
         parsed.map(Self).ok_or_else(|| format!("{text:?} is not a duration such as 30s"))
     }
 }
@@ -236,7 +238,7 @@ authorizers:
   name: guard
   webhook:
     timeout: 3s
-    authorizedTTL: 1m30s
+    authorizedTTL: 1.25m15s
     subjectAccessReviewVersion: v1
     failurePolicy: Deny
     connectionInfo: {type: KubeConfigFile, kubeConfigFile: /guard}
