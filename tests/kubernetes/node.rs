@@ -122,6 +122,9 @@ fn a_static_pod_follows_its_manifest(node: &Machine) {
         node.succeed(&format!("echo '{}' > /var/lib/manifests/a.yaml", pod("static", &format!("echo {word}"))));
         await_log(node, "static-node", &format!("{word}\n"));
     }
+    node.succeed("sed -i 's/Never/Sometimes/' /var/lib/manifests/a.yaml");
+    await_eq(|| node.logged("agent").contains("Sometimes").to_string(), "true");
+    assert_eq!(node.kubectl("logs static-node"), "second\n", "an invalid manifest leaves the pod alone");
     node.succeed("rm /var/lib/manifests/a.yaml");
     await_eq(|| node.kubectl("get pod static-node --ignore-not-found"), "");
 }

@@ -1,8 +1,8 @@
 //! Turns the manifest of a static pod into its mirror pod.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_encodings::yaml;
 use kube::ResourceExt as _;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -18,12 +18,21 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
+    /// Checks only what the agent itself changes. The API server checks the rest, as for any other manifest.
+    ///
     /// # Errors
-    /// If the text is not a named Pod in YAML or JSON.
-    pub(crate) fn parse(file: &str, text: &str) -> Result<Self, String> {
-        let mut pod: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-        let typed = Pod::deserialize(&pod).map_err(|error| error.to_string())?;
-        let spec = typed.metadata.name.and(typed.spec).ok_or("metadata.name and spec are required")?;
+    /// If the manifest is not a named object in YAML or JSON.
+    pub(crate) fn parse(file: &str, manifest: &[u8]) -> Result<Self, String> {
+        let mut pod: Value = yaml::from_slice(manifest).map_err(|error| error.to_string())?;
+        if !pod["metadata"]["name"].is_string() || !pod["spec"].is_object() {
+            return Err("metadata.name and spec are required".to_owned());
+        }
+        if !matches!(pod["metadata"]["annotations"], Value::Null | Value::Object(_)) {
+            return Err("metadata.annotations must be keys and values".to_owned());
+        }
+        if !matches!(pod["spec"]["tolerations"], Value::Null | Value::Array(_)) {
+            return Err("spec.tolerations must be a list".to_owned());
+        }
         let hash: String = Sha256::digest(pod.to_string())[..16].iter().map(|byte| format!("{byte:02x}")).collect();
         for (key, value) in [
             (FILE, file),
@@ -34,13 +43,14 @@ impl Mirror {
             pod["metadata"]["annotations"][key] = value.into();
         }
         // The pod cannot move, so no taint evicts it.
-        let own = spec.tolerations.iter().flatten().map(|toleration| json!(toleration));
-        pod["spec"]["tolerations"] = own.chain([json!({"operator": "Exists", "effect": "NoExecute"})]).collect();
+        let own = pod["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
+        let any = json!({"operator": "Exists", "effect": "NoExecute"});
+        pod["spec"]["tolerations"] = own.into_iter().chain([any]).collect();
         Ok(Self { hash, pod })
     }
 
     pub(crate) fn namespace(&self) -> &str {
-        self.pod["metadata"]["namespace"].as_str().unwrap_or("default")
+        self.pod["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or("default")
     }
 
     /// The pod to create for a node.
@@ -57,4 +67,31 @@ impl Mirror {
 /// The file and the hash of the manifest, if this is a mirror pod.
 pub(crate) fn origin(pod: &Pod) -> Option<(&str, &str)> {
     Some((pod.annotations().get(FILE)?, pod.annotations().get(MIRROR)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_is_read_like_the_body_of_a_request() {
+        let spec = "spec:\r\n  nodeSelector:\r\n    spare:\r\n  volumes: [{secret: {defaultMode: 0400}}]\r\n";
+        let text = format!("\u{feff}metadata: {{name: a, annotations: }}\r\n{spec}---\r\n");
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let (plain, wide) = (Mirror::parse("a", text.as_bytes()).unwrap(), Mirror::parse("a", &utf16).unwrap());
+        assert_eq!(plain.pod["spec"]["volumes"][0]["secret"]["defaultMode"], 256);
+        assert_eq!(plain.hash, wide.hash);
+    }
+
+    #[test]
+    fn what_the_agent_changes_must_have_the_right_type() {
+        for (text, field) in [
+            ("- a", "metadata.name"),
+            ("{metadata: {name: a}, spec: b}", "spec"),
+            ("{metadata: {name: a, annotations: b}, spec: {}}", "metadata.annotations"),
+            ("{metadata: {name: a}, spec: {tolerations: b}}", "spec.tolerations"),
+        ] {
+            assert!(Mirror::parse("a", text.as_bytes()).unwrap_err().contains(field), "{text}");
+        }
+    }
 }

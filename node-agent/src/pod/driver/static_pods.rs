@@ -39,8 +39,8 @@ fn read(dir: &Path) -> io::Result<Manifests> {
     for entry in std::fs::read_dir(dir)? {
         let file = entry?.file_name().to_string_lossy().into_owned();
         if !file.starts_with('.') && dir.join(&file).is_file() {
-            let text = std::fs::read_to_string(dir.join(&file)).map_err(|error| error.to_string());
-            let mirror = text.and_then(|text| Mirror::parse(&file, &text));
+            let manifest = std::fs::read(dir.join(&file)).map_err(|error| error.to_string());
+            let mirror = manifest.and_then(|manifest| Mirror::parse(&file, &manifest));
             manifests.insert(file, mirror);
         }
     }
@@ -58,8 +58,11 @@ async fn sync(client: &Client, node: &str, manifests: &Manifests, pods: &[Pod]) 
             // A file that cannot be parsed may be half written, so its pod stays.
             (Some(Err(error)), _) => Err(error.clone()),
             (Some(Ok(mirror)), Some((hash, pod))) if mirror.hash == *hash && !was_stopped(pod) => Ok(()),
-            (_, Some((_, pod))) => delete(client, pod).await.map_err(|error| error.to_string()),
-            (Some(Ok(mirror)), None) => create(client, node, mirror).await.map_err(|error| error.to_string()),
+            (Some(Ok(mirror)), Some((_, pod))) => {
+                make_way(client, node, mirror, pod).await.map_err(|error| error.to_string())
+            }
+            (None, Some((_, pod))) => delete(client, pod).await.map_err(|error| error.to_string()),
+            (Some(Ok(mirror)), None) => create(client, node, mirror, "").await.map_err(|error| error.to_string()),
             (None, None) => Ok(()),
         };
         errors.extend(result.err().map(|error| format!("{file}: {error}")));
@@ -72,9 +75,20 @@ fn was_stopped(pod: &Pod) -> bool {
     matches!(pod.status.as_ref().and_then(|status| status.reason.as_deref()), Some("Evicted" | "Terminated"))
 }
 
-async fn create(client: &Client, node: &str, mirror: &Mirror) -> Result<(), kube::Error> {
+/// Deletes the pod of a changed manifest, unless the API server finds the new one invalid.
+async fn make_way(client: &Client, node: &str, mirror: &Mirror, pod: &Pod) -> Result<(), kube::Error> {
+    match create(client, node, mirror, "&dryRun=All").await {
+        // The old pod holds the name, and perhaps the quota.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409) => {}
+        result => result?,
+    }
+    delete(client, pod).await
+}
+
+async fn create(client: &Client, node: &str, mirror: &Mirror, options: &str) -> Result<(), kube::Error> {
     let node = Api::<Node>::all(client.clone()).get(node).await?;
-    let request = http::Request::post(format!("/api/v1/namespaces/{}/pods?fieldValidation=Strict", mirror.namespace()));
+    let path = format!("/api/v1/namespaces/{}/pods?fieldValidation=Strict{options}", mirror.namespace());
+    let request = http::Request::post(path);
     let request = request.header("content-type", "application/json").body(mirror.on(&node).to_string().into_bytes());
     client.request_text(request.map_err(kube::Error::HttpError)?).await.map(drop)
 }
