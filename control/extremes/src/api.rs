@@ -60,8 +60,8 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         warnings: &Warnings::default(),
         audit: &AuditAnnotations::default(),
     };
-    plugins.iter().try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
     apply::track_update(kind.type_ref(), None, &mut object, &writer("creator", &kind.api_version()));
+    plugins.iter().try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
     let mut object = verbs::finish_create(kind, object, &ctx)?;
     kind.strategy.warnings(&object);
     plugins.iter().try_for_each(|plugin| plugin.validate(&write, &object, &EmptyCluster))?;

@@ -60,6 +60,39 @@ fn owners(object: &Value, field: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_server_fills_in_has_no_manager() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let (services, pods) = ("/api/v1/namespaces/default/services", "/api/v1/namespaces/default/pods");
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    eventually("the ServiceAccount exists", async || {
+        call(admin, "POST", &format!("{pods}?dryRun=All"), pod.clone()).await.0 == 201
+    })
+    .await;
+    let pod = create(admin, pods, pod).await;
+    let service = create(admin, services, json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}})).await;
+    let alias = json!({"metadata": {"name": "e"}, "spec": {"type": "ExternalName", "externalName": "example.org"}});
+    create(admin, services, alias).await;
+    let ordinary = json!({"metadata": {"name": "e"}, "spec": {"ports": [{"port": 80}]}});
+    let (_, changed) = call(admin, "PUT", &format!("{services}/e"), ordinary).await;
+
+    for (object, sent, filled) in [
+        (&pod, "containers", ["serviceAccountName", "tolerations", "priority"]),
+        (&service, "ports", ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]),
+        (&changed, "ports", ["ipFamilyPolicy", "ipFamilies", "clusterIPs"]),
+    ] {
+        assert_ne!(owners(object, sent), json!([]));
+        for field in filled {
+            assert!(object["spec"].get(field).is_some() && owners(object, field) == json!([]), "{field} of {object}");
+        }
+    }
+    let dual = json!({"apiVersion": "v1", "kind": "Service", "spec": {"ipFamilyPolicy": "PreferDualStack"}});
+    let (code, status) = apply(admin, &format!("{services}/s?fieldManager=other"), &dual).await;
+    assert_eq!(code, 200, "{status}");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_applied_scale_owns_the_replicas_of_its_object() {
     let world = World::single().await;
     let admin = &world.admin(0).await;

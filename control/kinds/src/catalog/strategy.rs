@@ -27,6 +27,9 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// Sets default values; runs after decoding, on create and update.
     fn default(&self, _object: &mut Value) {}
 
+    /// Sets what the server chooses if neither client nor admission has. Unlike defaults, these fields get no manager.
+    fn choose_unset(&self, _object: &mut Value) {}
+
     /// Clears fields that clients must not set on create, such as `status`. `verbs` takes care of the metadata.
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
         drop_status(object);

@@ -29,6 +29,7 @@ pub(crate) fn created_value(kind: &Kind, yaml: &str) -> Value {
     let mut value = object(yaml);
     value["metadata"]["uid"] = context().uid.into();
     kind.strategy.default(&mut value);
+    kind.strategy.choose_unset(&mut value);
     kind.strategy.prepare_for_create(&mut value, &context());
     super::json_fields::remove(&mut value["metadata"], "uid");
     value
@@ -43,6 +44,7 @@ pub(crate) fn created(kind: &Kind, source: &str) -> String {
 pub(crate) fn invalid(kind: &Kind, yaml: &str) -> String {
     let mut value = object(yaml);
     kind.strategy.default(&mut value);
+    kind.strategy.choose_unset(&mut value);
     lines(&[kind.strategy.validate(&value), kind.strategy.validate_create(&value)].concat())
 }
 
@@ -50,7 +52,9 @@ pub(crate) fn invalid(kind: &Kind, yaml: &str) -> String {
 pub(crate) fn invalid_update(kind: &Kind, new: &str, old: &str) -> String {
     let (mut new, mut old) = (object(new), object(old));
     kind.strategy.default(&mut new);
+    kind.strategy.choose_unset(&mut new);
     kind.strategy.default(&mut old);
+    kind.strategy.choose_unset(&mut old);
     lines(&kind.strategy.validate_update(&new, &old))
 }
 

@@ -52,6 +52,7 @@ pub fn prepare_create(
 /// 422 for an invalid object.
 pub fn finish_create(kind: &Kind, mut object: Value, ctx: &Context) -> Result<Value, ApiError> {
     kind.strategy.default(&mut object);
+    kind.strategy.choose_unset(&mut object);
     kind.strategy.prepare_for_create(&mut object, ctx);
     kind.type_ref().complete(&mut object);
     let mut errors = metadata::validate(kind, &object);

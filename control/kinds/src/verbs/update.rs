@@ -107,6 +107,7 @@ pub fn prepare_update(
 /// 422 for an invalid update.
 pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -> Result<Update, ApiError> {
     kind.strategy.default(&mut new);
+    kind.strategy.choose_unset(&mut new);
     kind.type_ref().complete(&mut new);
     let mut errors = metadata::validate(kind, &new);
     errors.extend(added_finalizers(&new, old));
@@ -137,6 +138,7 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
     let mut old = old.clone();
     drop_absent(kind, &mut old);
     kind.strategy.default(&mut old);
+    kind.strategy.choose_unset(&mut old);
     kind.type_ref().complete(&mut old);
     let lists = ["/metadata/finalizers", "/metadata/ownerReferences"];
     let [finalizers, owners] =

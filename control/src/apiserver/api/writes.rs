@@ -57,6 +57,7 @@ impl WriteOptions {
         apply::Writer { manager, api_version, subresource, now, resets }
     }
 
+    /// Runs before admission: what the server fills in belongs to no manager, so any apply may set it later.
     fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
         if !self.is_apply {
             apply::track_update(kind.type_ref(), old, new, &self.writer(kind, &kind.api_version(), now));
@@ -130,6 +131,7 @@ impl Api {
     ) -> Result<Value, ApiError> {
         let ctx = clock::context(&options.user);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
+        options.track(kind, None, &mut object, &ctx.now);
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
         self.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
@@ -137,7 +139,6 @@ impl Api {
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
-        options.track(kind, None, &mut object, &ctx.now);
         let object = verbs::finish_create(kind, object, &ctx)?;
         self.validate(options, &write, &object).await?;
         match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
@@ -183,8 +184,8 @@ impl Api {
             let new = edit(&old, &ctx)?;
             let mut new = verbs::prepare_update(kind, key.namespace, &old, new, target, &ctx)?;
             let write = options.attributes(Operation::Update, key, Some(&old));
-            self.mutate(options, &write, &mut new).await?;
             options.track(kind, Some(&old), &mut new, &ctx.now);
+            self.mutate(options, &write, &mut new).await?;
             let update = match verbs::finish_update(kind, &old, new, target)? {
                 // Storage migrations write objects as they are.
                 Update::Unchanged if is_outdated(kind, &stored) => Update::Write(old.clone()),

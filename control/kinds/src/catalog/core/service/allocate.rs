@@ -192,11 +192,26 @@ fn seed(uid: &str) -> u64 {
     uid.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
+/// Derives `clusterIPs` from `clusterIP`, or the other way round.
+pub(super) fn pair_cluster_ips(spec: &mut Value) {
+    let address = text(spec, "/clusterIP").to_owned();
+    if !address.is_empty() && items(spec, "/clusterIPs").is_empty() {
+        spec["clusterIPs"] = json!([address]);
+    } else if address.is_empty()
+        && let Some(first) = items(spec, "/clusterIPs").first().cloned()
+    {
+        spec["clusterIP"] = first;
+    }
+}
+
 /// On update, keeps allocated values that the client omitted, and drops those that the new type cannot have.
 pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
-    if needs_cluster_ip(new) && needs_cluster_ip(old) && !is_set(new, "/clusterIP") {
-        for field in ["clusterIP", "clusterIPs"] {
-            crate::catalog::json_fields::keep_field(new, old, field);
+    pair_cluster_ips(new);
+    if needs_cluster_ip(new) && needs_cluster_ip(old) {
+        for field in ["clusterIP", "clusterIPs", "ipFamilyPolicy", "ipFamilies"] {
+            if new.get(field).is_none_or(|given| given == "") {
+                json_fields::keep_field(new, old, field);
+            }
         }
     }
     if new["ipFamilyPolicy"] == "SingleStack" && old["ipFamilyPolicy"] != "SingleStack" {

@@ -46,9 +46,6 @@ impl Strategy for Service {
         }
         if text(spec, "/type") != "ExternalName" {
             json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
-            json_fields::set_default(spec, "ipFamilyPolicy", "SingleStack");
-            let is_ipv6 = ["/clusterIP", "/clusterIPs/0"].iter().any(|address| text(spec, address).contains(':'));
-            json_fields::set_default(spec, "ipFamilies", json!([if is_ipv6 { "IPv6" } else { "IPv4" }]));
         }
         if is_external(spec) {
             json_fields::set_default_zero(spec, "externalTrafficPolicy", "Cluster");
@@ -56,13 +53,15 @@ impl Strategy for Service {
         if text(spec, "/type") == "LoadBalancer" {
             json_fields::set_default(spec, "allocateLoadBalancerNodePorts", true);
         }
-        let address = text(spec, "/clusterIP").to_owned();
-        if !address.is_empty() && items(spec, "/clusterIPs").is_empty() {
-            spec["clusterIPs"] = json!([address]);
-        } else if address.is_empty()
-            && let Some(first) = items(spec, "/clusterIPs").first().cloned()
-        {
-            spec["clusterIP"] = first;
+    }
+
+    fn choose_unset(&self, object: &mut Value) {
+        let Some(spec) = object.get_mut("spec") else { return };
+        allocate::pair_cluster_ips(spec);
+        if needs_cluster_ip(spec) {
+            let family = if text(spec, "/clusterIP").contains(':') { "IPv6" } else { "IPv4" };
+            json_fields::set_default(spec, "ipFamilyPolicy", "SingleStack");
+            json_fields::set_default(spec, "ipFamilies", json!([family]));
         }
     }
 
@@ -243,12 +242,12 @@ mod tests {
               type: NodePort
               sessionAffinity: None
               internalTrafficPolicy: Cluster
-              ipFamilyPolicy: SingleStack
-              ipFamilies:
-              - IPv4
               externalTrafficPolicy: Cluster
               clusterIPs:
               - None
+              ipFamilyPolicy: SingleStack
+              ipFamilies:
+              - IPv4
             status:
               loadBalancer: {}
         "#]]
