@@ -184,8 +184,9 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
     if let Some(deadline) = deadline {
         since = since.max(now.checked_sub(deadline).unwrap_or(since));
     }
-    let next = times::next(&schedule, &zone, now);
     let Missed { latest, count } = times::missed(&schedule, &zone, since, now);
+    // Not from now on: `@every` counts from the last time.
+    let next = times::next(&schedule, &zone, latest.unwrap_or(since));
     let mut steps = Vec::new();
     if count > times::MISSED_MAX {
         let message =

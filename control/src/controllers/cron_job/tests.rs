@@ -45,6 +45,21 @@ fn a_due_job_is_started_once() {
 }
 
 #[test]
+fn after_a_week_only_the_latest_job_is_started() {
+    let mut simulation = Simulation::new([cron_job(&json!({"schedule": "0,30 12 * * *"}))]);
+    simulation.now = at((7 * 24 + 6) * 3600);
+    let minute = 29_454_480 + 7 * 24 * 60 + 30;
+    assert_eq!(simulation.settle(&CronJobs, &key()), [format!("create Job tick-{minute}")]);
+}
+
+#[test]
+fn an_interval_counts_from_the_last_time() {
+    let simulation = Simulation::new([cron_job(&json!({"schedule": "@every 10m"}))]);
+    let plan = CronJobs.reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
+    assert_eq!(plan.wake_at, Some(at(570)));
+}
+
+#[test]
 fn the_concurrency_policy_decides_about_a_running_job() {
     for (policy, expected) in [
         ("Allow", vec!["create Job tick-29454481"]),

@@ -3,8 +3,6 @@
 //! Times follow the clock on the wall: those skipped when clocks go forward do not happen, and those repeated when
 //! clocks go back happen twice, as in upstream's parser.
 
-use std::time::Duration;
-
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{Timestamp, ToSpan as _};
 use kontiki_kinds::catalog::batch::schedule::{Calendar, Schedule};
@@ -12,18 +10,19 @@ use kontiki_kinds::catalog::batch::schedule::{Calendar, Schedule};
 /// A schedule that does not match within this time never does, such as 30 February.
 const YEARS_MAX: i16 = 5;
 /// Missed times that are tolerated without a warning.
-pub(crate) const MISSED_MAX: i64 = 100;
+pub(crate) const MISSED_MAX: usize = 100;
 
 /// The first time after `after`.
 #[must_use]
 pub(crate) fn next(schedule: &Schedule, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     match schedule {
-        Schedule::Every { nanos } => {
-            let seconds = (nanos / 1_000_000_000).max(1);
-            Timestamp::from_second(after.as_second().checked_add(i64::try_from(seconds).ok()?)?).ok()
-        }
+        Schedule::Every { nanos } => Timestamp::from_second(after.as_second() + interval_s(*nanos)).ok(),
         Schedule::Calendar(calendar) => next_match(calendar, zone, after),
     }
+}
+
+fn interval_s(nanos: u64) -> i64 {
+    (nanos / 1_000_000_000).max(1).cast_signed()
 }
 
 fn has(bits: u64, value: i8) -> bool {
@@ -57,28 +56,38 @@ fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Missed {
     pub latest: Option<Timestamp>,
-    /// An estimate, because a schedule may be irregular.
-    pub count: i64,
+    /// Stops at one more than [`MISSED_MAX`].
+    pub count: usize,
 }
 
 /// The times after `since`, up to `now`. Cheap even after years.
 #[must_use]
 pub(crate) fn missed(schedule: &Schedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Missed {
-    let Some(first) = next(schedule, zone, since).filter(|first| *first <= now) else { return Missed::default() };
-    let Some(second) = next(schedule, zone, first).filter(|second| *second <= now) else {
-        return Missed { latest: Some(first), count: 1 };
-    };
-    let interval = (second.as_second() - first.as_second()).max(1);
-    let count = (now.as_second() - first.as_second()) / interval + 1;
-    // Start one interval early, in case the schedule is irregular.
-    let skipped = Duration::from_secs(u64::try_from((count - 2).max(0) * interval).unwrap_or(0));
-    let mut latest = None;
-    let mut at = first + skipped;
-    while let Some(time) = next(schedule, zone, at).filter(|time| *time <= now) {
-        latest = Some(time);
-        at = time;
+    let mut missed = Missed::default();
+    while let Some(time) = next(schedule, zone, missed.latest.unwrap_or(since)).filter(|time| *time <= now) {
+        missed = Missed { latest: Some(time), count: missed.count + 1 };
+        if missed.count > MISSED_MAX {
+            return Missed { latest: latest(schedule, zone, time, now), ..missed };
+        }
     }
-    Missed { latest: latest.or(Some(second)), count }
+    missed
+}
+
+/// The last time up to `now`, given an earlier one.
+fn latest(schedule: &Schedule, zone: &TimeZone, known: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    let (mut low, mut high) = (known.as_second(), now.as_second());
+    if let Schedule::Every { nanos } = schedule {
+        return Timestamp::from_second(high - (high - low) % interval_s(*nanos)).ok();
+    }
+    // Bisects, because the gaps between times may differ. `low` is a time, and none lies after `high`.
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match next(schedule, zone, Timestamp::from_second(middle).ok()?).filter(|time| *time <= now) {
+            Some(time) => low = time.as_second(),
+            None => high = middle,
+        }
+    }
+    Timestamp::from_second(low).ok()
 }
 
 #[cfg(test)]
@@ -124,10 +133,27 @@ mod tests {
             ("2026-01-08T10:00:00Z", None, 0),
             ("2026-01-08T09:30:00Z", Some("2026-01-08T10:00:00Z"), 1),
             ("2026-01-08T08:30:00Z", Some("2026-01-08T10:00:00Z"), 2),
-            ("2026-01-01T10:00:00Z", Some("2026-01-08T10:00:00Z"), 168),
+            ("2026-01-01T10:00:00Z", Some("2026-01-08T10:00:00Z"), MISSED_MAX + 1),
         ] {
             let expected = Missed { latest: latest.map(|time| time.parse().unwrap()), count };
             assert_eq!(missed(&schedule, &TimeZone::UTC, since.parse().unwrap(), now), expected, "{since}");
+        }
+    }
+
+    #[test]
+    fn the_latest_time_of_an_uneven_schedule_is_found_after_any_pause() {
+        let now = "2026-01-10T10:29:00Z".parse().unwrap();
+        for (schedule, latest) in [
+            ("0,30 4 * * *", "2026-01-10T04:30:00Z"),
+            ("*/5 9-17 * * MON-FRI", "2026-01-09T17:55:00Z"),
+            ("* * 2 1 *", "2026-01-02T23:59:00Z"),
+            ("* * * * *", "2026-01-10T10:29:00Z"),
+            ("@every 40m", "2026-01-10T10:00:00Z"),
+        ] {
+            for since in ["2026-01-01T00:00:00Z", "2019-07-04T00:00:00Z"] {
+                let found = missed(&parse(schedule).unwrap(), &TimeZone::UTC, since.parse().unwrap(), now);
+                assert_eq!(found.latest, Some(latest.parse().unwrap()), "{schedule} since {since}");
+            }
         }
     }
 }
