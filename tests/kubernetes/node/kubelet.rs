@@ -121,6 +121,7 @@ fn flags_set_the_resolver_logs_and_pids_of_pods(node: &Machine) {
     assert_eq!((from.ip().to_string(), &query[12..24]), (node.address.clone(), &b"\x07example\x03org"[..]));
     await_log(node, "noisy --tail 1", &format!("nameserver {RESOLVER}\n"));
     assert_eq!(node.succeed("ls /var/log/pods/default_noisy_*/c | wc -l"), "2\n");
+    an_external_name_resolves_without_tcp(node, &resolver, &cluster_dns);
 
     let kubepods = format!("{}/kubepods", node.cgroup);
     let limits = node.succeed(&format!(
@@ -128,6 +129,25 @@ fn flags_set_the_resolver_logs_and_pids_of_pods(node: &Machine) {
     ));
     let all: u64 = node.succeed("cd /proc/sys/kernel && sort -n pid_max threads-max | head -1").trim().parse().unwrap();
     assert_eq!(limits, format!("{}\n5000\n", all - 1000));
+}
+
+fn an_external_name_resolves_without_tcp(node: &Machine, resolver: &UdpSocket, cluster_dns: &str) {
+    node.kubectl("create service externalname out --external-name db.test");
+    let answer_once = || loop {
+        let mut query = [0; 512];
+        let (size, from) = resolver.recv_from(&mut query).unwrap();
+        if query[12..].starts_with(b"\x02db\x04test") {
+            // An answer, with one record: the name of the question, `A`, for 60 seconds.
+            (query[2], query[7]) = (0x81, 1);
+            let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 198, 51, 100, 7];
+            break resolver.send_to(&[&query[..size], &record].concat(), from).unwrap();
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(answer_once);
+        let lookup = format!("exec noisy -- nslookup -type=a out.default.svc.cluster.local {cluster_dns}");
+        await_eq(|| node.kubectl(&format!("{lookup} | grep -o 198.51.100.7 || true")), "198.51.100.7\n");
+    });
 }
 
 fn a_deleted_pod_serves_until_its_probe_fails(node: &Machine) {

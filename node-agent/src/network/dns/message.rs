@@ -2,9 +2,14 @@
 //!
 //! Answers of other servers are passed on as they are. So only queries are parsed completely.
 
+mod foreign;
+
+use std::collections::HashMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::ops::Range;
+
+pub(crate) use foreign::Foreign;
 
 pub(crate) const A: u16 = 1;
 pub(crate) const CNAME: u16 = 5;
@@ -18,6 +23,8 @@ pub(crate) const ANY: u16 = 255;
 const INTERNET: u16 = 1;
 
 const HEADER_SIZE: usize = 12;
+/// Marks two bytes as the offset of an earlier name.
+const POINTER: u16 = 0xc000;
 /// Largest answer over UDP, if the client does not name another size.
 pub(crate) const DATAGRAM_SIZE_DEFAULT: usize = 512;
 /// Larger datagrams are likely to be fragmented.
@@ -142,34 +149,44 @@ impl Query {
         size.unwrap_or(0).max(DATAGRAM_SIZE_DEFAULT)
     }
 
-    /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP.
+    /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP. It still has the
+    /// records that fit, because some clients never do (busybox, musl before 1.2.4).
     #[must_use]
     pub(crate) fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
-        let all = self.encode_answer(code, sections, false);
-        if all.len() <= size_max { all } else { self.encode_answer(code, &Sections::default(), true) }
+        let extension = [[0, 0], OPT.to_be_bytes(), DATAGRAM_SIZE_MAX.to_be_bytes(), [0; 2], [0; 2], [0; 2]].concat();
+        // Its name, the root, has only one byte.
+        let extension = if self.datagram_size.is_some() { &extension[1..] } else { &[] };
+        let mut out = [&[0; HEADER_SIZE][..], &self.question].concat();
+        let mut offsets = HashMap::from([(&self.name, HEADER_SIZE)]);
+        let (mut counts, mut is_truncated) = ([0, 0, u16::from(!extension.is_empty())], false);
+        let Sections { answers, authority, additional } = sections;
+        'all: for (records, count) in [answers, authority, additional].into_iter().zip(&mut counts) {
+            for record in records {
+                let size = out.len();
+                record.encode(&mut offsets, &mut out);
+                if out.len() + extension.len() > size_max {
+                    out.truncate(size);
+                    is_truncated = true;
+                    break 'all;
+                }
+                *count += 1;
+            }
+        }
+        out.extend(extension);
+        let header = [self.id, self.answer_flags(code, is_truncated), 1].into_iter().chain(counts);
+        out[..HEADER_SIZE].copy_from_slice(&Vec::from_iter(header.flat_map(u16::to_be_bytes)));
+        out
     }
 
-    fn encode_answer(&self, code: Code, sections: &Sections, is_truncated: bool) -> Vec<u8> {
+    fn answer_flags(&self, code: Code, is_truncated: bool) -> u16 {
         const ANSWER: u16 = 0x8000;
         const AUTHORITATIVE: u16 = 0x0400;
         const TRUNCATED: u16 = 0x0200;
         const RECURSION: u16 = 0x0100;
         const OFFERS_RECURSION: u16 = 0x0080;
-        let mut flags = ANSWER | AUTHORITATIVE | OFFERS_RECURSION | code as u16;
-        flags |= if is_truncated { TRUNCATED } else { 0 } | if self.is_recursive { RECURSION } else { 0 };
-        let Sections { answers, authority, additional } = sections;
-        let count = |records: &[Record]| u16::try_from(records.len()).unwrap_or(u16::MAX);
-        let extras = count(additional) + u16::from(self.datagram_size.is_some());
-        let header = [self.id, flags, 1, count(answers), count(authority), extras];
-        let mut out: Vec<u8> = header.into_iter().flat_map(u16::to_be_bytes).collect();
-        out.extend(&self.question);
-        let all = answers.iter().chain(authority).chain(additional);
-        all.for_each(|record| record.encode(&self.name, &mut out));
-        if self.datagram_size.is_some() {
-            let extra = [[0, 0], OPT.to_be_bytes(), DATAGRAM_SIZE_MAX.to_be_bytes(), [0; 2], [0; 2], [0; 2]].concat();
-            out.extend(&extra[1..]);
-        }
-        out
+        let truncated = if is_truncated { TRUNCATED } else { 0 };
+        let recursion = if self.is_recursive { RECURSION } else { 0 };
+        ANSWER | AUTHORITATIVE | OFFERS_RECURSION | truncated | recursion | code as u16
     }
 }
 
@@ -231,10 +248,12 @@ impl Data {
 }
 
 impl Record {
-    fn encode(&self, question: &Name, out: &mut Vec<u8>) {
-        match self.name == *question {
-            true => out.extend([0xc0, u8::try_from(HEADER_SIZE).expect("invariant: the header has 12 bytes")]),
-            false => self.name.encode(out),
+    /// `offsets` says where names already are in `out`.
+    fn encode<'a>(&'a self, offsets: &mut HashMap<&'a Name, usize>, out: &mut Vec<u8>) {
+        let earlier = offsets.get(&self.name).and_then(|offset| u16::try_from(*offset).ok());
+        match earlier.filter(|offset| offset & POINTER == 0) {
+            Some(offset) => out.extend((POINTER | offset).to_be_bytes()),
+            None => self.name.encode(out),
         }
         out.extend([self.data.kind().to_be_bytes(), INTERNET.to_be_bytes()].concat());
         out.extend(self.ttl_s.to_be_bytes());
@@ -243,7 +262,10 @@ impl Record {
         match &self.data {
             Data::Address(IpAddr::V4(address)) => out.extend(address.octets()),
             Data::Address(IpAddr::V6(address)) => out.extend(address.octets()),
-            Data::Alias(name) | Data::Pointer(name) => name.encode(out),
+            Data::Alias(name) | Data::Pointer(name) => {
+                offsets.entry(name).or_insert(out.len());
+                name.encode(out);
+            }
             Data::Text(text) => {
                 let text = &text.as_bytes()[..text.len().min(255)];
                 out.push(u8::try_from(text.len()).expect("invariant: texts have at most 255 bytes"));
@@ -251,6 +273,7 @@ impl Record {
             }
             Data::Service { weight, port, target } => {
                 out.extend([[0, 0], weight.to_be_bytes(), port.to_be_bytes()].concat());
+                offsets.entry(target).or_insert(out.len());
                 target.encode(out);
             }
             Data::Authority { server, contact, negative_ttl_s } => {
@@ -309,73 +332,6 @@ fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
 
 fn number(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
-}
-
-/// An answer of another server.
-#[derive(Debug, Clone)]
-pub(crate) struct Foreign {
-    pub bytes: Vec<u8>,
-    records: Vec<Located>,
-}
-
-impl Foreign {
-    /// Checks that the answer belongs to the query, whose `id` and question it repeats.
-    #[must_use]
-    pub(crate) fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
-        let end = skip_name(query, HEADER_SIZE)? + 4;
-        let is_answer = number(&bytes, 2)? & 0x8000 != 0 && bytes[..2] == query[..2];
-        let same = is_answer && bytes.get(HEADER_SIZE..end)?.eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
-        let records = records(&bytes).filter(|_| same)?;
-        Some(Self { bytes, records })
-    }
-
-    #[must_use]
-    pub(crate) fn code(&self) -> u8 {
-        self.bytes[3] & 0x0f
-    }
-
-    #[must_use]
-    pub(crate) fn is_truncated(&self) -> bool {
-        self.bytes[2] & 0x02 != 0
-    }
-
-    /// The shortest lifetime of a record.
-    #[must_use]
-    pub(crate) fn ttl_s(&self) -> Option<u32> {
-        self.lifetimes().map(|at| self.ttl_at(at)).min()
-    }
-
-    /// The same answer to the query `id`, after some time.
-    #[must_use]
-    pub(crate) fn aged(&self, id: u16, age_s: u32) -> Vec<u8> {
-        let mut bytes = self.bytes.clone();
-        bytes[..2].copy_from_slice(&id.to_be_bytes());
-        for at in self.lifetimes() {
-            bytes[at..at + 4].copy_from_slice(&self.ttl_at(at).saturating_sub(age_s).to_be_bytes());
-        }
-        bytes
-    }
-
-    /// All addresses with their lifetimes.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = (IpAddr, u32)> {
-        self.records.iter().filter_map(|record| {
-            let data = &self.bytes[record.data.clone()];
-            let address = match record.kind {
-                A => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(data).ok()?)),
-                AAAA => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(data).ok()?)),
-                _ => return None,
-            };
-            Some((address, self.ttl_at(record.ttl_at)))
-        })
-    }
-
-    fn lifetimes(&self) -> impl Iterator<Item = usize> {
-        self.records.iter().filter(|record| record.kind != OPT).map(|record| record.ttl_at)
-    }
-
-    fn ttl_at(&self, at: usize) -> u32 {
-        u32::from_be_bytes(self.bytes[at..at + 4].try_into().expect("invariant: four bytes"))
-    }
 }
 
 #[cfg(test)]

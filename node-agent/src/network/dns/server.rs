@@ -23,7 +23,8 @@ use super::message::{Code, DATAGRAM_SIZE_DEFAULT, Data, Foreign, Name, Query, Re
 use super::zone::{Outcome, Zone};
 use crate::io::machine;
 use crate::limits::{
-    DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX, DNS_QUERIES_MAX, DNS_ROUNDS, DNS_SERVER_TIMEOUT,
+    DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX, DNS_QUERIES_MAX, DNS_ROUNDS,
+    DNS_SERVER_TIMEOUT,
 };
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
@@ -151,16 +152,16 @@ impl Resolver {
         let (code, sections) = match self.find(&query.name, query.kind) {
             Outcome::Found { answers, .. } if answers.is_empty() => (Code::Success, negative()),
             Outcome::Found { mut answers, additional } => {
-                // Many clients use the first address only.
-                let first = usize::from(query.id) % answers.len();
-                answers.rotate_left(first);
+                rotate(&mut answers, query.id);
                 (Code::Success, Sections { answers, additional, authority: Vec::new() })
             }
             Outcome::NoSuchName => (Code::NoSuchName, negative()),
-            Outcome::Alias(target) => match self.follow(&query, target).await {
-                Some(answers) => (Code::Success, Sections { answers, ..Sections::default() }),
-                None => (Code::Failure, Sections::default()),
-            },
+            Outcome::Outside { aliases: mut answers, target } => {
+                // As in CoreDNS, the aliases are an answer even if no other server is.
+                answers.extend(self.addresses_outside(&query, &target).await.unwrap_or_default());
+                rotate(&mut answers, query.id);
+                (Code::Success, Sections { answers, ..Sections::default() })
+            }
             Outcome::Elsewhere => match self.forwarder.ask(bytes, transport).await {
                 Some(answer) => return Some(answer),
                 None => (Code::Failure, Sections::default()),
@@ -173,25 +174,27 @@ impl Resolver {
         self.services.read(|objects| self.zone.find(objects, name, kind))
     }
 
-    /// The alias and the addresses of its target, since the resolvers in pods do not look it up themselves.
-    async fn follow(&self, query: &Query, target: Name) -> Option<Vec<Record>> {
-        let record = |name: &Name, ttl_s, data| Record { name: name.clone(), ttl_s, data };
-        let ttl_s = self.zone.authority().ttl_s;
-        let mut answers = vec![record(&query.name, ttl_s, Data::Alias(target.clone()))];
-        match self.find(&target, query.kind) {
-            Outcome::Found { answers: found, .. } => answers.extend(found),
-            // Aliases of aliases may form a circle.
-            Outcome::NoSuchName | Outcome::Alias(_) => {}
-            Outcome::Elsewhere => {
-                let question = query.about(&target);
-                let answer = self.forwarder.ask(&question, Transport::Stream).await?;
-                let found = Foreign::parse(answer, &question)?;
-                answers
-                    .extend(found.addresses().map(|(address, ttl_s)| record(&target, ttl_s, Data::Address(address))));
-            }
+    /// Asks over UDP first, because some resolvers and firewalls allow nothing else.
+    async fn addresses_outside(&self, query: &Query, target: &Name) -> Option<Vec<Record>> {
+        let question = query.about(target);
+        let mut found = Foreign::parse(self.forwarder.ask(&question, Transport::Datagram).await?, &question)?;
+        if found.is_truncated()
+            && let Some(whole) = self.forwarder.ask(&question, Transport::Stream).await
+        {
+            found = Foreign::parse(whole, &question)?;
         }
-        Some(answers)
+        // The addresses may be at the end of further aliases, which are left out, but expire as well.
+        let ttl_s = found.ttl_s()?.min(DNS_CACHE_TTL_MAX_S);
+        let record = |(address, _)| Record { name: target.clone(), ttl_s, data: Data::Address(address) };
+        Some(found.addresses().map(record).collect())
     }
+}
+
+/// Many clients use the first address only, and a truncated answer lacks the last ones. Aliases stay in front.
+fn rotate(answers: &mut [Record], id: u16) {
+    let aliases = answers.iter().take_while(|record| matches!(record.data, Data::Alias(_))).count();
+    let rest = &mut answers[aliases..];
+    rest.rotate_left(usize::from(id) % rest.len().max(1));
 }
 
 struct Forwarder {

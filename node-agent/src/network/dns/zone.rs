@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-use super::message::{ANY, Data, Name, Record, SRV};
-use crate::limits::DNS_TARGETS_MAX;
+use super::message::{A, AAAA, ANY, CNAME, Data, Name, Record, SRV};
+use crate::limits::{DNS_ALIASES_MAX, DNS_TARGETS_MAX};
 use crate::network::services::ServiceName;
 use crate::network::services::objects::{Entry, Objects};
 
@@ -23,8 +23,11 @@ pub(crate) enum Outcome {
         additional: Vec<Record>,
     },
     NoSuchName,
-    /// The name is an alias, and the addresses of its target belong into the answer.
-    Alias(Name),
+    /// These aliases lead to a name that other servers know. Its addresses belong into the answer.
+    Outside {
+        aliases: Vec<Record>,
+        target: Name,
+    },
     /// Other servers know.
     Elsewhere,
 }
@@ -55,8 +58,31 @@ impl Zone {
         Record { name: self.domain.clone(), ttl_s: TTL_S, data }
     }
 
+    /// Follows aliases to their addresses, since the resolvers in pods do not do that themselves.
     #[must_use]
     pub(crate) fn find(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
+        let (mut aliases, mut name) = (Vec::new(), name.clone());
+        while aliases.len() <= DNS_ALIASES_MAX {
+            let outcome = self.records(objects, &name, kind);
+            if let Outcome::Found { answers, .. } = &outcome
+                && let [alias @ Record { data: Data::Alias(target), .. }] = &answers[..]
+                && matches!(kind, A | AAAA)
+            {
+                aliases.push(alias.clone());
+                name = target.clone();
+                continue;
+            }
+            return match outcome {
+                outcome if aliases.is_empty() => outcome,
+                Outcome::Found { answers, .. } if !answers.is_empty() => Outcome::found([aliases, answers].concat()),
+                Outcome::Elsewhere => Outcome::Outside { aliases, target: name },
+                Outcome::Found { .. } | Outcome::NoSuchName | Outcome::Outside { .. } => break,
+            };
+        }
+        Outcome::found(Vec::new())
+    }
+
+    fn records(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
         if let Some(address) = reversed(name.as_str()) {
             let names = self.names_of(objects, address);
             let answers = names.into_iter().map(|target| record(name, Data::Pointer(Name::new(&target))));
@@ -72,7 +98,8 @@ impl Zone {
         };
         labels.reverse();
         match labels[..] {
-            [] | ["svc" | "pod"] => Outcome::found(Vec::new()),
+            [] => of_kind(kind, vec![self.authority()]),
+            ["svc" | "pod"] => Outcome::found(Vec::new()),
             ["dns-version"] => of_kind(kind, vec![record(name, Data::Text(SCHEMA_VERSION.to_owned()))]),
             ["svc" | "pod", namespace] => {
                 let exists = objects.iter().any(|(service, _)| service.namespace == namespace);
@@ -94,25 +121,24 @@ impl Zone {
         }
     }
 
-    /// The names of a Service's own address, or of an endpoint of headless Services.
+    /// The name of the Service with this address, or else of the endpoints. As in CoreDNS, host names hide the names
+    /// made of the address, so a pod of a StatefulSet keeps one name however many Services select it.
     fn names_of(&self, objects: &Objects, address: IpAddr) -> BTreeSet<String> {
         let text = address.to_string();
-        let mut names = BTreeSet::new();
+        let (mut named, mut unnamed) = (BTreeSet::new(), BTreeSet::new());
         for (service, entry) in objects.iter() {
             let Some(spec) = entry.service.as_ref().and_then(|service| service.spec.as_ref()) else { continue };
-            let base = format!("{}.{}.svc.{}", service.name, service.namespace, self.domain);
-            if !is_headless(spec) {
-                if spec.cluster_ip.as_ref() == Some(&text) || spec.cluster_ips.iter().flatten().any(|ip| *ip == text) {
-                    names.insert(base);
-                }
-                continue;
+            let base = || format!("{}.{}.svc.{}", service.name, service.namespace, self.domain);
+            if spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip).any(|own| *own == text) {
+                return BTreeSet::from([base()]);
             }
             let mut endpoints = entry.slices.values().flat_map(ready_endpoints);
             if let Some((endpoint, _)) = endpoints.find(|(_, found)| *found == address) {
-                names.insert(format!("{}.{base}", host_name(endpoint, address)));
+                let names = if endpoint.hostname.is_some() { &mut named } else { &mut unnamed };
+                names.insert(format!("{}.{}", host_name(endpoint, address), base()));
             }
         }
-        names
+        if named.is_empty() { unnamed } else { named }
     }
 }
 
@@ -131,11 +157,15 @@ impl Answerer<'_> {
         let Some(spec) = &self.service.spec else { return Outcome::NoSuchName };
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_deref().filter(|_| rest.is_empty());
-            return target.map_or(Outcome::NoSuchName, |target| Outcome::Alias(Name::new(target)));
+            return target.map_or(Outcome::NoSuchName, |target| self.alias(target));
         }
+        // A name exists only while it has an address.
+        let host = if let [host] = rest { Some(*host) } else { None };
+        let addresses = self.addresses(spec, host);
         match rest {
-            [] if self.kind == SRV => self.ports(spec, |_| true),
-            [] => of_kind(self.kind, self.addresses(spec, None)),
+            _ if addresses.is_empty() => Outcome::NoSuchName,
+            [] | [_] if self.kind == SRV => self.ports(spec, host, |_| true),
+            [] | [_] => of_kind(self.kind, addresses),
             [protocol, port] if protocol.starts_with('_') && port.starts_with('_') => {
                 let is_wanted = |found: &ServicePort| {
                     let name = found.name.as_deref().unwrap_or_default();
@@ -143,27 +173,30 @@ impl Answerer<'_> {
                     !name.is_empty() && name == &port[1..] && found.eq_ignore_ascii_case(&protocol[1..])
                 };
                 match spec.ports.iter().flatten().any(is_wanted) {
-                    true if self.kind == SRV || self.kind == ANY => self.ports(spec, is_wanted),
+                    true if self.kind == SRV || self.kind == ANY => self.ports(spec, None, is_wanted),
                     true => Outcome::found(Vec::new()),
                     false => Outcome::NoSuchName,
                 }
             }
-            [host] if is_headless(spec) => match self.addresses(spec, Some(host)) {
-                none if none.is_empty() => Outcome::NoSuchName,
-                addresses => of_kind(self.kind, addresses),
-            },
             _ => Outcome::NoSuchName,
         }
     }
 
-    /// The Service's own addresses, or those of the endpoints with a host name.
+    /// As in CoreDNS, an address is no target, and only some types of queries get the alias.
+    fn alias(&self, target: &str) -> Outcome {
+        if target.parse::<IpAddr>().is_ok() {
+            return Outcome::NoSuchName;
+        }
+        let is_wanted = matches!(self.kind, A | AAAA | CNAME | ANY);
+        Outcome::found(Vec::from_iter(is_wanted.then(|| record(self.name, Data::Alias(Name::new(target))))))
+    }
+
+    /// The Service's own addresses, or those of its endpoints: all if it is headless, or those called `host`.
     fn addresses(&self, spec: &ServiceSpec, host: Option<&str>) -> Vec<Record> {
-        let addresses: BTreeSet<IpAddr> = match is_headless(spec) {
+        let addresses: BTreeSet<IpAddr> = match is_headless(spec) || host.is_some() {
             true => {
-                let endpoints = self.entry.slices.values().flat_map(ready_endpoints);
-                let wanted = endpoints
-                    .filter(|(endpoint, address)| host.is_none_or(|host| host_name(endpoint, *address) == host));
-                wanted.map(|(_, address)| address).collect()
+                let endpoints = self.entry.slices.values().flat_map(|slice| endpoints_called(slice, host));
+                endpoints.map(|(_, address)| address).collect()
             }
             false => cluster_addresses(spec),
         };
@@ -171,15 +204,15 @@ impl Answerer<'_> {
     }
 
     /// `SRV` records, and the addresses of their targets.
-    fn ports(&self, spec: &ServiceSpec, is_wanted: impl Fn(&ServicePort) -> bool) -> Outcome {
+    fn ports(&self, spec: &ServiceSpec, host: Option<&str>, is_wanted: impl Fn(&ServicePort) -> bool) -> Outcome {
         let mut targets: BTreeSet<(u16, String, IpAddr)> = BTreeSet::new();
         let wanted = spec.ports.iter().flatten().filter(|port| is_wanted(port));
-        if is_headless(spec) {
+        if is_headless(spec) || host.is_some() {
             let names: HashSet<&str> = wanted.map(|port| port.name.as_deref().unwrap_or_default()).collect();
             for slice in self.entry.slices.values() {
                 let ports = slice.ports.iter().flatten();
                 let ports = ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));
-                let endpoints = Vec::from_iter(ready_endpoints(slice));
+                let endpoints = Vec::from_iter(endpoints_called(slice, host));
                 let pairs = ports.filter_map(|port| u16::try_from(port.port?).ok()).flat_map(|number| {
                     let target = |endpoint, address| format!("{}.{}", host_name(endpoint, address), self.base);
                     endpoints.iter().map(move |&(endpoint, address)| (number, target(endpoint, address), address))
@@ -224,6 +257,12 @@ fn ready_endpoints(slice: &EndpointSlice) -> impl Iterator<Item = (&Endpoint, Ip
         |endpoint: &&Endpoint| endpoint.conditions.as_ref().and_then(|conditions| conditions.ready).unwrap_or(true);
     let endpoints = slice.endpoints.iter().flatten().filter(is_ready);
     endpoints.filter_map(|endpoint| Some((endpoint, endpoint.addresses.first()?.parse().ok()?)))
+}
+
+/// All ready endpoints if `host` is `None`.
+fn endpoints_called<'a>(slice: &'a EndpointSlice, host: Option<&str>) -> impl Iterator<Item = (&'a Endpoint, IpAddr)> {
+    ready_endpoints(slice)
+        .filter(move |(endpoint, address)| host.is_none_or(|host| host_name(endpoint, *address) == host))
 }
 
 /// Endpoints without a host name are called by their address.

@@ -33,14 +33,29 @@ fn an_answer_repeats_the_question() {
 
 #[test]
 fn long_answers_need_another_transport_or_a_larger_datagram() {
-    let plain = Query::parse(&query("a.b", A, &[])).unwrap();
-    let answer = plain.answer(Code::Success, &addresses(60), plain.datagram_size());
-    assert!(answer.len() < 100 && answer[2] & 2 != 0);
+    let bytes = query("a.b", A, &[]);
+    let plain = Query::parse(&bytes).unwrap();
+    let answer = Foreign::parse(plain.answer(Code::Success, &addresses(60), plain.datagram_size()), &bytes).unwrap();
+    // After 21 bytes of header and question, each address takes 16.
+    assert_eq!((answer.is_truncated(), answer.addresses().count(), answer.bytes.len()), (true, 30, 501));
     let bytes = query("a.b", A, &EXTENDED);
     let extended = Query::parse(&bytes).unwrap();
     assert_eq!(extended.datagram_size(), 1232);
     let answer = Foreign::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes).unwrap();
     assert!(!answer.is_truncated() && answer.addresses().count() == 60);
+    let answer = Foreign::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes).unwrap();
+    assert_eq!((answer.is_truncated(), answer.addresses().count(), answer.bytes.len()), (true, 75, 1232));
+}
+
+#[test]
+fn the_target_of_an_alias_is_written_once() {
+    let bytes = query("q", A, &[]);
+    let mut sections = addresses(2);
+    sections.answers.insert(0, Record { name: Name::new("q"), ttl_s: 30, data: Data::Alias(Name::new("a.b")) });
+    let answer = Query::parse(&bytes).unwrap().answer(Code::Success, &sections, 512);
+    let target = bytes.len() + 12;
+    assert_eq!(answer[target..target + 7], [1, b'a', 1, b'b', 0, 0xc0, target as u8]);
+    assert_eq!(Foreign::parse(answer, &bytes).unwrap().addresses().count(), 2);
 }
 
 #[test]

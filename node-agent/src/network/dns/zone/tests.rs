@@ -4,7 +4,7 @@ use expect_test::expect;
 use kube::runtime::watcher::Event;
 use serde_json::{Value, json};
 
-use super::super::message::{A, AAAA, PTR, TXT};
+use super::super::message::{PTR, SOA, TXT};
 use super::*;
 
 fn objects() -> Objects {
@@ -18,17 +18,36 @@ fn objects() -> Objects {
     service("web", json!({"clusterIP": "10.96.0.7", "ports": port}));
     service("db", json!({"clusterIP": "None", "ports": port}));
     service("outside", json!({"type": "ExternalName", "externalName": "Example.org."}));
-    let slice = json!({
-        "metadata": {"namespace": "shop", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}},
-        "addressType": "IPv4",
-        "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
-        "endpoints": [
-            {"addresses": ["10.1.0.2"], "hostname": "db-0"},
-            {"addresses": ["10.1.0.3"]},
-            {"addresses": ["10.1.0.4"], "conditions": {"ready": false}},
-        ],
-    });
-    objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    service("empty", json!({"clusterIP": "None", "ports": port}));
+    service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
+    for (name, target) in [
+        ("to-web", "web"),
+        ("to-to-web", "to-web"),
+        ("to-outside", "outside"),
+        ("to-nothing", "x"),
+        ("circle", "circle"),
+    ] {
+        service(name, json!({"type": "ExternalName", "externalName": format!("{target}.shop.svc.cluster.local")}));
+    }
+    let db = json!([
+        {"addresses": ["10.1.0.2"], "hostname": "db-0"},
+        {"addresses": ["10.1.0.3"]},
+        {"addresses": ["10.1.0.4"], "conditions": {"ready": false}},
+    ]);
+    let web = json!([
+        {"addresses": ["10.1.0.2"]},
+        {"addresses": ["10.1.0.5"], "hostname": "web-0"},
+        {"addresses": ["10.1.0.6"]},
+    ]);
+    for (service, endpoints) in [("db", db), ("web", web)] {
+        let slice = json!({
+            "metadata": {"namespace": "shop", "name": service, "labels": {"kubernetes.io/service-name": service}},
+            "addressType": "IPv4",
+            "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+            "endpoints": endpoints,
+        });
+        objects.apply_slice(Event::Apply(serde_json::from_value(slice).unwrap()), &mut changed);
+    }
     objects
 }
 
@@ -48,6 +67,9 @@ fn shown(name: &str, kind: u16) -> String {
             lines.extend(additional.iter().map(|record| format!("+ {} {}", record.name, data(record))));
             lines.join("\n")
         }
+        Outcome::Outside { aliases, target } => {
+            Vec::from_iter(aliases.iter().map(data).chain([format!("ask for {target}")])).join("\n")
+        }
         other => format!("{other:?}"),
     }
 }
@@ -61,7 +83,40 @@ fn services_and_endpoints_have_addresses() {
     assert_eq!(found("db-0.db.shop.svc.cluster.local"), "10.1.0.2");
     assert_eq!(found("10-1-0-3.db.shop.svc.cluster.local"), "10.1.0.3");
     assert_eq!(found("10-9-8-7.shop.pod.cluster.local"), "10.9.8.7");
-    assert_eq!(found("outside.shop.svc.cluster.local"), "Alias(Name(\"example.org\"))");
+}
+
+#[test]
+fn endpoints_have_names_also_if_their_service_has_an_address() {
+    assert_eq!(shown("web-0.web.shop.svc.cluster.local", A), "10.1.0.5");
+    assert_eq!(shown("10-1-0-6.web.shop.svc.cluster.local", A), "10.1.0.6");
+    assert_eq!(shown("6.0.1.10.in-addr.arpa", PTR), "10-1-0-6.web.shop.svc.cluster.local");
+    let ports = shown("web-0.web.shop.svc.cluster.local", SRV);
+    assert_eq!(ports, "100 8080 web-0.web.shop.svc.cluster.local\n+ web-0.web.shop.svc.cluster.local 10.1.0.5");
+}
+
+#[test]
+fn a_headless_service_without_ready_endpoints_has_no_name() {
+    for (name, kind) in [("empty", A), ("empty", SRV), ("_http._tcp.empty", SRV), ("10-1-0-4.db", A)] {
+        assert_eq!(shown(&format!("{name}.shop.svc.cluster.local"), kind), "NoSuchName", "{name}");
+    }
+}
+
+#[test]
+fn external_names_are_followed_to_their_addresses() {
+    for (service, kind, expected) in [
+        ("outside", A, "example.org\nask for example.org"),
+        ("to-outside", AAAA, "outside.shop.svc.cluster.local\nexample.org\nask for example.org"),
+        ("to-to-web", A, "to-web.shop.svc.cluster.local\nweb.shop.svc.cluster.local\n10.96.0.7"),
+        ("to-to-web", CNAME, "to-web.shop.svc.cluster.local"),
+        ("to-web", AAAA, ""),
+        ("outside", SRV, ""),
+        ("to-nothing", A, ""),
+        ("circle", A, ""),
+        ("address", A, "NoSuchName"),
+        ("x.outside", A, "NoSuchName"),
+    ] {
+        assert_eq!(shown(&format!("{service}.shop.svc.cluster.local"), kind), expected, "{service} {kind}");
+    }
 }
 
 #[test]
@@ -101,6 +156,7 @@ fn addresses_have_names() {
     assert_eq!(shown("7.0.96.10.in-addr.arpa", PTR), "web.shop.svc.cluster.local");
     assert_eq!(shown("2.0.1.10.in-addr.arpa", PTR), "db-0.db.shop.svc.cluster.local");
     assert_eq!(shown("1.2.0.192.in-addr.arpa", PTR), "Elsewhere");
+    assert_eq!(shown("cluster.local", SOA), "ns.dns.cluster.local");
     assert_eq!(shown("dns-version.cluster.local", TXT), SCHEMA_VERSION);
     let address = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
     assert_eq!(reversed(&address), Some("2001:db8::1".parse().unwrap()));
