@@ -20,3 +20,6 @@ pub mod sysctls;
 pub mod taints;
 pub mod text;
 pub mod volumes;
+
+/// The version of Kubernetes that servers and agents report, with the implementation after the `+`.
+pub const GIT_VERSION: &str = "v1.37.0+kontiki";

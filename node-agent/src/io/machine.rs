@@ -33,7 +33,8 @@ pub(crate) fn memory_bytes(meminfo: &str) -> u64 {
 
 pub(crate) fn system_info() -> NodeSystemInfo {
     let uname = rustix::system::uname();
-    let version = format!("v{}-kontiki", env!("CARGO_PKG_VERSION"));
+    // Charts and tools compare it with versions of Kubernetes.
+    let version = format!("{}.{}", kontiki_rules::GIT_VERSION, env!("CARGO_PKG_VERSION"));
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: read("/proc/sys/kernel/random/boot_id").trim().to_owned(),
@@ -56,7 +57,7 @@ pub(crate) fn has_user_namespaces() -> bool {
     is_allowed && kernel_version(&rustix::system::uname().release().to_string_lossy()) >= Some((6, 3))
 }
 
-fn kernel_version(release: &str) -> Option<(u32, u32)> {
+pub(crate) fn kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
@@ -95,6 +96,11 @@ pub(crate) async fn is_shutting_down() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kubelet_version_is_one_of_kubernetes() {
+        assert_eq!(system_info().kubelet_version, concat!("v1.37.0+kontiki.", env!("CARGO_PKG_VERSION")));
+    }
 
     #[test]
     fn system_files_are_parsed() {

@@ -172,7 +172,7 @@ fn version() -> Value {
     json!({
         "major": "1",
         "minor": "37",
-        "gitVersion": "v1.37.0+kontiki",
+        "gitVersion": kontiki_rules::GIT_VERSION,
         "gitCommit": "",
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",
