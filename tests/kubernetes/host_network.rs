@@ -53,13 +53,20 @@ impl Host {
         self.0.apply(&format!("{policy}{}", pods.concat()));
         self.0.kubectl("expose pod web --port 80");
         self.0.kubectl("wait --for=condition=Ready --timeout=60s pods --all");
+        // The client's frames for `private` go straight to it, as those of a packet socket can.
+        let mac = self.0.kubectl("exec private -- cat /sys/class/net/eth0/address");
+        let address = self.address("private", 0);
+        self.0.kubectl(&format!("exec client -- sh -ec 'ip route add {address} dev eth0; arp -s {address} {mac}'"));
+    }
+
+    fn address(&self, pod: &str, index: usize) -> String {
+        self.0.kubectl(&format!("get pod {pod} -o jsonpath={{.status.podIPs[{index}].ip}}"))
     }
 
     /// The client reaches `web` by DNS and its Service, and by IPv6; and it does not reach `private`.
     #[track_caller]
     fn await_health(&self) {
-        let address = |pod, index| self.0.kubectl(&format!("get pod {pod} -o jsonpath={{.status.podIPs[{index}].ip}}"));
-        let (web, private) = (address("web", 1), address("private", 0));
+        let (web, private) = (self.address("web", 1), self.address("private", 0));
         let ask = format!("for to in web [{web}] {private}; do timeout 1 wget -qO- http://$to; done");
         await_eq(|| self.in_client(&ask), "web\nweb\n");
     }
@@ -70,6 +77,7 @@ impl Host {
             "iptables-nft -F FORWARD; iptables-legacy -P FORWARD DROP; ip6tables-nft -A FORWARD -j REJECT",
             "nft flush table ip kontiki_kontiki0_policies; echo 0 > /proc/sys/net/ipv4/ip_forward",
             "ip link delete kontiki0",
+            "for on in /proc/sys/net/bridge/bridge-nf-call-ip*; do ! test -e $on || echo $((1 - $(cat $on))) > $on; done",
             "ip route delete 10.244.0.0/24; for port in $(ip -o link | grep -o 'kp[0-9a-f]*'); do ip link set $port down; done",
         ] {
             println!("after {damage}");
@@ -116,6 +124,7 @@ fn pod(name: &str, host_port: u16) -> String {
     let container = json!({
         "name": "c", "image": "busybox", "imagePullPolicy": "Never", "ports": [{"containerPort": 80, "hostPort": host_port}],
         "command": ["sh", "-c", "hostname > index.html; httpd -f"],
+        "securityContext": {"capabilities": {"add": ["NET_ADMIN"]}},
     });
     let spec = json!({"terminationGracePeriodSeconds": 0, "containers": [container]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec})

@@ -153,7 +153,8 @@ impl Machine {
         if changed.own_rules {
             fails("boundary rules", network.repair_rules());
         }
-        let links = changed.links && fails("links", network.repair_links().and_then(|()| self.choose_mtu(pods)));
+        let links = changed.links || network.is_isolation_outdated();
+        let links = links && fails("links", network.repair_links().and_then(|()| self.choose_mtu(pods)));
         fails("sysctls", network.repair_sysctls().and_then(|()| kernel::repair_sysctls(&self.bridge)));
         let families = Vec::from_iter(pods.iter().map(|range| range.family()));
         // Without nf_tables, there are no chains.

@@ -59,6 +59,8 @@ pub(crate) struct NodeNetwork {
     early: Mutex<Vec<IpAddr>>,
     /// Interface indexes of the pods' veths. Once the bridge is deleted, the kernel cannot tell whose they are.
     ports: Mutex<BTreeSet<u32>>,
+    /// How the last repair has left them.
+    are_ports_isolated: Mutex<Option<bool>>,
     /// Of new pods.
     mtu: AtomicU32,
     has_boundary_rules: AtomicBool,
@@ -75,6 +77,7 @@ impl NodeNetwork {
             ipam: Mutex::new(None),
             early: Mutex::new(Vec::new()),
             ports: Mutex::default(),
+            are_ports_isolated: Mutex::default(),
             mtu: netlink::ETHERNET_MTU.into(),
             has_boundary_rules: false.into(),
             started,
@@ -177,7 +180,7 @@ impl NodeNetwork {
         }
         let index = netlink.index(&name)?.ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
         self.ports.lock().insert(index);
-        netlink.set_up_port(index)?;
+        netlink.set_up_port(index, sysctls::ports_need_isolation())?;
         for pod in addresses.iter().filter(|pod| pod.address.is_ipv6()) {
             netlink.set_neighbour(bridge, pod.address, stable_mac(&pod.address.to_string()))?;
         }

@@ -112,11 +112,12 @@ impl Netlink {
         self.exchange(request)
     }
 
-    /// Configures a pod's port of the bridge.
-    pub(crate) fn set_up_port(&mut self, port: u32) -> io::Result<()> {
+    /// Configures a pod's port of the bridge. An isolated one exchanges frames only with the node.
+    pub(crate) fn set_up_port(&mut self, port: u32, is_isolated: bool) -> io::Result<()> {
         const IFLA_BRPORT_MODE: u16 = 4;
         const IFLA_BRPORT_MCAST_FLOOD: u16 = 27;
         const IFLA_BRPORT_BCAST_FLOOD: u16 = 30;
+        const IFLA_BRPORT_ISOLATED: u16 = 33;
         let mut request = Encoder::new(libc::RTM_SETLINK, 0);
         request.raw(&[libc::AF_BRIDGE.to_ne_bytes()[0], 0, 0, 0]);
         request.raw(&port.to_ne_bytes());
@@ -128,6 +129,7 @@ impl Netlink {
             // Pods cannot look for their neighbours, and reach them only through the node with its rules.
             port.attribute(IFLA_BRPORT_MCAST_FLOOD, &[0]);
             port.attribute(IFLA_BRPORT_BCAST_FLOOD, &[0]);
+            port.attribute(IFLA_BRPORT_ISOLATED, &[is_isolated.into()]);
         });
         self.exchange(request)
     }

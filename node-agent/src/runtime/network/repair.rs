@@ -19,19 +19,27 @@ impl NodeNetwork {
     pub(crate) fn repair_links(&self) -> io::Result<()> {
         let Some(networks) = self.networks() else { return Ok(()) };
         let (bridge, mut netlink) = (make_bridge(&self.bridge, networks)?, Netlink::open()?);
-        for port in self.own_ports(&mut netlink, bridge)? {
-            match attach(&mut netlink, &port, bridge) {
+        let (is_isolated, is_outdated) = (sysctls::ports_need_isolation(), self.is_isolation_outdated());
+        let needs_repair = |port: &Link| is_outdated || !port.is_up || port.bridge != Some(bridge);
+        for port in self.own_ports(&mut netlink, bridge)?.into_iter().filter(needs_repair) {
+            match attach(&mut netlink, port.index, bridge, is_isolated) {
                 // Its pod has ended meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
                 result => result?,
             }
         }
+        *self.are_ports_isolated.lock() = Some(is_isolated);
         // The kernel forgets even permanent neighbours when their interface goes down.
         let offsets = Vec::from_iter(self.ipam.lock().iter().flat_map(|ipam| ipam.offsets_in_use()));
         for address in offsets.into_iter().filter_map(|offset| Some(networks.ipv6?.nth(offset))) {
             netlink.set_neighbour(bridge, address, stable_mac(&address.to_string()))?;
         }
         self.repair_sysctls()
+    }
+
+    /// Whether `br_netfilter` has been turned on or off since the last [`repair_links`](Self::repair_links).
+    pub(crate) fn is_isolation_outdated(&self) -> bool {
+        *self.are_ports_isolated.lock() != Some(sysctls::ports_need_isolation())
     }
 
     /// Also forgets the ports that are gone, and learns those of an earlier agent's pods.
@@ -62,11 +70,8 @@ impl NodeNetwork {
     }
 }
 
-fn attach(netlink: &mut Netlink, port: &Link, bridge: u32) -> io::Result<()> {
-    if port.is_up && port.bridge == Some(bridge) {
-        return Ok(());
-    }
-    netlink.set_bridge(port.index, bridge)?;
-    netlink.set_up_port(port.index)?;
-    netlink.set_up(port.index)
+fn attach(netlink: &mut Netlink, port: u32, bridge: u32, is_isolated: bool) -> io::Result<()> {
+    netlink.set_bridge(port, bridge)?;
+    netlink.set_up_port(port, is_isolated)?;
+    netlink.set_up(port)
 }

@@ -44,6 +44,13 @@ pub(super) fn route_localnet(bridge: &str) -> io::Result<()> {
     set("ipv4", bridge, "route_localnet", "1")
 }
 
+/// Whether ports must be isolated, or a pod with a packet socket could send frames to a neighbour, past NetworkPolicies.
+/// With `br_netfilter`, the policies see such frames. It also bridges what a Service leads to a neighbour, which
+/// isolation would drop.
+pub(super) fn ports_need_isolation() -> bool {
+    !["iptables", "ip6tables"].iter().any(|name| has(format!("/proc/sys/net/bridge/bridge-nf-call-{name}"), "1"))
+}
+
 pub(super) fn set(family: &str, interface: &str, setting: &str, value: &str) -> io::Result<()> {
     match ensure(&format!("/proc/sys/net/{family}/conf/{interface}/{setting}"), value) {
         // The kernel has no IPv6, or the interface does not exist.
