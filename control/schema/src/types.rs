@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use kontiki_rules::quantity;
 use serde_json::{Map, Value};
 
 use crate::Gvk;
@@ -186,18 +187,17 @@ impl<'a> TypeRef<'a> {
     /// would change whenever a Go client writes it back. For the same reason it canonicalises quantities, which earlier
     /// releases have stored as they were written.
     pub fn omit_empty(self, value: &mut Value) {
-        if let Self::Field(field) | Self::Item(field) = self
-            && matches!(field.element, Element::Quantity)
-            && let Ok(canonical) = kontiki_rules::quantity::canonical(value)
-        {
-            *value = canonical.into();
-        }
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
         object.retain(|name, value| {
             // Zeros in a status are harmless, and our controllers compare them. An empty `managedFields` resets them,
             // and an autoscaler's empty `policies` are an error where absent ones get a default.
             let is_exempt = matches!(name.as_str(), "status" | "managedFields" | "policies");
             let Some(field) = message.field(name).filter(|_| !is_exempt) else { return true };
+            match (field.element, field.shape) {
+                (Element::Quantity, table::Shape::Map) => quantity::canonicalise_list(Some(value)),
+                (Element::Quantity, _) => _ = quantity::canonical(value).map(|text| *value = text.into()),
+                _ => {}
+            }
             let is_empty = match (value, field.shape) {
                 (Value::Array(items), table::Shape::List) => {
                     items.iter_mut().for_each(|item| Self::Item(field).omit_empty(item));

@@ -131,10 +131,12 @@ fn a_replica_set_with_canonical_quantities_is_still_the_new_one() {
     let volumes = |size| json!([{"name": "v", "emptyDir": {"sizeLimit": size}}]);
     let mut stored = deployment(1, "one");
     stored["spec"]["template"]["spec"]["volumes"] = volumes("1024Mi");
+    stored["spec"]["template"]["spec"]["overhead"] = json!({"cpu": "100u"});
     let mut cluster = Cluster::default().with([stored]);
     assert_eq!(settle(&mut cluster, 2), ["create 1"]);
     let mut set = json!(cluster.replica_sets.iter().next().unwrap().as_ref());
     set["spec"]["template"]["spec"]["volumes"] = volumes("1Gi");
+    set["spec"]["template"]["spec"]["overhead"] = json!({"cpu": "1m"});
     set["metadata"]["resourceVersion"] = "100".into();
     cluster.put(set, now());
     assert_eq!(settle(&mut cluster, 101), [""; 0]);
