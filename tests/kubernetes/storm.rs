@@ -24,6 +24,7 @@ const AVAILABLE_MIN: usize = 2;
 const LAST_POD: &str = "last";
 
 /// A node without its agent, from and to which resource version.
+#[derive(Debug)]
 struct Outage {
     node: String,
     versions: Range<u64>,
@@ -176,7 +177,11 @@ fn check(history: &[WatchEvent<Pod>], outages: &[Outage]) {
         {
             let version: u64 = pod.resource_version().unwrap().parse().unwrap();
             let explains = |outage: &Outage| node(pod) == Some(&outage.node) && outage.versions.contains(&version);
-            assert!(outages.iter().any(explains), "{name} was evicted from a live node");
+            assert!(
+                outages.iter().any(explains),
+                "{name} was evicted from the live {:?} at {version}: {outages:?}",
+                node(pod)
+            );
             assert!(!pod.labels().contains_key("job-name"), "{name} was evicted without waiting for its node");
         }
         let siblings =

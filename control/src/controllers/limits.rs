@@ -61,6 +61,13 @@ pub(crate) const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
 /// Time that nodes get to return after a start, an election or an outage of the control plane, if their grace period is
 /// shorter.
 pub(crate) const NODE_RETURN_GRACE: Duration = Duration::from_secs(40);
+/// While heartbeats lag, a silent node keeps its pods for this many times the lag longer, up to [`NODE_RETURN_GRACE`]. Its
+/// agent may have to time out, connect to another server and try again, and each step is as slow.
+pub(crate) const HEARTBEAT_LAG_FACTOR: u32 = 8;
+/// How long a lag counts.
+pub(crate) const HEARTBEAT_LAG_MEMORY: Duration = Duration::from_secs(20);
+/// A longer lag is a step of a clock: an agent has given up on such a renewal.
+pub(crate) const HEARTBEAT_LAG_MAX: Duration = Duration::from_secs(12);
 /// Other grace periods of nodes are rounded to these.
 pub(crate) const NODE_GRACE_MIN: Duration = Duration::from_millis(100);
 pub(crate) const NODE_GRACE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);

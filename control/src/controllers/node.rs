@@ -22,6 +22,7 @@ use crate::informers::object::{Object, node_condition};
 mod eviction;
 mod health;
 mod heartbeats;
+mod lag;
 mod removal;
 mod replicas;
 

@@ -8,6 +8,9 @@
 //! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the
 //! grace period do not start that time again, or an overloaded server would never find a node dead.
 //!
+//! An overloaded control plane hears most nodes just in time, and so is never deaf. But their heartbeats lag. The worse
+//! that is, the longer a silent node keeps its pods.
+//!
 //! All times are of our clock, because those of the agents may be wrong.
 
 use std::collections::BTreeMap;
@@ -17,6 +20,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 
+use super::lag::Lag;
 use super::{OUT_OF_SERVICE, is_failure, taints_of};
 use crate::controllers::limits;
 use crate::informers::object::{Object, node_condition};
@@ -41,7 +45,7 @@ pub(crate) struct Heartbeats {
 /// The last sign of life of a node.
 #[derive(Clone, Debug)]
 struct Heartbeat {
-    /// By the agent's clock: they are only compared with each other.
+    /// By the agent's clock.
     lease: Option<Timestamp>,
     status: Option<Timestamp>,
     /// When one of them last changed.
@@ -49,6 +53,7 @@ struct Heartbeat {
     renewed_at: Timestamp,
     /// Between the last two renewals.
     interval: Duration,
+    lag: Lag,
     standing: Standing,
     /// The Node exists, and is not known to have failed.
     is_expected: bool,
@@ -96,6 +101,7 @@ impl Heartbeats {
         if renewed.is_some() && renewed != heartbeat.lease {
             heartbeat.interval = now.duration_since(heartbeat.renewed_at).try_into().unwrap_or_default();
             (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
+            renewed.inspect(|sent| heartbeat.lag.record(*sent, now));
             self.hear(lease.name(), now);
         }
     }
@@ -122,6 +128,7 @@ impl Heartbeats {
             seen_at: now,
             renewed_at: now,
             interval: Duration::ZERO,
+            lag: Lag::default(),
             standing: Standing::Unheard,
             is_expected: false,
         })
@@ -202,7 +209,21 @@ impl Heartbeats {
     pub(super) fn lost_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;
         let deadline = self.deadline(heartbeat, heartbeat.standing == Standing::Steady, self.outage_at, now);
-        Some(self.deaf_at.map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace)))
+        let deadline = self.deaf_at.map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace));
+        if deadline > now {
+            return Some(deadline);
+        }
+        let patience = (self.grace + self.lag(now) * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
+        Some(deadline.max(heartbeat.seen_at + patience).min(now + self.grace))
+    }
+
+    /// The recent lag of at least half of the nodes, if it is enough to matter.
+    fn lag(&self, now: Timestamp) -> Duration {
+        let voters = self.nodes.values().filter(|heartbeat| heartbeat.has_vote());
+        let mut lags: Vec<Duration> = voters.map(|heartbeat| heartbeat.lag.peak(now)).collect();
+        let middle = lags.len() / 2;
+        let median = (!lags.is_empty()).then(|| *lags.select_nth_unstable(middle).1);
+        median.filter(|lag| *lag >= self.grace / 8).unwrap_or_default()
     }
 
     fn deadline(&self, heartbeat: &Heartbeat, is_prompt: bool, outage: Option<Timestamp>, now: Timestamp) -> Timestamp {

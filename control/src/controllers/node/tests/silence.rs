@@ -37,6 +37,21 @@ fn heartbeats_are_timed_by_our_clock() {
 }
 
 #[test]
+fn a_node_keeps_its_pods_longer_while_the_heartbeats_of_most_others_lag() {
+    let verdicts = |lagging: &[&str], sent| {
+        let mut timeline = Timeline::of(&["a", "b", "c"]);
+        timeline.until(9, &["a", "b", "c"]).until(10, &[]);
+        for name in ["a", "b", "c"] {
+            timeline.put(lease(name, if lagging.contains(&name) { sent } else { 10 }));
+        }
+        timeline.verdicts("a", &["b", "c"])
+    };
+    assert_eq!(verdicts(&["b", "c"], 8), (Some(14), Some(30)));
+    assert_eq!(verdicts(&["b"], 8), (Some(14), Some(14)), "one slow node");
+    assert_eq!(verdicts(&["b", "c"], -9000), (Some(14), Some(14)), "clocks that are set back");
+}
+
+#[test]
 fn after_a_start_or_an_election_a_node_has_40_seconds_to_return() {
     let mut timeline = Timeline::of(&["a", "b"]);
     assert_eq!(timeline.verdicts("a", &["b"]), (Some(40), Some(40)));
