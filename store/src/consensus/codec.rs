@@ -8,6 +8,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::limits::PEER_FRAME_BYTES_MAX;
+
 #[derive(Debug, thiserror::Error)]
 #[error("cannot decode: {0}")]
 pub struct CodecError(#[from] bincode::error::DecodeError);
@@ -20,7 +22,9 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// When `bytes` does not hold a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (value, _) = bincode::serde::decode_from_slice(bytes, bincode::config::standard())?;
+    // bincode allocates what a length claims before it reads, and a failed allocation aborts the process.
+    let config = bincode::config::standard().with_limit::<PEER_FRAME_BYTES_MAX>();
+    let (value, _) = bincode::serde::decode_from_slice(bytes, config)?;
     Ok(value)
 }
 
@@ -89,5 +93,7 @@ mod tests {
     #[test]
     fn invalid_bytes_are_rejected() {
         assert!(decode::<Vote>(&[0xff; 3]).is_err());
+        let url_of_a_petabyte = [&[1, 253][..], &(1_u64 << 50).to_le_bytes()].concat();
+        assert!(decode::<Address>(&url_of_a_petabyte).is_err());
     }
 }
