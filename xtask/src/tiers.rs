@@ -35,6 +35,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",
     // Floods, large amounts of data, and long runs under load.
+    "control/kinds/kontiki_kinds catalog::tests::malformed::",
     "control/kontiki_control controllers::extremes::",
     "e2e program::bench::",
     "e2e program::hostile_clients::",
@@ -45,10 +46,12 @@ const SLOW: &[&str] = &[
     "e2e store::snapshots::",
     "e2e store::stalls::",
     // Suites that start many members or servers.
+    "control/server admission::",
     "control/server controllers::",
     "control/server credentials::",
     "control/server custom_resources::",
     "control/server kubectl::",
+    "control/server trust::",
     "control/server webhooks::",
     "e2e compatibility::old_data::a_development_cluster_",
     "e2e store::etcd_process::",
