@@ -34,7 +34,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         }
         _ => return Err(Failure::new("usage: cargo xtask dist [--test]")),
     }
-    step("building the release (25 minutes on two cores the first time)");
+    step("building the release (twenty minutes on two cores the first time)");
     let mut command = cargo("build");
     command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
     let packages = pack_program(&programs::built(&mut command)?)?;
