@@ -182,7 +182,9 @@ impl Kubectl<'_> {
     pub fn run(&self, arguments: &[&str]) -> String {
         let output = succeed(&mut self.command(arguments));
         let errors = text(&output.stderr);
-        assert!(errors.is_empty(), "{}: kubectl {}: {errors}", self.program.display(), arguments.join(" "));
+        // kubectl up to 1.32 starts to read before it knows its streams, and may complain about the empty first message.
+        let is_quiet = errors.lines().all(|line| line.ends_with("Unknown stream id 1, discarding message"));
+        assert!(is_quiet, "{}: kubectl {}: {errors}", self.program.display(), arguments.join(" "));
         text(&output.stdout)
     }
 
