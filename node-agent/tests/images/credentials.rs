@@ -61,10 +61,10 @@ async fn the_registries_file_has_mirrors_and_passwords_for_all_pods() {
 /// A provider that runs `script` with `dir` as `$1`. `changes` replace its settings.
 fn providers(dir: &Path, script: &str, changes: &Value) -> Result<Vec<CredentialProvider>, String> {
     // A script that was just written could still be open in a child of another test, and so be busy.
-    let _ = std::os::unix::fs::symlink("/bin/sh", dir.join("shell"));
+    let _ = std::os::unix::fs::symlink("/bin/sh", dir.join("sh"));
     let mut provider = json!({
-        "name": "shell", "apiVersion": API_VERSION, "matchImages": ["other.example"], "defaultCacheDuration": "1h",
-        "args": ["-c", script, "shell", dir],
+        "name": "sh", "apiVersion": API_VERSION, "matchImages": ["other.example"], "defaultCacheDuration": "1h",
+        "args": ["-c", script, "sh", dir],
     });
     provider.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     let file =
@@ -120,7 +120,7 @@ async fn a_failing_provider_is_named_and_does_not_block_public_images() {
         let Err(PullError::Refused(text)) = store(&private).pull(&private.name("one:1"), &[]).await else {
             panic!("{script}")
         };
-        assert!(text.contains(&format!("credential provider shell: {cause}")) && !text.contains("secret"), "{text}");
+        assert!(text.contains(&format!("credential provider sh: {cause}")) && !text.contains("secret"), "{text}");
         store(&public).pull(&public.name("one:1"), &[]).await.unwrap();
     }
 }
@@ -133,7 +133,7 @@ fn a_mistake_in_a_providers_settings_names_the_file_and_the_field() {
     for (field, value) in [
         ("name", json!("absent")),
         ("name", json!("data")),
-        ("name", json!("./shell")),
+        ("name", json!("./sh")),
         ("apiVersion", json!("v1")),
         ("matchImages", json!([])),
         ("matchImages", json!(["https://r.example"])),
