@@ -81,6 +81,12 @@ fn round(dev: &Dev, round: usize) -> Option<Outage> {
         let from = version();
         dev.kill(&node);
         await_ready("Unknown");
+        // Otherwise, marks for eviction could still be on their way when the node returns.
+        wait_for(&format!("the replicas of {node} to be evicted"), TIMEOUT, || {
+            let here = format!("--field-selector=spec.nodeName={node}");
+            let deletions = "jsonpath={range .items[*]}[{.metadata.deletionTimestamp}]{end}";
+            (!kubectl.run(&["get", "pods", "-l", "app", &here, "-o", deletions]).contains("[]")).then_some(())
+        });
         // Only now, because a new leader would give the node 40 seconds.
         dev.kill(server);
         dev.restart(&node);
@@ -162,7 +168,7 @@ async fn watch(mut servers: [kube::Client; 3]) -> Vec<WatchEvent<Pod>> {
 
 /// Replays the history, and checks the invariants after each event.
 fn check(history: &[WatchEvent<Pod>], outages: &[Outage]) {
-    let (mut pods, mut evictions, mut marked_at) = (BTreeMap::new(), 0, BTreeMap::new());
+    let (mut pods, mut evictions) = (BTreeMap::new(), 0);
     for event in history {
         let (pod, old) = match event {
             WatchEvent::Added(pod) | WatchEvent::Modified(pod) => (pod, pods.insert(pod.uid(), pod)),
@@ -172,17 +178,17 @@ fn check(history: &[WatchEvent<Pod>], outages: &[Outage]) {
         let name = pod.name_any();
         assert_eq!(old.is_none(), matches!(event, WatchEvent::Added(_)), "an event of {name} is missing or repeated");
         assert!(old.and_then(node).is_none_or(|first| node(pod) == Some(first)), "{name} was bound twice");
-        let is_marked = |pod: &Pod| is_disrupted(pod, "DeletionByTaintManager");
-        if is_marked(pod) && !old.is_some_and(is_marked) {
-            marked_at.insert(pod.uid(), pod.resource_version().unwrap().parse::<u64>().unwrap());
-            assert!(!pod.labels().contains_key("job-name"), "{name} was evicted without waiting for its node");
-        }
-        // A mark may be written just after its node has returned. It is then withdrawn, and the pod stays.
-        let is_deleted = pod.metadata.deletion_timestamp.is_some() || matches!(event, WatchEvent::Deleted(_));
-        if is_deleted && old.is_some_and(|old| is_marked(old) && old.metadata.deletion_timestamp.is_none()) {
-            let version = marked_at[&pod.uid()];
+        if is_disrupted(pod, "DeletionByTaintManager")
+            && !old.is_some_and(|old| is_disrupted(old, "DeletionByTaintManager"))
+        {
+            let version: u64 = pod.resource_version().unwrap().parse().unwrap();
             let explains = |outage: &Outage| node(pod) == Some(&outage.node) && outage.versions.contains(&version);
-            assert!(outages.iter().any(explains), "{name} was evicted from a live node at {version}: {outages:?}");
+            assert!(
+                outages.iter().any(explains),
+                "{name} was evicted from the live {:?} at {version}: {outages:?}",
+                node(pod)
+            );
+            assert!(!pod.labels().contains_key("job-name"), "{name} was evicted without waiting for its node");
         }
         let siblings =
             || pods.values().filter(|other| other.owner_references() == pod.owner_references() && is_active(other));
