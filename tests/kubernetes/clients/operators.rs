@@ -68,6 +68,7 @@ fn kueue_admits_jobs_within_their_quota() {
     kubectl.await_field("clusterqueue/all", ".status.pendingWorkloads", "1");
     // Through Kueue's conversion webhook, and through its aggregated API.
     succeed(&mut kubectl.command(&["get", "clusterqueues.v1beta1.kueue.x-k8s.io/all"]));
+    kubectl.await_field("apiservice/v1beta2.visibility.kueue.x-k8s.io", ".status.conditions[0].status", "True");
     let pending =
         kubectl.run(&["get", "--raw=/apis/visibility.kueue.x-k8s.io/v1beta2/clusterqueues/all/pendingworkloads"]);
     assert!(pending.contains("job-large"), "{pending}");

@@ -93,7 +93,10 @@ impl HttpServer {
                 backoff.reset();
                 limits::AVAILABILITY_INTERVAL
             };
-            let _ = tokio::time::timeout(pause, changed(&mut endpoints)).await;
+            if tokio::time::timeout(pause, changed(&mut endpoints)).await.is_ok() {
+                // A server that has only just become ready often fails its first check.
+                backoff.reset();
+            }
         }
     }
 
