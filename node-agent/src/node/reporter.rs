@@ -207,19 +207,25 @@ impl NodeReporter {
 
     async fn report(&self, nodes: &Api<Node>) -> Result<Node, kube::Error> {
         let name = &self.config.node_name;
-        let existing = nodes.get(name).await?;
-        let status = self.status(existing.status.as_ref(), Timestamp::now()).await;
-        let reported =
-            nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status}))).await?;
-        changes(&existing, &reported).for_each(|note| self.recorder.record_node(name, note));
-        Ok(reported)
+        loop {
+            let existing = nodes.get(name).await?;
+            let status = self.status(existing.status.as_ref(), Timestamp::now()).await;
+            // The patch repeats the conditions of other components, which must not have changed since.
+            let patch = json!({"metadata": {"resourceVersion": existing.metadata.resource_version}, "status": status});
+            let reported = match nodes.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => continue,
+                result => result?,
+            };
+            changes(&existing, &reported).for_each(|note| self.recorder.record_node(name, note));
+            return Ok(reported);
+        }
     }
 
-    /// Updates the Node's status periodically, and at once if the network changes, the node runs short of something or the
-    /// cluster took it for dead. Never returns.
+    /// Updates the Node's status periodically, and at once if the network or the devices change, the node runs short of
+    /// something or the cluster took it for dead. Never returns.
     pub(crate) async fn keep_reporting(&self) {
         let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
-        let mut pressures = self.pressures.clone();
+        let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
         let nodes = Api::<Node>::all(self.client.clone());
         let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).backoff(ApiBackoff::default());
         let mut taken_for_dead = pin!(updates.filter(|node| {

@@ -5,6 +5,7 @@
 
 pub mod machine;
 pub(crate) mod status;
+mod status_patch;
 
 pub(crate) mod backoff;
 pub(crate) mod restart;

@@ -1,7 +1,7 @@
 //! Computes a pod's `status` from its state machine: phase, conditions and container states.
 //!
-//! Conditions of other components are kept, and transition times change only with a condition's status. The status is
-//! sent as a merge patch, so that fields without a value must be `null`.
+//! Conditions of other components are kept, and transition times change only with a condition's status.
+//! [`super::status_patch`] sends the result.
 
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, HostIP,
@@ -9,7 +9,6 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use serde_json::{Map, Value, json};
 
 use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
 use super::resources::qos_class;
@@ -23,24 +22,8 @@ pub(crate) const ID_SCHEME: &str = "kontiki://";
 const RESTARTING_ALL: &str = "AllContainersRestarting";
 const RESIZE_PENDING: &str = "PodResizePending";
 const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
-
-/// The fields of `status` that this agent owns. Every patch contains all of them.
-const OWNED: [&str; 14] = [
-    "observedGeneration",
-    "phase",
-    "reason",
-    "message",
-    "conditions",
-    "hostIP",
-    "hostIPs",
-    "podIP",
-    "podIPs",
-    "startTime",
-    "qosClass",
-    "initContainerStatuses",
-    "containerStatuses",
-    "ephemeralContainerStatuses",
-];
+/// Conditions that this agent removes once they are over.
+pub(super) const TRANSIENT: [&str; 3] = [RESIZE_PENDING, RESIZE_IN_PROGRESS, RESTARTING_ALL];
 
 /// `previous` is the last result, which may be newer than the object from the API.
 pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[String], now: Timestamp) -> PodStatus {
@@ -83,17 +66,6 @@ pub(crate) fn all_containers(status: &PodStatus) -> impl Iterator<Item = &Contai
     lists.into_iter().flatten().flatten()
 }
 
-/// The merge patch that sets a pod's status.
-pub(crate) fn patch(status: &PodStatus) -> Value {
-    let mut fields = match serde_json::to_value(status) {
-        Ok(Value::Object(fields)) => fields,
-        other => unreachable!("invariant: a status is an object, not {other:?}"),
-    };
-    let owned: Map<String, Value> =
-        OWNED.iter().map(|name| ((*name).to_owned(), fields.remove(*name).unwrap_or(Value::Null))).collect();
-    Value::Object(owned)
-}
-
 pub(crate) fn phase(machine: &Machine) -> Phase {
     if let Some(finished) = &machine.finished {
         return finished.phase;
@@ -133,9 +105,40 @@ struct OwnCondition {
 }
 
 fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now: Timestamp) -> Vec<PodCondition> {
-    let of = |status: Option<&PodStatus>| status.and_then(|status| status.conditions.clone()).unwrap_or_default();
-    let (reported, existing) = (of(previous), of(machine.pod.status.as_ref()));
-    let mut own: Vec<OwnCondition> = own_conditions(machine, phase).into();
+    let (reported, existing) = (conditions_of(previous), conditions_of(machine.pod.status.as_ref()));
+    let own = own_conditions(machine, phase);
+    let condition = |own: &OwnCondition| {
+        let status = if own.is_true { "True" } else { "False" };
+        let before = reported.iter().chain(existing).find(|condition| condition.type_ == own.type_);
+        let unchanged =
+            before.filter(|before| before.status == status).and_then(|before| before.last_transition_time.clone());
+        PodCondition {
+            type_: own.type_.to_owned(),
+            status: status.to_owned(),
+            reason: own.reason.map(str::to_owned),
+            message: own.message.clone(),
+            last_transition_time: Some(unchanged.unwrap_or(Time(now))),
+            observed_generation: machine.pod.metadata.generation,
+            ..PodCondition::default()
+        }
+    };
+    let is_foreign = |condition: &&PodCondition| {
+        !TRANSIENT.contains(&condition.type_.as_str()) && own.iter().all(|own| own.type_ != condition.type_)
+    };
+    own.iter().map(condition).chain(existing.iter().filter(is_foreign).cloned()).collect()
+}
+
+pub(super) fn conditions_of(status: Option<&PodStatus>) -> &[PodCondition] {
+    status.and_then(|status| status.conditions.as_deref()).unwrap_or_default()
+}
+
+/// The types of the conditions that this agent sets now.
+pub(super) fn own_types(machine: &Machine) -> Vec<&'static str> {
+    own_conditions(machine, phase(machine)).iter().map(|own| own.type_).collect()
+}
+
+fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
+    let mut own: Vec<OwnCondition> = lifecycle_conditions(machine, phase).into();
     own.extend(resize_conditions(machine));
     own.extend(machine.disruption.clone().map(|message| OwnCondition {
         type_: "DisruptionTarget",
@@ -152,30 +155,10 @@ fn conditions(machine: &Machine, previous: Option<&PodStatus>, phase: Phase, now
         });
     }
     // The scheduler sets PodScheduled, unless the pod was bound without one.
-    if existing.iter().all(|condition| condition.type_ != "PodScheduled") {
+    if conditions_of(machine.pod.status.as_ref()).iter().all(|condition| condition.type_ != "PodScheduled") {
         own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
     }
-    let condition = |own: &OwnCondition| {
-        let status = if own.is_true { "True" } else { "False" };
-        let before = reported.iter().chain(&existing).find(|condition| condition.type_ == own.type_);
-        let unchanged =
-            before.filter(|before| before.status == status).and_then(|before| before.last_transition_time.clone());
-        PodCondition {
-            type_: own.type_.to_owned(),
-            status: status.to_owned(),
-            reason: own.reason.map(str::to_owned),
-            message: own.message.clone(),
-            last_transition_time: Some(unchanged.unwrap_or(Time(now))),
-            ..PodCondition::default()
-        }
-    };
-    let mut out: Vec<PodCondition> = own.iter().map(condition).collect();
-    let is_foreign = |condition: &PodCondition| {
-        let is_over = matches!(condition.type_.as_str(), RESIZE_PENDING | RESIZE_IN_PROGRESS | RESTARTING_ALL);
-        !is_over && own.iter().all(|own| own.type_ != condition.type_)
-    };
-    out.extend(existing.into_iter().filter(is_foreign));
-    out
+    own
 }
 
 /// They only exist during a resize.
@@ -196,7 +179,7 @@ fn resize_conditions(machine: &Machine) -> impl Iterator<Item = OwnCondition> {
     pending.into_iter().chain(in_progress)
 }
 
-fn own_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
+fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     let names = |pick: &dyn Fn(&ContainerRecord) -> bool| -> Vec<&str> {
         machine.containers.iter().filter(|record| pick(record)).map(|record| record.name.as_str()).collect()
     };
@@ -252,7 +235,7 @@ fn own_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
 
 /// Describes the readiness gates that are not satisfied, if there are any.
 fn readiness_gate_message(machine: &Machine) -> Option<String> {
-    let conditions = machine.pod.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let conditions = conditions_of(machine.pod.status.as_ref());
     let unsatisfied = machine.spec().readiness_gates.iter().flatten().filter_map(|gate| {
         let type_ = &gate.condition_type;
         match conditions.iter().find(|condition| condition.type_ == *type_).map(|condition| condition.status.as_str()) {
@@ -355,9 +338,4 @@ fn terminated(machine: &Machine, termination: &Termination) -> ContainerStateTer
         started_at: Some(Time(termination.started_at.unwrap_or(Timestamp::UNIX_EPOCH))),
         finished_at: Some(Time(termination.finished_at)),
     }
-}
-
-/// The request body of a status patch. The uid makes the API reject it for another pod of the same name.
-pub(crate) fn patch_body(uid: &str, patch: &Value) -> Value {
-    json!({"metadata": {"uid": uid}, "status": patch})
 }

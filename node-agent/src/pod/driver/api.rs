@@ -17,7 +17,7 @@ use super::context::{ApiFailure, PodApi};
 use crate::client::recorder::Recorder;
 use crate::network::services::driver::Services;
 use crate::pod::machine::Note;
-use crate::pod::status::patch_body;
+use crate::pod::status_patch;
 
 pub(crate) struct KubeApi {
     client: Client,
@@ -122,7 +122,7 @@ impl PodApi for KubeApi {
 
     async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
-        let body = Patch::Merge(patch_body(uid, status));
+        let body = Patch::Strategic(status_patch::body(uid, status));
         match pods.patch_status(name, &PatchParams::default(), &body).await {
             Ok(_) => Ok(()),
             Err(error) => Err(self.classify(namespace, name, uid, error).await),

@@ -168,7 +168,7 @@ pub trait PodApi: Send + Sync {
         audience: Option<&str>,
         expiration_s: i64,
     ) -> Result<(String, Option<Timestamp>), ApiFailure>;
-    /// Applies `status` as a merge patch, if the pod still has this uid.
+    /// Applies `status` as a strategic merge patch, if the pod still has this uid.
     async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure>;
     /// Deletes the object without a grace period, if the pod still has this uid.
     async fn delete(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiFailure>;

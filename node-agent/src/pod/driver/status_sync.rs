@@ -11,7 +11,7 @@ use super::context::ApiFailure;
 use crate::limits::PENDING_REPORT_DELAY;
 use crate::pod::backoff::Retry;
 use crate::pod::machine::Machine;
-use crate::pod::status;
+use crate::pod::{status, status_patch};
 use crate::runtime::plan::ContainerKey;
 
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl StatusSync {
 
     pub(crate) fn compute(&mut self, machine: &Machine, host_ips: &[String], now: Timestamp) -> (PodStatus, Value) {
         let status = status::of(machine, self.computed.as_ref(), host_ips, now);
-        let patch = status::patch(&status);
+        let patch = status_patch::of(&status, &status::own_types(machine), machine.pod.status.as_ref());
         self.computed = Some(status.clone());
         (status, patch)
     }
