@@ -33,6 +33,9 @@ pub struct Settings {
     /// 127.0.0.1].
     #[arg(long)]
     pub api_listen: Option<SocketAddr>,
+    /// Also listen here, and advertise this address, where pods cannot reach --api-listen.
+    #[arg(long, hide = true)]
+    pub api_listen_for_pods: Option<SocketAddr>,
     /// Comma-separated addresses at which clients reach this API server [default: --api-listen].
     #[arg(long, value_delimiter = ',')]
     pub api_advertise: Vec<SocketAddr>,
@@ -128,6 +131,7 @@ impl Settings {
     /// `listen` applies when `--api-listen` is not given.
     pub fn config(&self, listen: SocketAddr, data_dir: &Path) -> ControlConfig {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
+        config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
         config.ranges.pods = Some(self.pod_network);
         config.ranges.services = self.service_network;

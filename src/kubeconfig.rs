@@ -35,8 +35,8 @@ pub struct Arguments {
     /// Create credentials for the node agent of this name instead of an administrator.
     #[arg(long)]
     node: Option<String>,
-    /// Has no effect: give the address to `kontiki node-agent --address`.
-    #[arg(long, hide = true, requires = "node", value_delimiter = ',')]
+    /// Comma-separated addresses of the node, for clients that verify its certificate by address, such as Prometheus.
+    #[arg(long, requires = "node", value_delimiter = ',')]
     node_addresses: Vec<IpAddr>,
     /// Write to this file, readable only by this user, instead of standard output.
     #[arg(long)]
@@ -44,12 +44,6 @@ pub struct Arguments {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    if !arguments.node_addresses.is_empty() {
-        eprintln!(
-            "kontiki: warning: --node-addresses has no effect, because an agent's certificate is valid at any address: \
-             give the address to `kontiki node-agent --address`"
-        );
-    }
     let fetch = |endpoints: &[String]| net::current_thread()?.block_on(in_store(endpoints, &arguments.access));
     let pki = if !arguments.etcd_servers.is_empty() {
         fetch(&arguments.etcd_servers)?
@@ -61,7 +55,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     };
     let text = match &arguments.node {
         None => pki.admin_kubeconfig(&arguments.servers)?,
-        Some(node) => pki.agent_kubeconfig(node, &arguments.servers)?,
+        Some(node) => pki.agent_kubeconfig_at(node, &arguments.node_addresses, &arguments.servers)?,
     };
     match &arguments.out {
         Some(path) => write_private(path, &text).with_context(|| format!("cannot write {}", path.display())),

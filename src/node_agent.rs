@@ -64,6 +64,9 @@ pub struct Arguments {
     /// them].
     #[arg(long)]
     address: Option<IpAddr>,
+    /// The Node's InternalIP where --address is on loopback, which becomes its ExternalIP.
+    #[arg(long, hide = true)]
+    address_for_pods: Option<IpAddr>,
     /// Name of the bridge that pods are attached to; 15 bytes at most.
     #[arg(long, default_value = "kontiki0")]
     bridge: String,
@@ -245,7 +248,7 @@ impl Arguments {
     }
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
-        let (node_name, cluster) = self.identity(shutdown).await?;
+        let (node_name, cluster, credentials) = self.identity().await?;
         let address = match self.address {
             Some(address) => address,
             None => {
@@ -256,10 +259,15 @@ impl Arguments {
                     .unwrap_or(Ipv4Addr::LOCALHOST.into())
             }
         };
+        if let Some(credentials) = credentials {
+            let renewal = essential("credentials", credentials.keep(address));
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal));
+        }
         let mut config = AgentConfig::new(node_name, &self.data_dir, &self.run_dir, cluster);
         config.cgroup_parent.clone_from(&self.cgroup_parent);
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
         config.address = address;
+        config.address_for_pods = self.address_for_pods;
         config.bridge.clone_from(&self.bridge);
         config.pod_cidr = self.pod_cidr;
         config.lease_duration = Duration::from_secs(self.lease_s());
@@ -295,8 +303,8 @@ impl Arguments {
         Ok(config)
     }
 
-    /// The node's name and credentials. Those from joining are renewed until `shutdown`.
-    async fn identity(&self, shutdown: &CancellationToken) -> Result<(String, watch::Receiver<ClusterAccess>)> {
+    /// The node's name and credentials. Those from joining have to be renewed.
+    async fn identity(&self) -> Result<(String, watch::Receiver<ClusterAccess>, Option<Credentials>)> {
         let host_name = net::host_name()?;
         if self.only_remove_pods {
             // No API server is contacted, so expired credentials do not matter.
@@ -306,16 +314,14 @@ impl Arguments {
                 key: Vec::new(),
                 client_authority: Vec::new(),
             };
-            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(none).subscribe()));
+            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(none).subscribe(), None));
         }
         if let Some(path) = &self.kubeconfig {
             let access = ClusterAccess::from_kubeconfig(path).await.context("--kubeconfig")?;
-            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(access).subscribe()));
+            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(access).subscribe(), None));
         }
         let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
-        let identity = (credentials.node_name.clone(), credentials.access());
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(essential("credentials", credentials.keep())));
-        Ok(identity)
+        Ok((credentials.node_name.clone(), credentials.access(), Some(credentials)))
     }
 }
 

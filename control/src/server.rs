@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +33,8 @@ use crate::tasks::Tasks;
 pub struct ControlConfig {
     /// Address of the HTTPS listener. Port 0 picks a free one: see [`Running::address`].
     pub listen: SocketAddr,
+    /// A second listener, through which pods reach a server that is on loopback.
+    pub listen_for_pods: Option<SocketAddr>,
     /// Addresses that clients use; the first goes into `endpoints/kubernetes`. Defaults to the listener's.
     pub advertise: Vec<SocketAddr>,
     /// This machine's address, used when the listener binds to all interfaces.
@@ -59,6 +62,7 @@ impl ControlConfig {
     pub fn new(listen: SocketAddr, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             listen,
+            listen_for_pods: None,
             advertise: Vec::new(),
             address: Ipv4Addr::LOCALHOST.into(),
             names: Vec::new(),
@@ -124,9 +128,8 @@ impl ControlPlane {
         storage: Storage,
         leadership: watch::Receiver<bool>,
     ) -> Result<Running, StartError> {
-        let listener = tokio::net::TcpListener::bind(config.listen)
-            .await
-            .map_err(|source| StartError::Listen { address: config.listen, source })?;
+        let listener = bind(config.listen).await?;
+        let listener_for_pods = OptionFuture::from(config.listen_for_pods.map(bind)).await.transpose()?;
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
         let authorizers = authorizers::connect(&config.authorizers).await.map_err(StartError::Authorizer)?;
         let advertised = advertised(&config, address);
@@ -136,10 +139,12 @@ impl ControlPlane {
         let folder = config.data_dir.join("pki");
         let pki = Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
         let (hostnames, addresses) = certificate_names(&config, &advertised);
-        let tls = pki.api_tls(hostnames, addresses)?;
+        let shared_addresses = addresses.iter().copied().filter(|address| *address != config.address).collect();
+        let tls = Arc::new(pki.api_tls(hostnames, addresses)?);
 
         let api = Api::new(storage.clone(), config.ranges.clone(), tasks.clone());
-        let join = JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder) };
+        let join =
+            JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder), shared_addresses };
         let access = Access::new(join, &config.providers, authorizers, config.audit.clone())?;
         let http = HttpServer::new(api.clone(), access, pulse.clone(), shutdown.clone());
         let server = http.clone();
@@ -148,7 +153,9 @@ impl ControlPlane {
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User::new("kontiki:embedder", groups));
         tasks.spawn_essential("availability", http.clone().watch_availability());
-        tasks.spawn_essential("listener", http.clone().serve(listener, Arc::new(tls), shutdown.clone()));
+        for listener in [listener].into_iter().chain(listener_for_pods) {
+            tasks.spawn_essential("listener", http.clone().serve(listener, tls.clone(), shutdown.clone()));
+        }
         tasks.spawn_essential("definitions", definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
         let first = advertised.first().copied().unwrap_or(address);
         tasks.spawn("default roles", bootstrap::create_roles(api.clone(), shutdown.clone()));
@@ -218,13 +225,17 @@ impl Running {
     }
 }
 
+async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })
+}
+
 fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {
     if !config.advertise.is_empty() {
         return config.advertise.clone();
     }
     // 0.0.0.0 is not routable.
     let ip = if bound.ip().is_unspecified() { config.address } else { bound.ip() };
-    vec![SocketAddr::new(ip, bound.port())]
+    config.listen_for_pods.into_iter().chain([SocketAddr::new(ip, bound.port())]).collect()
 }
 
 fn certificate_names(config: &ControlConfig, advertised: &[SocketAddr]) -> (Vec<String>, Vec<std::net::IpAddr>) {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -10,6 +10,7 @@ use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ClusterPki, ServerKeys, write_private};
 
+use super::address::HeldAddress;
 use super::{Arguments, directory};
 use crate::etcd;
 
@@ -19,6 +20,8 @@ pub struct Layout {
     temporary: bool,
     node_grace_s: u64,
     pod_network: String,
+    /// Where pods reach servers and agents. `None` without agents, which needs no root.
+    address_for_pods: Option<IpAddr>,
     pub servers: Vec<Server>,
     pub agents: Vec<Agent>,
 }
@@ -108,16 +111,24 @@ impl Layout {
                 name,
             }
         });
+        let [.., high, low] = pid.to_be_bytes();
         let layout = Self {
             temporary,
             node_grace_s: arguments.node_grace,
             pod_network: format!("10.{}.{}.0/20", 128 + pid % 64, pid / 64 % 16 * 16),
+            address_for_pods: (arguments.agents > 0).then(|| IpAddr::from([10, 192, high, low])),
             servers: servers.collect(),
             agents: agents.collect(),
             root,
         };
         fs::create_dir_all(layout.logs()).with_context(|| format!("cannot create {}", layout.logs().display()))?;
         Ok(layout)
+    }
+
+    pub fn hold_address(&self) -> Result<Option<HeldAddress>> {
+        let name = format!("kt{}-0", std::process::id());
+        let add = |address| HeldAddress::add(&name, address).with_context(|| format!("cannot add {address} to {name}"));
+        self.address_for_pods.map(add).transpose()
     }
 
     /// Gives all servers the same keys, and writes the credentials of their clients.
@@ -132,7 +143,8 @@ impl Layout {
         etcd::write_environment(&self.etcdctl(), &self.client_urls(), &store.files())?;
         let (pki, apis) = (self.pki()?, Vec::from_iter(self.servers.iter().map(Server::api_url)));
         for agent in &self.agents {
-            write_private(&agent.kubeconfig, &pki.agent_kubeconfig(&agent.name, &apis)?)?;
+            let kubeconfig = pki.agent_kubeconfig_at(&agent.name, self.address_for_pods.as_slice(), &apis)?;
+            write_private(&agent.kubeconfig, &kubeconfig)?;
         }
         self.write_kubeconfig(None)
     }
@@ -188,6 +200,9 @@ impl Layout {
         words.pair("--initial-cluster-token", format!("dev-{}", self.root.display()));
         words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
         words.pair("--address", "127.0.0.1");
+        if let Some(address) = self.address_for_pods {
+            words.pair("--api-listen-for-pods", format!("{address}:{}", server.api_port));
+        }
         if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network")) {
             words.pair("--pod-network", &self.pod_network);
         }
@@ -204,7 +219,10 @@ impl Layout {
         words.pair("--data-dir", &agent.data_dir);
         words.pair("--run-dir", &agent.run_dir);
         words.pair("--address", "127.0.0.1");
-        words.pair("--listen", "127.0.0.1:0");
+        if let Some(address) = self.address_for_pods {
+            words.pair("--address-for-pods", address.to_string());
+            words.pair("--listen", format!("{address}:0"));
+        }
         words.pair("--bridge", &agent.bridge);
         words.pair("--cgroup-parent", &agent.cgroup_parent);
         // The disk is the developer's, whose other files should not stop pods or remove images.

@@ -4,6 +4,7 @@
 //! ports and bridges, so that any of them can be killed to see what happens. The kubeconfig leads through a proxy in
 //! this process, so kubectl keeps working.
 
+mod address;
 mod child;
 mod directory;
 mod layout;
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::proxy::Failover;
 use crate::{kubeconfig, net, signals};
+use address::HeldAddress;
 use child::Child;
 use layout::Layout;
 
@@ -66,7 +68,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let layout = Layout::new(arguments)?;
-        let mut cluster = Cluster { layout, children: Vec::new() };
+        let mut cluster = Cluster { layout, address: None, children: Vec::new() };
         let result = cluster.run(arguments, shutdown).await;
         cluster.stop().await;
         result
@@ -75,6 +77,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 struct Cluster {
     layout: Layout,
+    address: Option<HeldAddress>,
     children: Vec<Child>,
 }
 
@@ -103,6 +106,7 @@ impl Cluster {
     }
 
     async fn start(&mut self, arguments: &Arguments) -> Result<()> {
+        self.address = self.layout.hold_address()?;
         self.layout.write_keys()?;
         for server in &self.layout.servers {
             self.children.push(Child::spawn(

@@ -2,13 +2,14 @@
 //!
 //! They are stored in the data directory as a kubeconfig, so the next start needs no token.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_control::join::token::fingerprint_of_pem;
-use kontiki_control::pki::{Identity, agent_kubeconfig, expiry, renewal_time, write_private};
+use kontiki_control::pki::{Identity, agent_kubeconfig, expiry, names_address, renewal_time, write_private};
 use kontiki_node_agent::agent::ClusterAccess;
 use kontiki_rules::backoff::Backoff;
 use kube::config::Kubeconfig;
@@ -93,8 +94,10 @@ server, or --kubeconfig",
         self.access.subscribe()
     }
 
-    /// Renews the certificate in time, and keeps the list of API servers up to date.
-    pub async fn keep(mut self) {
+    /// Renews the certificate in time, and keeps the list of API servers up to date. `address` is the node's.
+    pub async fn keep(mut self, address: IpAddr) {
+        // Asked for once, since a server that does not see us at this address never grants it.
+        let mut lacks_address = !address.is_loopback() && !names_address(&self.joined.identity.cert_pem, address);
         // Starts short and backs off: more servers are likely to join while a cluster is being set up.
         let intervals = Backoff::new(REFRESH_INTERVAL_FIRST, REFRESH_INTERVAL);
         let mut unchanged = 0;
@@ -102,9 +105,12 @@ server, or --kubeconfig",
         loop {
             tokio::time::sleep(pause).await;
             let due = renewal_time(&self.joined.identity.cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
-            match self.refresh(due).await {
+            match self.refresh(lacks_address || due <= SystemTime::now(), address).await {
                 Ok(Some(joined)) => {
                     unchanged = 0;
+                    if std::mem::take(&mut lacks_address) && !names_address(&joined.identity.cert_pem, address) {
+                        tracing::info!(%address, "the node's certificate is not valid for its address");
+                    }
                     if let Err(error) = self.replace(joined).await {
                         tracing::error!("cannot store new credentials: {error:#}");
                     }
@@ -130,10 +136,10 @@ server, or --kubeconfig",
     }
 
     /// Returns new credentials, or `None` when nothing has changed.
-    async fn refresh(&self, due: SystemTime) -> Result<Option<Joined>, JoinError> {
+    async fn refresh(&self, is_due: bool, address: IpAddr) -> Result<Option<Joined>, JoinError> {
         let agent = Agent(&self.joined);
-        if due <= SystemTime::now() {
-            return agent.renew().await.map(Some);
+        if is_due {
+            return agent.renew_at(Some(address)).await.map(Some);
         }
         let servers = agent.servers().await?;
         let known: Vec<&str> = self.joined.servers.iter().map(|url| url.trim_end_matches('/')).collect();

@@ -69,8 +69,7 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
             "kubeconfig --etcd-servers {client} --servers https://127.0.0.1:{api} --node node-1 \
              --node-addresses 127.0.0.1 --out /srv/agent.kubeconfig"
         );
-        let issued = succeed(Command::new(KONTIKI).args(issue.split_whitespace()));
-        assert!(text(&issued.stderr).contains("`kontiki node-agent --address`"), "{}", text(&issued.stderr));
+        succeed(Command::new(KONTIKI).args(issue.split_whitespace()));
         let id = std::process::id();
         fixture.start(&format!(
             "node-agent --node-name node-1 --kubeconfig /srv/agent.kubeconfig --data-dir /srv/agent \

@@ -15,6 +15,7 @@ fn pods_reach_services_by_name() {
     from_another_node(&kubectl);
     through_its_own_service(&kubectl);
     the_api_server(&kubectl);
+    metrics_by_address(&kubectl);
     without_endpoints(&kubectl);
     from_the_node(&kubectl);
     with_manual_endpoints(&kubectl);
@@ -67,8 +68,33 @@ fn the_api_server(kubectl: &Kubectl) {
     assert!(text.contains("User \"system:serviceaccount:default:reader\" cannot list resource \"secrets\""), "{text}");
     let addresses = "jsonpath={.items[*].endpoints[*].addresses[*]}";
     let slices = ["get", "endpointslices", "-l", "kubernetes.io/service-name=kubernetes", "-o", addresses];
-    let wanted = "127.0.0.1 127.0.0.1 127.0.0.1";
+    let wanted = [kubectl.field("node/node-1", ".status.addresses[0].address").as_str(); 3].join(" ");
     wait_for("an endpoint for each server", TIMEOUT, || (kubectl.run(&slices) == wanted).then_some(()));
+}
+
+/// As Prometheus does: with the pod's token, and verifying the certificate.
+fn metrics_by_address(kubectl: &Kubectl) {
+    kubectl.run(&[
+        "create",
+        "clusterrole",
+        "scrape",
+        "--verb=get",
+        "--resource=nodes/metrics",
+        "--non-resource-url=/metrics",
+    ]);
+    kubectl.run(&["create", "clusterrolebinding", "scrape", "--clusterrole=scrape", "--serviceaccount=default:reader"]);
+    let node =
+        [".status.addresses[0].address", "..kubeletEndpoint.Port"].map(|path| kubectl.field("node/node-2", path));
+    let server =
+        [".endpoints[0].addresses[0]", ".ports[0].port"].map(|path| kubectl.field("endpointslice/kubernetes", path));
+    let line = format!(
+        "cd /var/run/secrets/kubernetes.io/serviceaccount; for target in {} {}; do until /kubectl get --raw /metrics \
+         --server https://$target --certificate-authority ca.crt --token $(cat token); do sleep 0.1; done; done",
+        node.join(":"),
+        server.join(":"),
+    );
+    let metrics = output(kubectl, "scraper", "node-1", &line);
+    assert!(metrics.contains("kubelet_running_pods") && metrics.contains("apiserver_request_total"), "{metrics}");
 }
 
 fn without_endpoints(kubectl: &Kubectl) {

@@ -10,6 +10,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use serde::{Deserialize, Serialize};
+use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
 use super::signer::CertificateOrder;
@@ -119,6 +120,16 @@ pub fn renewal_time(cert_pem: &str) -> Result<SystemTime, PkiError> {
 /// When the text is not a certificate.
 pub fn expiry(cert_pem: &str) -> Result<SystemTime, PkiError> {
     Ok(validity(cert_pem)?.1)
+}
+
+/// Whether the first certificate in a PEM text is valid for this address.
+#[must_use]
+pub fn names_address(cert_pem: &str, address: IpAddr) -> bool {
+    let Ok((_, pem)) = parse_x509_pem(cert_pem.as_bytes()) else { return false };
+    let Ok(certificate) = pem.parse_x509() else { return false };
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let octets = kontiki_rules::network::octets(address);
+    names.is_some_and(|names| names.value.general_names.contains(&GeneralName::IPAddress(&octets)))
 }
 
 fn validity(cert_pem: &str) -> Result<(SystemTime, SystemTime), PkiError> {

@@ -33,7 +33,7 @@ use crate::auth::authentication::user::{self, MASTERS, NODES};
 use ca::{CaKeyPair, CertificateAuthority, Subject};
 use cluster_keys::ClusterKeys;
 
-pub use ca::{expiry, renewal_time, request};
+pub use ca::{expiry, names_address, renewal_time, request};
 pub use cluster_keys::StoreTransport;
 pub use keys::{ServerKeys, adopt_keys, private_folder};
 pub use kubeconfig::{agent_kubeconfig, kubeconfig, write_private};
@@ -153,18 +153,39 @@ impl ClusterPki {
 
     /// `CN=system:node:NAME, O=system:nodes`: client certificate of a node agent, also used by its HTTPS server.
     pub fn issue_agent(&self, node_name: &str) -> Result<Identity, PkiError> {
-        as_agent(node_name, |subject| self.ca.issue(subject))
+        as_agent(node_name, &[], |subject| self.ca.issue(subject))
     }
 
     /// Like [`Self::issue_agent`], for a key that never leaves the agent's machine. `request_pem` is the signing
     /// request.
     pub fn grant_agent(&self, node_name: &str, request_pem: &str) -> Result<String, PkiError> {
-        as_agent(node_name, |subject| self.ca.grant(subject, request_pem))
+        self.grant_agent_at(node_name, &[], request_pem)
+    }
+
+    /// The caller must know that the addresses are the node's: the certificate passes for any server there.
+    pub(crate) fn grant_agent_at(
+        &self,
+        node_name: &str,
+        addresses: &[IpAddr],
+        request_pem: &str,
+    ) -> Result<String, PkiError> {
+        as_agent(node_name, addresses, |subject| self.ca.grant(subject, request_pem))
     }
 
     /// A node agent's kubeconfig, for `kontiki dev`.
     pub fn agent_kubeconfig(&self, node_name: &str, servers: &[String]) -> Result<String, PkiError> {
-        Ok(agent_kubeconfig(self.ca_pem(), node_name, &self.issue_agent(node_name)?, servers))
+        self.agent_kubeconfig_at(node_name, &[], servers)
+    }
+
+    /// Like [`Self::agent_kubeconfig`], with a certificate that is also valid for the node's addresses.
+    pub fn agent_kubeconfig_at(
+        &self,
+        node_name: &str,
+        addresses: &[IpAddr],
+        servers: &[String],
+    ) -> Result<String, PkiError> {
+        let identity = as_agent(node_name, addresses, |subject| self.ca.issue(subject))?;
+        Ok(agent_kubeconfig(self.ca_pem(), node_name, &identity, servers))
     }
 
     /// The cluster administrator's kubeconfig.
@@ -240,10 +261,10 @@ fn issue_client(ca: &CertificateAuthority, name: &str) -> Result<Identity, PkiEr
     ca.issue(&Subject { name, groups: &[MASTERS], usages, ..Subject::default() })
 }
 
-fn as_agent<T>(node_name: &str, sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>) -> Result<T, PkiError> {
+fn as_agent<T>(node_name: &str, addresses: &[IpAddr], sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>) -> Result<T, PkiError> {
     let usages = &[ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     let (name, dns_names) = (user::of_node(node_name), [agent_server_name(node_name)]);
-    sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses: &[], usages })
+    sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses, usages })
 }
 
 pub(crate) mod signer;

@@ -39,6 +39,8 @@ pub struct AgentConfig {
     pub listen: SocketAddr,
     /// The Node's `InternalIP`, at which API servers reach this agent.
     pub address: IpAddr,
+    /// The `InternalIP` instead, where `address` is on loopback and pods cannot reach it.
+    pub address_for_pods: Option<IpAddr>,
     /// Name of the pod network's bridge, at most 15 bytes.
     pub bridge: String,
     /// Replaces the ranges that the cluster has assigned to this node.
@@ -100,6 +102,10 @@ pub struct PodLimits {
 }
 
 impl AgentConfig {
+    pub(crate) fn internal_address(&self) -> IpAddr {
+        self.address_for_pods.unwrap_or(self.address)
+    }
+
     /// Defaults for a node of this name, on loopback addresses.
     pub fn new(
         node_name: impl Into<String>,
@@ -117,6 +123,7 @@ impl AgentConfig {
             cluster,
             listen: SocketAddr::from(([127, 0, 0, 1], 0)),
             address: IpAddr::from([127, 0, 0, 1]),
+            address_for_pods: None,
             bridge: "kontiki0".to_owned(),
             pod_cidr: None,
             network: Mode::default(),

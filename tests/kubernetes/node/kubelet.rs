@@ -74,8 +74,10 @@ fn a_pod_runs_with_warnings(node: &Machine) {
 
 fn rbac_decides_who_reads_metrics(node: &Machine) {
     let address = node.kubectl("get node node -o jsonpath={..addresses[0].address}");
+    node.kubectl("get configmap kube-root-ca.crt -o 'jsonpath={.data.ca\\.crt}' > ~/ca.crt");
     let get = |token: &str, path: &str| {
-        let server = format!("--kubeconfig /dev/null --insecure-skip-tls-verify --server https://{address}:10250");
+        let server =
+            format!("--kubeconfig /dev/null --certificate-authority ~/ca.crt --server https://{address}:10250");
         node.kubectl(&format!("{server} --token {} get --raw '{path}' 2>&1 || true", token.trim()))
     };
     let expect = |answer: String, part: &str| assert!(answer.contains(part), "no {part} in {answer}");

@@ -110,7 +110,7 @@ impl HttpServer {
             // Read the body before taking a seat. Otherwise clients that never finish their requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
             let _seat = self.inner.seats.take(&user, &attributes).await?;
-            return self.kontiki_api(&parts.method, what, &user, &body).await;
+            return self.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await;
         }
         let running = match &found {
             Route::Resource(path) => {

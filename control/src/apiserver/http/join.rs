@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -33,11 +34,19 @@ pub(crate) struct JoinConfig {
     pub pki: Arc<ClusterPki>,
     /// Folder with the keys for joining servers. `None` if the store is run separately.
     pub server_keys: Option<PathBuf>,
+    /// Addresses at which clients expect an API server, and that belong to no machine, such as a load balancer's.
+    pub shared_addresses: Vec<IpAddr>,
 }
 
 impl HttpServer {
     /// Handles a request below [`crate::join::client::messages::PATH_PREFIX`]; `what` is the rest of its path.
-    pub(super) async fn kontiki_api(&self, method: &Method, what: &str, user: &User, body: &[u8]) -> HandlerResult {
+    pub(super) async fn kontiki_api(
+        &self,
+        method: &Method,
+        what: &str,
+        (user, source): (&User, IpAddr),
+        body: &[u8],
+    ) -> HandlerResult {
         match (method, what) {
             (&Method::POST, "join") => {
                 let JoinRequest { token, machine } = read(body)?;
@@ -50,9 +59,11 @@ impl HttpServer {
             }
             (&Method::POST, "renew") => {
                 let node_name = node_name(user)?;
-                let RenewRequest { request } = read(body)?;
+                let RenewRequest { request, address } = read(body)?;
+                let shared = &self.inner.access.join.shared_addresses;
+                let address = address.filter(|address| is_proven(*address, source, shared));
                 tracing::info!(node = node_name, "renewed a node's certificate");
-                self.grant(node_name, &request).await
+                self.grant(node_name, address.as_slice(), &request).await
             }
             (&Method::GET, "servers") => {
                 node_name(user)?;
@@ -78,7 +89,7 @@ impl HttpServer {
             );
             return Err(ApiError::new(409, "AlreadyExists", why));
         }
-        let answer = self.grant(node_name, request).await?;
+        let answer = self.grant(node_name, &[], request).await?;
         tracing::info!(node = node_name, "admitted a node agent");
         Ok(answer)
     }
@@ -121,9 +132,9 @@ impl HttpServer {
         })
     }
 
-    async fn grant(&self, node_name: &str, request: &str) -> HandlerResult {
+    async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {
         let pki = &self.inner.access.join.pki;
-        let certificate = pki.grant_agent(node_name, request).map_err(|error| match error {
+        let certificate = pki.grant_agent_at(node_name, addresses, request).map_err(|error| match error {
             PkiError::Certificate(error) => ApiError::bad_request(format!("invalid signing request: {error}")),
             error => ApiError::internal(error),
         })?;
@@ -164,6 +175,12 @@ impl HttpServer {
     }
 }
 
+/// Whether a node may have a certificate for the address that it claims. With one for another machine, it could pass for
+/// an API server there. A request through a proxy comes from loopback or from a `shared` address.
+fn is_proven(claimed: IpAddr, source: IpAddr, shared: &[IpAddr]) -> bool {
+    claimed == source && !claimed.is_loopback() && !shared.contains(&claimed)
+}
+
 /// Apart from invalid requests, failures are temporary: another change is in progress, or there is no leader.
 fn store_failure(status: tonic::Status) -> ApiError {
     if status.code() == tonic::Code::InvalidArgument {
@@ -188,4 +205,20 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
 
 fn json(answer: &impl Serialize) -> http::Response<Body> {
     respond::json(StatusCode::OK, &serde_json::to_value(answer).expect("messages serialize to JSON"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_certified_only_for_the_address_that_it_calls_from() {
+        let [own, other, balancer, loopback] =
+            [[192, 0, 2, 1], [192, 0, 2, 2], [192, 0, 2, 9], [127, 0, 0, 1]].map(IpAddr::from);
+        let claims = [(own, own), (other, own), (balancer, balancer), (loopback, loopback)];
+        assert_eq!(
+            claims.map(|(claimed, source)| is_proven(claimed, source, &[balancer])),
+            [true, false, false, false]
+        );
+    }
 }

@@ -3,8 +3,9 @@
 //! Agents trust the result: after a restart, they give a Service its ports before anything else can take them.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{Node, NodeAddress, Pod, Service};
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::PEER_PORT;
 
@@ -47,13 +48,13 @@ pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet
     let mut listening = BTreeSet::new();
     for node in cluster.nodes.iter() {
         if own_ports(node).any(|port| wanted.contains(&(port, "TCP"))) {
-            listening.extend(internal(node));
+            listening.extend(served_at(node));
         } else if with_pods.contains(node.name()) {
-            taken.extend(internal(node));
+            taken.extend(served_at(node));
         }
     }
     let is_requested = |address: &&str| requested(service).is_none_or(|wanted| wanted == *address);
-    let candidates: Vec<&str> = nodes(cluster).flat_map(|node| internal(node)).filter(is_requested).collect();
+    let candidates: Vec<&str> = nodes(cluster).flat_map(|node| served_at(node)).filter(is_requested).collect();
     let has_candidate = !candidates.is_empty();
     // Pods and external IPs that came later do not have the port.
     let is_free =
@@ -102,7 +103,11 @@ fn own_ports(node: &Node) -> impl Iterator<Item = i32> {
     proxy.map(|socket| socket.port().into()).chain(agent.map(|agent| agent.port))
 }
 
-fn internal(node: &Node) -> impl Iterator<Item = &str> {
+/// A node of `kontiki dev` serves load balancers on loopback, which it lists as its `ExternalIP`.
+fn served_at(node: &Node) -> impl Iterator<Item = &str> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter(|address| address.type_ == "InternalIP").map(|address| address.address.as_str())
+    let is_loopback = |address: &&NodeAddress| address.address.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let loopback = addresses.clone().find(is_loopback);
+    let internal = addresses.filter(move |address| loopback.is_none() && address.type_ == "InternalIP");
+    loopback.into_iter().chain(internal).map(|address| address.address.as_str())
 }

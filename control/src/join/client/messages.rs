@@ -1,6 +1,7 @@
 //! JSON messages between a joining machine and an API server.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +68,9 @@ pub struct ServerGrant {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RenewRequest {
     pub request: String,
+    /// The node's address, for clients that verify its certificate by address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<IpAddr>,
 }
 
 /// `GET servers`.

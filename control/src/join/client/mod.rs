@@ -6,6 +6,7 @@
 pub(crate) mod messages;
 mod pinned;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -110,8 +111,16 @@ impl Agent<'_> {
     /// # Errors
     /// When no server is reachable, or one rejects the request.
     pub async fn renew(&self) -> Result<Joined, JoinError> {
+        self.renew_at(None).await
+    }
+
+    /// Like [`Agent::renew`]. The certificate is also valid for `address`, if the request comes from there.
+    ///
+    /// # Errors
+    /// As [`Agent::renew`].
+    pub async fn renew_at(&self, address: Option<IpAddr>) -> Result<Joined, JoinError> {
         let (key_pem, request) = request()?;
-        let grant: AgentGrant = self.send(Method::POST, "renew", Some(&RenewRequest { request })).await?;
+        let grant: AgentGrant = self.send(Method::POST, "renew", Some(&RenewRequest { request, address })).await?;
         Ok(joined(grant, key_pem, &self.0.servers))
     }
 

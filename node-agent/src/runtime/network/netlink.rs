@@ -140,7 +140,7 @@ impl Netlink {
         self.exchange(request)
     }
 
-    pub(crate) fn delete_link(&mut self, index: u32) -> io::Result<()> {
+    pub fn delete_link(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
     }
 
