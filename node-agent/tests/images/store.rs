@@ -206,7 +206,7 @@ fn stacked_layers_apply_whiteouts() {
     assert_eq!(Mounted::new(&image).paths(), expected);
 }
 
-/// Directories with their mode, which is also their owner.
+/// Directories with their mode, which is also their owner and group.
 fn directories(entries: &[(&str, u32)]) -> Layer {
     let mut builder = tar::Builder::new(Vec::new());
     for (name, mode) in entries {
@@ -214,6 +214,7 @@ fn directories(entries: &[(&str, u32)]) -> Layer {
         header.set_entry_type(tar::EntryType::Directory);
         header.set_mode(*mode);
         header.set_uid((*mode).into());
+        header.set_gid((*mode).into());
         builder.append_pax_extensions([("SCHILY.xattr.user.name", name.as_bytes())]).unwrap();
         builder.append_data(&mut header, name, &[][..]).unwrap();
     }
@@ -241,4 +242,21 @@ fn implied_directories_are_inherited_from_the_lower_layers_of_each_image() {
         assert_eq!(rustix::fs::getxattr(mounted.0.path().join("tmp"), "user.name", &mut [0_u8; 8]), Ok(3));
         assert!(of("tmp/x").is_some());
     }
+}
+
+#[test]
+fn new_implied_directories_inherit_the_group_of_a_set_group_id_parent() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(dir.path()).unwrap();
+    let layers = [
+        directories(&[("lower", 0o2770), ("same/old", 0o700)]),
+        directories(&[("lower/a/b/listed", 0o700), ("same", 0o2750), ("same/a/listed", 0o700), ("same/old/a/b", 0)]),
+        directories(&[("lower/a/c/listed", 0o700)]),
+    ];
+    let mounted = Mounted::new(&add(&store, &Artifact::new(&layers), "app:1"));
+    let of =
+        |name: &str| std::fs::metadata(mounted.0.path().join(name)).map(|it| (it.mode() & 0o7777, it.gid())).unwrap();
+    assert_eq!(["lower/a", "lower/a/b", "lower/a/c"].map(of), [(0o755, 0o2770), (0o755, 0), (0o755, 0)]);
+    assert_eq!(["lower/a/b/listed", "same/a"].map(of), [(0o700, 0o700), (0o755, 0o2750)]);
+    assert_eq!(["same/old", "same/old/a"].map(of), [(0o700, 0o700), (0o755, 0)]);
 }

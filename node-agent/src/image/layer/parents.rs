@@ -3,6 +3,7 @@
 //! A layer with only `tmp/file` says nothing about `tmp`, so containerd copies mode, owner and attributes from the
 //! layers below. Here, an unpacked layer is shared by images whose lower layers differ, and has `tmp` with mode 0755,
 //! which overlayfs would show. Such an image gets one more layer on top, with nothing but the right directories.
+//! If `tmp` has the set-group-id bit, the new directories that the layer implies in it inherit its group.
 //!
 //! An implied directory is known by its modification time: that of a listed one is set to whole seconds. This also
 //! holds for the layers that earlier releases have stored.
@@ -25,10 +26,11 @@ pub(in crate::image) fn add_layer(store: &ImageStore, layers: &[PathBuf]) -> io:
     }
     let staging = store.stage()?;
     let mut archive = tar::Builder::new(tempfile::tempfile_in(staging.path())?);
-    for (path, layer) in sources {
+    for (path, Source { layer, access }) in sources {
         let source = layer.join(&path);
         let mut header = tar::Header::new_gnu();
         header.set_metadata(&fs::symlink_metadata(&source)?);
+        header.set_gid(access.gid.into());
         archive.append_pax_extensions(attributes(&source)?.iter().map(|(key, value)| (key.as_str(), &value[..])))?;
         archive.append_data(&mut header, path, io::empty())?;
     }
@@ -40,29 +42,65 @@ pub(in crate::image) fn add_layer(store: &ImageStore, layers: &[PathBuf]) -> io:
 /// One layer's version of a directory.
 struct Version<'a> {
     layer: &'a Path,
-    metadata: Metadata,
+    is_listed: bool,
+    /// As unpacked.
+    stored: Access,
+    /// What containerd would have made of it.
+    source: Source<'a>,
     /// An opaque directory above hides its entries. containerd still inherits from them.
     is_hidden: bool,
 }
 
-/// The directories that overlayfs would show wrongly and their ancestors, each with the layer that has it right.
-fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, &Path>> {
-    let root = |layer| Ok(Version { layer, metadata: fs::metadata(layer)?, is_hidden: false });
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    /// Has the directory with its extended attributes.
+    layer: &'a Path,
+    access: Access,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+struct Access {
+    mode: u32,
+    uid: u32,
+    gid: u32,
+}
+
+impl<'a> Version<'a> {
+    fn new(layer: &'a Path, metadata: &Metadata, is_hidden: bool) -> Self {
+        let stored = Access { mode: metadata.mode(), uid: metadata.uid(), gid: metadata.gid() };
+        let source = Source { layer, access: stored };
+        Self { layer, is_listed: metadata.mtime_nsec() == 0, stored, source, is_hidden }
+    }
+
+    /// Whether its new subdirectories were unpacked with another group than they should have inherited.
+    fn passed_on_wrong_group(&self) -> bool {
+        self.stored.group_passed_on() != self.source.access.group_passed_on()
+    }
+}
+
+impl Access {
+    fn group_passed_on(self) -> u32 {
+        if self.mode & libc::S_ISGID == 0 { 0 } else { self.gid }
+    }
+}
+
+/// The directories that overlayfs would show wrongly and their ancestors, each as it should be.
+fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
+    let root = |layer| Ok(Version::new(layer, &fs::metadata(layer)?, false));
     let roots = layers.iter().rev().map(PathBuf::as_path).map(root).collect::<io::Result<Vec<_>>>()?;
     let (mut sources, mut needed) = (BTreeMap::new(), BTreeSet::new());
     let mut pending = vec![(PathBuf::new(), roots)];
     while let Some((parent, parents)) = pending.pop() {
         for path in subdirectories(&parent, &parents)? {
             let versions = versions(&path, &parents);
-            let [top, _, ..] = &versions[..] else { continue };
-            if top.is_hidden {
-                continue;
-            }
-            let source = versions.iter().find(|version| version.metadata.mtime_nsec() == 0).unwrap_or(top);
-            if source.layer != top.layer && inherited(source, &path)? != inherited(top, &path)? {
+            let Some(top) = versions.first().filter(|top| !top.is_hidden) else { continue };
+            let attributes_in = |layer: &Path| attributes(&layer.join(&path));
+            if top.source.access != top.stored
+                || (top.source.layer != top.layer && attributes_in(top.source.layer)? != attributes_in(top.layer)?)
+            {
                 needed.extend(path.ancestors().map(Path::to_owned));
             }
-            sources.insert(path.clone(), source.layer);
+            sources.insert(path.clone(), top.source);
             pending.push((path, versions));
         }
     }
@@ -70,10 +108,11 @@ fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, &Path>> {
     Ok(sources)
 }
 
-/// Leaves out the lowest version, which has nothing to inherit from and is usually the largest.
+/// Leaves out the lowest version if it can: it has no layer to inherit from, and is usually the largest.
 fn subdirectories(path: &Path, versions: &[Version<'_>]) -> io::Result<BTreeSet<PathBuf>> {
     let mut found = BTreeSet::new();
-    for version in versions.iter().rev().skip(1) {
+    let is_lowest_needed = versions.last().is_some_and(Version::passed_on_wrong_group);
+    for version in versions.iter().rev().skip(usize::from(!is_lowest_needed)) {
         for entry in fs::read_dir(version.layer.join(path))? {
             let entry = entry?;
             found.extend(entry.file_type()?.is_dir().then(|| path.join(entry.file_name())));
@@ -92,15 +131,17 @@ fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
         if !metadata.is_dir() {
             break;
         }
-        versions.push(Version { layer: parent.layer, metadata, is_hidden: parent.is_hidden || is_below_opaque });
+        let mut version = Version::new(parent.layer, &metadata, parent.is_hidden || is_below_opaque);
+        if !version.is_listed && parent.passed_on_wrong_group() {
+            version.source.access.gid = parent.source.access.group_passed_on();
+        }
+        versions.push(version);
         is_below_opaque |= rustix::fs::lgetxattr(full, OPAQUE_XATTR, &mut [0_u8]).is_ok();
     }
+    let mut below = None;
+    for version in versions.iter_mut().rev() {
+        version.source = below.filter(|_| !version.is_listed).unwrap_or(version.source);
+        below = Some(version.source);
+    }
     versions
-}
-
-/// Mode, owner and group, and the extended attributes.
-type Inherited = ([u32; 3], Vec<(String, Vec<u8>)>);
-
-fn inherited(Version { layer, metadata, .. }: &Version<'_>, path: &Path) -> io::Result<Inherited> {
-    Ok(([metadata.mode(), metadata.uid(), metadata.gid()], attributes(&layer.join(path))?))
 }
