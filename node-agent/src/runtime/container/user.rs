@@ -100,9 +100,8 @@ fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, UserError> {
         user.groups = memberships(group, entry.name);
     }
     if let Some(group_part) = group_part.filter(|part| !part.is_empty()) {
+        // Unlike Docker, containerd keeps the user's supplementary groups.
         user.gid = find_group(group, group_part)?;
-        // As in runc, an explicit group replaces the user's supplementary groups.
-        user.groups.clear();
     }
     let gid = user.gid;
     user.groups.retain(|group| *group != gid);
@@ -201,7 +200,7 @@ mod tests {
         check("web", 33, 34, &[40, 41], Some("/var/www"));
         check("33", 33, 34, &[40, 41], Some("/var/www"));
         check("1000", 1000, 0, &[], None);
-        check("web:logs", 33, 40, &[], Some("/var/www"));
+        check("web:logs", 33, 40, &[41], Some("/var/www"));
         check("1000:1001", 1000, 1001, &[], None);
     }
 
