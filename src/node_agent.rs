@@ -19,7 +19,8 @@ use kontiki_node_agent::node::eviction::threshold::{self, Thresholds};
 use kontiki_node_agent::runtime::limits::{LOG_FILE_SIZE_MAX, LOG_FILES_MAX, POD_PIDS_MAX};
 use kontiki_node_agent::runtime::plan::LogLimits;
 use kontiki_node_agent::supervision::essential;
-use kontiki_rules::network::Networks;
+use kontiki_rules::ingress::source_range;
+use kontiki_rules::network::{Network, Networks};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -79,6 +80,10 @@ pub struct Arguments {
     /// Address on which to serve Ingresses over HTTPS.
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:443")]
     ingress_https_address: SocketAddr,
+    /// Networks of load balancers and proxies in front of Ingresses, separated by commas. Only their `X-Forwarded-For` and
+    /// `X-Forwarded-Proto` are believed.
+    #[arg(long, value_name = "RANGES", value_delimiter = ',', value_parser = trusted_range)]
+    ingress_trusted_proxies: Vec<Network>,
     /// Do not serve Ingresses on this node.
     #[arg(long)]
     no_ingress: bool,
@@ -273,6 +278,7 @@ impl Arguments {
         config.lease_duration = Duration::from_secs(self.lease_s());
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
+        config.ingress_trusted_proxies = self.ingress_trusted_proxies.clone();
         // Other data directories are for several agents on one machine.
         let or_usual = |given: &Option<PathBuf>, usual: &str| {
             let usual = (self.data_dir.as_os_str() == DATA_DIR).then(|| usual.into());
@@ -323,6 +329,10 @@ impl Arguments {
         let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
         Ok((credentials.node_name.clone(), credentials.access(), Some(credentials)))
     }
+}
+
+fn trusted_range(text: &str) -> Result<Network, &'static str> {
+    source_range(text.trim()).ok_or("expected an address, or a network such as 10.0.0.0/8")
 }
 
 #[cfg(test)]

@@ -215,11 +215,37 @@ pub const INGRESS_KEEP_ALIVE: Duration = Duration::from_secs(30);
 pub const INGRESS_FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle client is disconnected after this time.
 pub const INGRESS_IDLE_TIMEOUT: Duration = Duration::from_secs(3 * 60);
-/// How often the certificates of Ingresses are fetched again.
+/// How long an authentication service may take. Then the client gets 500.
+pub const INGRESS_AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes of its answer's body that are read. After a longer one, the connection is closed.
+pub const INGRESS_AUTH_BODY_MAX: usize = 64 << 10;
+/// Bytes of a password, with which the work of some hashes grows. A longer one is wrong.
+pub const INGRESS_PASSWORD_SIZE_MAX: usize = 256;
+/// The cost of a bcrypt hash; this one takes about a second. With a higher one, the user cannot log in.
+pub const INGRESS_BCRYPT_COST_MAX: u32 = 14;
+/// The same for the rounds of SHA-256 and SHA-512 crypt.
+pub const INGRESS_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
+/// Passwords that are hashed at once. Others wait.
+pub const INGRESS_HASHES_AT_ONCE: usize = 2;
+/// How long a password waits behind others of its namespace. Then the client gets 503.
+pub const INGRESS_HASH_WAIT: Duration = Duration::from_secs(10);
+/// Correct passwords that need not be hashed again. With one more, all are forgotten.
+pub const INGRESS_PASSWORDS_REMEMBERED: usize = 1024;
+/// ExternalNames that may lead to each other. With more, the client gets 503.
+pub const INGRESS_ALIASES_MAX: usize = 4;
+/// How often proxies may send one request out of the cluster. Then it is taken for a loop, and gets 508.
+pub const INGRESS_PASSES_MAX: usize = 3;
+/// Host names outside of the cluster that are resolved at once. Others wait.
+pub const INGRESS_LOOKUPS_AT_ONCE: usize = 16;
+/// How long that may take. Then the name has no address.
+pub const INGRESS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the result is used, counted from the start of the lookup.
+pub const INGRESS_NAME_KEPT_FOR: Duration = Duration::from_secs(10);
+/// How often the certificates and passwords of Ingresses are fetched again.
 pub const INGRESS_SECRET_REFRESH: Duration = Duration::from_secs(60);
 /// How often those that are missing are.
 pub const INGRESS_SECRET_RETRY: Duration = Duration::from_secs(10);
-/// Certificates that are fetched at once.
+/// Secrets that are fetched at once.
 pub const INGRESS_SECRETS_AT_ONCE: usize = 8;
 /// Delay before the proxy tries again to listen on a port that another program has.
 pub const INGRESS_LISTEN_RETRY: Duration = Duration::from_secs(10);

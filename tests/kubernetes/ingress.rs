@@ -32,6 +32,27 @@ fn a_charts_ingress_leads_to_its_application() {
         assert_eq!(get(url, "/api/", &certificate).unwrap(), "api\n200", "{url}");
     }
 
+    kubectl.file("apply", ANNOTATED);
+    let ask = |path: &str, options: &[&str]| get_with(&https, path, &certificate, options).unwrap();
+    // Until the agent knows an Ingress, the application says 404. Until it has the Secret, the proxy says 503.
+    for (path, status) in [("/private/", "401"), ("/members/", "302")] {
+        wait_for(path, TIMEOUT, || (ask(path, &[]) == status).then_some(()));
+    }
+    let has_alias = || (ask("/private/", &["--user", "ann:sesame"]) != "503").then_some(());
+    wait_for("the ExternalName", TIMEOUT, has_alias);
+    for (path, options, expected) in [
+        ("/private/api/", &["--user", "ann:sesame"][..], "api\n200"),
+        ("/private/api/", &["--user", "ann:guess"], "401"),
+        ("/api/../%70rivate/api/", &["--path-as-is"], "401"),
+        ("/members/", &["--user", "bob:open"], "web\n200"),
+        ("/members/", &["--user", "bob:guess"], "302"),
+    ] {
+        assert_eq!(ask(path, options), expected, "{path} with {options:?}");
+    }
+    assert_eq!(get(&http, "/private/", &certificate).unwrap(), "308");
+    let is_told = || kubectl.run(&["get", "events"]).contains("the user of line 2 cannot log in").then_some(());
+    wait_for("an Event about the old hash", TIMEOUT, is_told);
+
     // A load balancer on the proxy's port waits.
     let port = http.rsplit(':').next().unwrap();
     kubectl.run(&["create", "service", "loadbalancer", "rival", &format!("--tcp={port}:8080")]);
@@ -41,18 +62,23 @@ fn a_charts_ingress_leads_to_its_application() {
     kubectl.run(&["delete", "service", "rival"]);
 
     // Others may use the port when nobody needs it here.
-    kubectl.run(&["delete", "ingress", "shop"]);
+    kubectl.run(&["delete", "ingress", "--all"]);
     wait_for("the port to be closed", TIMEOUT, || get(&http, "/", &certificate).is_none().then_some(()));
     dev.stop();
 }
 
 /// The body and status of a response, or only the status if it is an error. `None` if the connection fails.
 fn get(url: &str, path: &str, authority: &Path) -> Option<String> {
+    get_with(url, path, authority, &[])
+}
+
+fn get_with(url: &str, path: &str, authority: &Path, options: &[&str]) -> Option<String> {
     let (scheme, address) = url.split_once("://").unwrap();
     let port = address.split_once(':').unwrap().1;
     let output = Command::new(client("curl"))
         .args(["--silent", "--show-error", "--max-time", "30", "--write-out", "%{http_code}"])
         .args(["--resolve", &format!("{HOST}:{port}:127.0.0.1")])
+        .args(options)
         .arg("--cacert")
         .arg(authority)
         .arg(format!("{scheme}://{HOST}:{port}{path}"))
@@ -86,7 +112,13 @@ spec:
         readinessProbe: {httpGet: {path: /, port: http}}
       - name: api
         image: busybox
-        command: [sh, -c, "mkdir /tmp/api; echo api > /tmp/api/index.html; exec httpd -f -p 9090 -h /tmp"]
+        command:
+        - sh
+        - -c
+        - |
+          mkdir /tmp/api /tmp/login; echo api | tee /tmp/api/index.html > /tmp/login/index.html
+          echo /login:bob:open > /tmp/httpd.conf
+          exec httpd -f -p 9090 -h /tmp -c /tmp/httpd.conf
         ports: [{name: api, containerPort: 9090}]
 ---
 apiVersion: v1
@@ -107,4 +139,52 @@ spec:
       paths:
       - {path: /, pathType: ImplementationSpecific, backend: {service: {name: shop, port: {name: http}}}}
       - {path: /api, pathType: Prefix, backend: {service: {name: shop, port: {number: 81}}}}
+"#;
+
+/// The first one reaches its pods through an ExternalName. The second one has them authenticate its clients.
+const ANNOTATED: &str = r#"apiVersion: v1
+kind: Secret
+metadata: {name: users}
+stringData:
+  auth: |
+    ann:$apr1$abcdefgh$GQVaHFsauSKl0cgw4bVFJ/
+    des:abnqrLigH.z/s
+---
+apiVersion: v1
+kind: Service
+metadata: {name: alias}
+spec: {type: ExternalName, externalName: shop.default.svc.cluster.local}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: private
+  annotations:
+    nginx.ingress.kubernetes.io/auth-type: basic
+    nginx.ingress.kubernetes.io/auth-secret: users
+    nginx.ingress.kubernetes.io/ssl-redirect: "true"
+    nginx.ingress.kubernetes.io/rewrite-target: /$2
+spec:
+  rules:
+  - host: shop.example.com
+    http:
+      paths:
+      - path: /private(/|$)(.*)
+        pathType: ImplementationSpecific
+        backend: {service: {name: alias, port: {number: 81}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: members
+  annotations:
+    nginx.ingress.kubernetes.io/auth-url: http://shop.default.svc.cluster.local:81/login/
+    nginx.ingress.kubernetes.io/auth-signin: https://$host/sign-in
+    nginx.ingress.kubernetes.io/rewrite-target: /
+spec:
+  rules:
+  - host: shop.example.com
+    http:
+      paths:
+      - {path: /members, pathType: Prefix, backend: {service: {name: shop, port: {number: 80}}}}
 "#;

@@ -1,10 +1,16 @@
-//! Which Ingresses the cluster's own proxy serves.
+//! Which Ingresses the cluster's own proxy serves, and what their annotations ask of it.
 //!
 //! The node agents ask in order to serve them, the controller to set their status, and the API server to decide which
 //! Secrets an agent may read.
 
+mod access;
 mod annotations;
+mod cors;
+mod external_auth;
 mod hosts;
+mod paths;
+mod settings;
+mod template;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,8 +18,13 @@ use std::net::SocketAddr;
 pub use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-pub use annotations::{Access, annotation_warnings, has_regex_paths};
+pub use access::{Access, BasicAuth, Verdict, source_range};
+pub use cors::Cors;
+pub use external_auth::{AuthService, ExternalAuth};
 pub use hosts::{HostOwners, by_age, hosts};
+pub use paths::{Paths, Rewrite, has_regex_paths, path_pattern, path_text, paths};
+pub use settings::{AffinityCookie, Redirects, Settings, Timeouts, Upstream, annotation_warnings};
+pub use template::{Template, Variable};
 
 /// `spec.controller` of the IngressClasses that belong to the proxy.
 pub const CONTROLLER: &str = "kontiki/ingress";

@@ -54,7 +54,7 @@ async fn nodes_read_secrets_as_soon_as_the_pod_is_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_read_only_the_certificates_of_ingresses_that_they_serve() {
+async fn nodes_read_only_the_secrets_of_ingresses_that_they_serve() {
     let world = World::start().await;
     let admin = world.admin(0).await;
     let classes = "/apis/networking.k8s.io/v1/ingressclasses";
@@ -63,18 +63,28 @@ async fn nodes_read_only_the_certificates_of_ingresses_that_they_serve() {
     }
     let (secrets, ingresses) =
         ("/api/v1/namespaces/default/secrets", "/apis/networking.k8s.io/v1/namespaces/default/ingresses");
-    for name in ["kontiki", "nginx", "nobody"] {
+    for name in ["kontiki", "nginx", "nobody", "kontiki-users", "nginx-users"] {
         create(&admin, secrets, json!({"metadata": {"name": name}})).await;
     }
     // The second server has seen neither the Ingresses nor their classes yet.
     let agents = [world.agent(0, "a").await, world.agent(1, "a").await];
+    let with_users = |name: &str, secret: &str| {
+        let [kind, users] = ["type", "secret"].map(|key| format!("nginx.ingress.kubernetes.io/auth-{key}"));
+        json!({"name": name, "annotations": {kind: "basic", users: secret}})
+    };
     for class in ["kontiki", "nginx"] {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let spec = json!({"ingressClassName": class, "defaultBackend": backend, "tls": [{"secretName": class}]});
-        create(&admin, ingresses, json!({"metadata": {"name": class}, "spec": spec})).await;
+        let metadata = with_users(class, &format!("default/{class}-users"));
+        create(&admin, ingresses, json!({"metadata": metadata, "spec": spec})).await;
     }
+    create(&admin, "/api/v1/namespaces", json!({"metadata": {"name": "other"}})).await;
+    let spec = json!({"ingressClassName": "kontiki", "rules": [{"host": "other.org"}]});
+    let foreign = json!({"metadata": with_users("foreign", "default/nobody"), "spec": spec});
+    create(&admin, &ingresses.replace("default", "other"), foreign).await;
     for agent in agents {
-        for (name, expected) in [("kontiki", 200), ("nginx", 403), ("nobody", 403)] {
+        let users = [("kontiki-users", 200), ("nginx-users", 403)];
+        for (name, expected) in [("kontiki", 200), ("nginx", 403), ("nobody", 403)].into_iter().chain(users) {
             let (code, answer) = call(&agent, "GET", &format!("{secrets}/{name}"), Value::Null).await;
             assert_eq!(code, expected, "{name}: {answer}");
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use k8s_openapi::api::core::v1::Taint;
+use kontiki_rules::network::Network;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::sync::watch;
 
@@ -57,6 +58,8 @@ pub struct AgentConfig {
     /// Where Ingresses are served over HTTP and HTTPS, while there are any.
     pub ingress_http: Option<SocketAddr>,
     pub ingress_https: Option<SocketAddr>,
+    /// The proxies in front of Ingresses whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    pub ingress_trusted_proxies: Vec<Network>,
     pub capacity: CapacityOverrides,
     pub pod_limits: PodLimits,
     /// How much of each resource must stay available. Otherwise pods are evicted.
@@ -133,6 +136,7 @@ impl AgentConfig {
             resolv_conf: None,
             ingress_http: None,
             ingress_https: None,
+            ingress_trusted_proxies: Vec::new(),
             capacity: CapacityOverrides { pods: Some(PODS_MAX_DEFAULT), ..CapacityOverrides::default() },
             pod_limits: PodLimits::default(),
             eviction_hard: Thresholds::default(),

@@ -17,3 +17,18 @@ pub const HELD_PORTS_MAX: usize = 1000;
 
 /// `tls` entries of an Ingress. Every node polls the Secret of each. Further ones are ignored.
 pub const INGRESS_CERTIFICATES_MAX: usize = 1000;
+
+// An Ingress past one of the following gets a warning, and is stored.
+
+/// Paths of an Ingress that may be regular expressions. Further ones are not served.
+pub const INGRESS_PATTERNS_MAX: usize = 256;
+/// Bytes of a path's compiled regular expression, and of its cache. A larger one is not served.
+pub const INGRESS_PATTERN_SIZE_MAX: usize = 64 << 10;
+/// Bytes of such a path, which bound the work before its compiled size is known. A longer one is not served.
+pub const INGRESS_PATTERN_LENGTH_MAX: usize = 2048;
+/// Bytes of a URL or header in an annotation. A longer one is invalid.
+pub const INGRESS_TEMPLATE_SIZE_MAX: usize = 4096;
+/// Variables in it, each of which may expand to a client's whole URL. With more, it is invalid.
+pub const INGRESS_VARIABLES_MAX: usize = 16;
+/// Headers in `auth-response-headers`, and in `auth-snippet`. With more, the Ingress is not served.
+pub const INGRESS_AUTH_HEADERS_MAX: usize = 32;

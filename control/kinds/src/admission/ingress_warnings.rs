@@ -1,7 +1,5 @@
 //! Warns of what the node agents' proxy will not serve as an Ingress asks.
 
-use std::collections::BTreeSet;
-
 use kontiki_rules::ingress::{CONTROLLER, Ingress, IngressClass, OwnClasses, annotation_warnings};
 use kontiki_schema::status::ApiError;
 use serde::Deserialize as _;
@@ -20,7 +18,7 @@ impl Plugin for IngressWarnings {
     }
 
     fn reads(&self) -> &'static [(&'static str, &'static str)] {
-        &[(NETWORKING, "ingressclasses"), ("", "services")]
+        &[(NETWORKING, "ingressclasses")]
     }
 
     fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
@@ -28,13 +26,13 @@ impl Plugin for IngressWarnings {
             && write.is(NETWORKING, "ingresses")
             && let Ok(ingress) = Ingress::deserialize(object)
         {
-            write.warnings.extend(warnings(&ingress, write.namespace, view));
+            write.warnings.extend(warnings(&ingress, view));
         }
         Ok(())
     }
 }
 
-fn warnings(ingress: &Ingress, namespace: Option<&str>, view: &dyn View) -> Vec<String> {
+fn warnings(ingress: &Ingress, view: &dyn View) -> Vec<String> {
     let classes = view.list(NETWORKING, "ingressclasses", None);
     let classes = Vec::from_iter(classes.iter().filter_map(|class| IngressClass::deserialize(class).ok()));
     if !OwnClasses::of(&classes).serve(ingress) {
@@ -48,20 +46,7 @@ fn warnings(ingress: &Ingress, namespace: Option<&str>, view: &dyn View) -> Vec<
             )
         }));
     }
-    let is_alias = |name: &&str| {
-        view.get("", "services", namespace, name).is_some_and(|service| service["spec"]["type"] == "ExternalName")
-    };
-    let aliases = services(ingress).into_iter().filter(is_alias);
-    let aliases =
-        aliases.map(|name| format!("the Service {name} is an ExternalName, to which the proxy sends no requests"));
-    annotation_warnings(ingress).into_iter().chain(aliases).collect()
-}
-
-fn services(ingress: &Ingress) -> BTreeSet<&str> {
-    let Some(spec) = &ingress.spec else { return BTreeSet::new() };
-    let paths = spec.rules.iter().flatten().flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
-    let backends = paths.map(|path| &path.backend).chain(&spec.default_backend);
-    backends.filter_map(|backend| Some(backend.service.as_ref()?.name.as_str())).collect()
+    annotation_warnings(ingress)
 }
 
 #[cfg(test)]
@@ -74,16 +59,13 @@ mod tests {
     #[test]
     fn only_the_proxys_ingresses_and_missing_classes_get_warnings() {
         let cluster = Cluster::with("ingressclasses", "{metadata: {name: own}, spec: {controller: kontiki/ingress}}")
-            .and("ingressclasses", "{metadata: {name: other}, spec: {controller: k8s.io/ingress-nginx}}")
-            .and("services", "{metadata: {name: alias, namespace: team}, spec: {type: ExternalName}}");
-        for (class, expected) in
-            [("own", &["is not served", "is an ExternalName"][..]), ("other", &[]), ("nginx", &["no IngressClass"])]
-        {
+            .and("ingressclasses", "{metadata: {name: other}, spec: {controller: k8s.io/ingress-nginx}}");
+        for (class, expected) in [("own", &["is not served"][..]), ("other", &[]), ("nginx", &["no IngressClass"])] {
             let ingress = json!({
                 "metadata": {"annotations": {"nginx.ingress.kubernetes.io/auth-type": "basic"}},
-                "spec": {"ingressClassName": class, "defaultBackend": {"service": {"name": "alias"}}},
+                "spec": {"ingressClassName": class, "defaultBackend": {"service": {"name": "web"}}},
             });
-            let found = warnings(&serde_json::from_value(ingress).unwrap(), Some("team"), &cluster);
+            let found = warnings(&serde_json::from_value(ingress).unwrap(), &cluster);
             assert_eq!(found.len(), expected.len(), "{found:?}");
             assert!(found.iter().zip(expected).all(|(found, part)| found.contains(part)), "{found:?}");
         }

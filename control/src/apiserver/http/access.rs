@@ -107,7 +107,7 @@ impl HttpServer {
             Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
             Some(node) => match self.inner.bound_pods.read(|pods| authorize(user, request, policy, pods)) {
                 Decision::Allowed => Decision::Allowed,
-                _ if self.reads_certificate(request) || self.reads_own_storage(node, request) => Decision::Allowed,
+                _ if self.reads_ingress_secret(request) || self.reads_own_storage(node, request) => Decision::Allowed,
                 denied => denied,
             },
             None => authorize(user, request, policy, &BoundPods::default()),

@@ -1,11 +1,11 @@
-//! The certificates of Ingresses, which all node agents may read because any of them serves HTTPS.
+//! The certificates and passwords of Ingresses, which all node agents may read because any of them serves requests.
 
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
-use kontiki_rules::ingress::{CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
+use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
 use kontiki_schema::status::ApiError;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::HttpServer;
 use crate::apiserver::watch_cache::Filter;
@@ -30,8 +30,8 @@ pub(super) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a st
 }
 
 impl HttpServer {
-    /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls`.
-    pub(super) fn reads_certificate(&self, request: &Attributes<'_>) -> bool {
+    /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls` or for basic authentication.
+    pub(super) fn reads_ingress_secret(&self, request: &Attributes<'_>) -> bool {
         let Some((namespace, secret)) = secret_of(request) else { return false };
         let ingresses = self.inner.api.cache(kind(GROUP, "ingresses"));
         let (labels, fields) = (LabelSelector::default(), FieldSelector::default());
@@ -54,7 +54,7 @@ impl HttpServer {
         })
     }
 
-    /// Waits until a decision of [`Self::reads_certificate`] is up to date.
+    /// Waits until a decision of [`Self::reads_ingress_secret`] is up to date.
     pub(super) async fn wait_for_ingresses(&self) -> Result<(), ApiError> {
         for resource in ["ingresses", "ingressclasses"] {
             self.inner.api.cache(kind(GROUP, resource)).wait_for_latest().await?;
@@ -64,5 +64,10 @@ impl HttpServer {
 }
 
 fn names(ingress: &Value, secret: &str) -> bool {
-    items(ingress, "/spec/tls").iter().any(|tls| text(tls, "/secretName") == secret)
+    items(ingress, "/spec/tls").iter().any(|tls| text(tls, "/secretName") == secret) || has_users_in(ingress, secret)
+}
+
+fn has_users_in(ingress: &Value, secret: &str) -> bool {
+    let ingress = serde_json::from_value(json!({"metadata": ingress["metadata"]}));
+    ingress.ok().and_then(|ingress| Access::of(&ingress).basic).is_some_and(|auth| auth.secret.1 == secret)
 }

@@ -10,10 +10,10 @@ use crate::network::services::objects::Objects;
 use crate::network::services::routes::{ready_backends, uses_affinity};
 
 /// What the proxy speaks to the pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Protocol {
     Http1,
-    /// HTTP/2 without TLS, as gRPC needs it.
+    /// As gRPC needs it.
     Http2,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn endpoints(
         return Err("the Service does not exist");
     };
     if service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName")) {
-        return Err("the Service is an ExternalName, which is not supported");
+        return Err("the Service is an ExternalName, which Gateways do not follow");
     }
     let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let Some(port) = ports.find(|candidate| is_meant(port, candidate)) else {
@@ -62,7 +62,7 @@ pub(crate) fn endpoints(
     Ok(Endpoints { addresses, protocol })
 }
 
-fn is_meant(wanted: &Port, port: &ServicePort) -> bool {
+pub(super) fn is_meant(wanted: &Port, port: &ServicePort) -> bool {
     match wanted {
         Port::Number(number) => port.port == *number,
         Port::Name(name) => port.name.as_deref() == Some(name),

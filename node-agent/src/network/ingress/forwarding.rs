@@ -31,6 +31,12 @@ pub(crate) struct Client {
     pub is_encrypted: bool,
 }
 
+impl Client {
+    pub(crate) fn scheme(self) -> &'static str {
+        if self.is_encrypted { "https" } else { "http" }
+    }
+}
+
 /// The host and port that a request is for. HTTP/1.0 has none.
 pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
     if let Some(authority) = request.uri.authority() {
@@ -72,7 +78,7 @@ pub(crate) fn prepare(request: &mut Parts, authority: Option<&Authority>, client
     let address = client.address.to_string();
     set("x-forwarded-for", &address);
     set("x-real-ip", &address);
-    set("x-forwarded-proto", if client.is_encrypted { "https" } else { "http" });
+    set("x-forwarded-proto", client.scheme());
     if let Some(authority) = authority {
         set("x-forwarded-host", authority.as_str());
     }

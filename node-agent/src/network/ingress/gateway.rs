@@ -11,7 +11,7 @@ use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
 
 use super::certificates::from_pem;
-use super::table::{decode, plain_path};
+use super::path::{decode, plain_path};
 use super::{Backend, Forward, Port, Reply};
 use crate::network::services::ServiceName;
 
@@ -66,7 +66,7 @@ impl GatewayPort {
             let mut headers = HeaderMap::from_iter([(LOCATION, location.parse().or(Err(INVALID_URL))?)]);
             change_headers(&mut headers, filters.iter().flat_map(|filter| &filter.response_header_modifier));
             let status = redirect.status_code.and_then(|code| StatusCode::from_u16(code).ok());
-            return Err(Reply::Redirect(status.unwrap_or(StatusCode::FOUND), Box::new(headers)));
+            return Err(Reply::Empty(status.unwrap_or(StatusCode::FOUND), Box::new(headers)));
         }
         let (namespace, name, port) = backend.and_then(|backend| backend.service.clone()).ok_or(NO_BACKEND)?;
         let backend = Backend::Service { name: ServiceName { namespace, name }, port: Port::Number(port.into()) };

@@ -1,17 +1,26 @@
 //! Ingresses and Gateways: which Service answers an HTTP request from outside.
 //!
-//! [`table`] finds the backend for a host and path, [`gateway`] does so for a Gateway, [`endpoints`] the pods behind it,
-//! [`certificates`] the certificate for a host name, and [`forwarding`] says how a request changes on its way. These are
-//! pure. `driver` follows the API, and [`server`] moves the bytes.
+//! [`table`] finds the rule for a host and [`path`], [`gateway`] does so for a Gateway, [`endpoints`] and [`aliases`]
+//! find who is behind it, [`certificates`] the certificate for a host name, and [`forwarding`] says how a request
+//! changes on its way. [`visit`], [`passwords`], [`external_auth`] and [`affinity`] do what annotations ask for. These
+//! are pure. `driver` follows the API, and [`server`] moves the bytes.
 
+mod affinity;
+mod aliases;
 mod certificates;
 pub(crate) mod driver;
 mod endpoints;
+mod external_auth;
 mod forwarding;
 mod gateway;
 mod host;
+mod passwords;
+mod path;
+mod request_lines;
 mod server;
 pub(crate) mod table;
+mod trusted;
+mod visit;
 
 use std::time::Duration;
 
@@ -28,11 +37,16 @@ pub(crate) enum Backend {
         name: ServiceName,
         port: Port,
     },
+    /// What an ExternalName or a URL names.
+    Host {
+        name: String,
+        port: u16,
+    },
     /// An object of another kind, which nothing here can serve.
     Resource,
 }
 
-/// How a request is passed on.
+/// How a request to a Gateway is passed on.
 #[derive(Debug)]
 pub(crate) struct Forward {
     pub backend: Backend,
@@ -44,23 +58,22 @@ pub(crate) struct Forward {
     pub timeout: Option<Duration>,
 }
 
-impl Forward {
-    #[must_use]
-    pub(crate) fn to(backend: Backend) -> Self {
-        Self { backend, host: None, filters: Vec::new(), is_grpc: false, timeout: None }
-    }
-}
-
 /// A response of the proxy itself.
 #[derive(Debug)]
 pub(crate) enum Reply {
     Refuse(StatusCode, &'static str),
-    Redirect(StatusCode, Box<HeaderMap>),
+    /// The authentication service has neither admitted nor refused the client.
+    Undecided(&'static str),
+    /// Its headers say all, as those of a redirect do.
+    Empty(StatusCode, Box<HeaderMap>),
 }
 
-impl From<table::AmbiguousPath> for Reply {
-    fn from(_: table::AmbiguousPath) -> Self {
-        Self::Refuse(StatusCode::BAD_REQUEST, "the path has the segment . or ..")
+const TOO_LARGE: Reply = Reply::Refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than the Ingress allows");
+const INVALID_URL: Reply = Reply::Refuse(StatusCode::INTERNAL_SERVER_ERROR, "an annotation produces an invalid URL");
+
+impl From<path::AmbiguousPath> for Reply {
+    fn from(path::AmbiguousPath(why): path::AmbiguousPath) -> Self {
+        Self::Refuse(StatusCode::BAD_REQUEST, why)
     }
 }
 

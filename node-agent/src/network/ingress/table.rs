@@ -3,16 +3,17 @@
 //! An exact host is preferred to a wildcard, and that to no host. Among the paths of a host, exact ones come first, then the
 //! longest. A host that has an owner is served only by the rules and default backends of that namespace.
 
-use std::borrow::Cow;
-use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend};
-use kontiki_rules::ingress::{Access, HostOwners, by_age, has_regex_paths, hosts};
+use kontiki_rules::ingress::{HostOwners, Settings, by_age, has_regex_paths, hosts, path_pattern, path_text, paths};
 use kube::ResourceExt as _;
+use percent_encoding::percent_decode_str;
+use regex::bytes::Regex;
 
 use super::host::{ByHost, HostPattern};
+use super::path::{AmbiguousPath, normalise};
 use super::{Backend, Port};
 use crate::network::services::ServiceName;
 
@@ -23,108 +24,159 @@ pub(crate) struct Table(ByHost<Rules>);
 struct Rules {
     /// The only namespace whose rules count for this host; `None` for all.
     owner: Option<String>,
-    paths: Vec<Rule>,
-    /// `defaultBackend` of the Ingresses that name this host, the oldest first, each with its namespace.
-    defaults: Vec<(String, Target)>,
+    paths: Vec<Arc<Rule>>,
+    /// `defaultBackend` of the Ingresses that name this host, the oldest first.
+    defaults: Vec<Arc<Rule>>,
+    /// The namespaces with an entry in `spec.tls` for this host.
+    certified_by: HashSet<String>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
-    pub backend: Backend,
-    pub access: Arc<Access>,
-}
-
-/// How the path of a rule is compared with that of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Comparison {
-    Exact,
-    Prefix,
-    /// The literal start of a regular expression, in lower case. It covers all that ingress-nginx would match, so that no
-    /// request for a closed path falls through to an open rule.
-    Start,
-}
-
-#[derive(Debug, Clone)]
-struct Rule {
+pub(crate) struct Rule {
     namespace: String,
-    path: String,
-    comparison: Comparison,
-    target: Target,
+    /// As the Ingress has it.
+    pub path: String,
+    pub comparison: Comparison,
+    pub backend: Backend,
+    pub settings: Arc<Settings>,
 }
 
-/// A path that could mean different things to this table and to the backend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AmbiguousPath;
+/// How a rule is compared with the normalised path of a request.
+#[derive(Debug, Clone)]
+pub(crate) enum Comparison {
+    Exact(Vec<u8>),
+    /// Ends at a slash: `/a` matches `/a/b`, but not `/ab`.
+    Prefix(Vec<u8>),
+    /// Ends anywhere. So does `ImplementationSpecific` in ingress-nginx, where a restriction of `/a` covers `/a.php`.
+    Start(Vec<u8>),
+    Pattern(Regex),
+    /// The literal start of a restricted regular expression that cannot be compiled. It covers all that ingress-nginx
+    /// would match, so that no such request falls through to an open rule.
+    Unsupported(Vec<u8>),
+}
 
 impl Table {
     #[must_use]
     pub(crate) fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>, owners: &HostOwners) -> Self {
-        let mut table = ByHost::<Rules>::default();
-        for ingress in by_age(ingresses) {
-            let (namespace, Some(spec)) = (ingress.namespace().unwrap_or_default(), &ingress.spec) else { continue };
+        let ingresses = by_age(ingresses);
+        let with_regex = ingresses.iter().filter(|ingress| has_regex_paths(ingress));
+        let regex_hosts = HashSet::<_>::from_iter(
+            with_regex.flat_map(|ingress| paths(ingress).map(|(host, _)| (&ingress.metadata.namespace, host))),
+        );
+        let mut table = Self::default();
+        for ingress in &ingresses {
             for host in hosts(ingress) {
-                table.entry(HostPattern::new(Some(host))).or_default().owner = owners.owner(host).map(str::to_owned);
+                table.rules(Some(host)).owner = owners.owner(host).map(str::to_owned);
             }
-            let access = Arc::new(Access::of(ingress));
-            let target = |of: &IngressBackend| Target { backend: backend(of, &namespace), access: access.clone() };
-            let is_closed_regex = access.closed.is_some() && has_regex_paths(ingress);
-            // Requests that match no rule at all go to the oldest default backend, whatever their host is.
-            let mut hosts = HashSet::from([HostPattern::Any]);
-            for rule in spec.rules.iter().flatten() {
-                let host = HostPattern::new(rule.host.as_deref());
-                let paths = rule.http.iter().flat_map(|http| &http.paths);
-                let rules = paths.map(|path| Rule::new(path, &namespace, target(&path.backend), is_closed_regex));
-                table.entry(host.clone()).or_default().paths.extend(rules);
-                hosts.insert(host);
-            }
-            if let Some(default) = &spec.default_backend {
-                for host in hosts {
-                    table.entry(host).or_default().defaults.push((namespace.clone(), target(default)));
-                }
-            }
+            table.add(ingress, |host| regex_hosts.contains(&(&ingress.metadata.namespace, host)));
         }
         // Stable, so equal rules stay in the order of age.
-        let rank = |rule: &Rule| Reverse((rule.comparison == Comparison::Exact, rule.path.len()));
-        table.values_mut().for_each(|rules| rules.paths.sort_by_key(rank));
-        Self(table)
+        table.0.values_mut().for_each(|rules| rules.paths.sort_by(|one, other| other.rank().cmp(&one.rank())));
+        table
     }
 
-    /// The backend for a request. `path` is as the client has sent it.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Target>, AmbiguousPath> {
-        let path = merge_slashes(plain_path(path)?);
+    fn add<'a>(&mut self, ingress: &'a Ingress, has_regex: impl Fn(Option<&'a str>) -> bool) {
+        let (namespace, Some(spec)) = (ingress.namespace().unwrap_or_default(), &ingress.spec) else { return };
+        let settings = Arc::new(Settings::of(ingress));
+        let rule = |path: &str, comparison, to: &IngressBackend| {
+            let (backend, settings) = (backend(to, &namespace), settings.clone());
+            Arc::new(Rule { namespace: namespace.clone(), path: path.to_owned(), comparison, backend, settings })
+        };
+        for (index, (host, path)) in paths(ingress).enumerate() {
+            let comparisons = comparisons(path, index, &settings, has_regex(host)).into_iter();
+            let rules = &mut self.rules(host).paths;
+            rules.extend(comparisons.map(|comparison| rule(path_text(path), comparison, &path.backend)));
+            if settings.redirects.app_root.is_some() {
+                rules.push(rule("/", Comparison::Exact(b"/".to_vec()), &path.backend));
+            }
+        }
+        let named = || spec.rules.iter().flatten().map(|rule| rule.host.as_deref());
+        if let Some(default) = &spec.default_backend {
+            // Requests that match no rule at all go to the oldest default backend, whatever their host is.
+            for host in HashSet::<_>::from_iter(named().chain([None])) {
+                self.rules(host).defaults.push(rule("/", Comparison::Prefix(Vec::new()), default));
+            }
+        }
+        let certified = || spec.tls.iter().flatten().map(|tls| tls.hosts.as_deref().unwrap_or_default());
+        // An entry without hosts is for those of the rules.
+        let implied = certified().any(<[_]>::is_empty).then(named).into_iter().flatten();
+        for host in certified().flatten().map(|host| Some(host.as_str())).chain(implied) {
+            self.rules(host).certified_by.insert(namespace.clone());
+        }
+    }
+
+    fn rules(&mut self, host: Option<&str>) -> &mut Rules {
+        self.0.entry(HostPattern::new(host)).or_default()
+    }
+
+    /// The rule for a request. `path` is as the client has sent it.
+    pub(crate) fn find(&self, host: &str, path: &str) -> Result<Option<&Arc<Rule>>, AmbiguousPath> {
+        let path = normalise(path)?;
         let owner = self.0.matching(host).next().and_then(|rules| rules.owner.as_ref());
-        let counts = |namespace: &String| owner.is_none_or(|owner| owner == namespace);
+        let counts = |rule: &Rule| owner.is_none_or(|owner| *owner == rule.namespace);
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
-        let found = rules.find(|rule| rule.matches(&path) && counts(&rule.namespace)).map(|rule| &rule.target);
-        let mut defaults = self.0.matching(host).flat_map(|rules| &rules.defaults);
-        Ok(found.or_else(|| defaults.find(|(namespace, _)| counts(namespace)).map(|(_, target)| target)))
+        let found = rules.find(|rule| counts(rule) && rule.comparison.matches(&path));
+        Ok(found.or_else(|| self.0.matching(host).flat_map(|rules| &rules.defaults).find(|rule| counts(rule))))
+    }
+
+    /// Whether an Ingress of the rule's namespace asks for TLS for the host.
+    pub(crate) fn has_certificate(&self, host: &str, rule: &Rule) -> bool {
+        self.0.matching(host).any(|rules| rules.certified_by.contains(&rule.namespace))
     }
 }
 
-impl Rule {
-    fn new(path: &HTTPIngressPath, namespace: &str, target: Target, is_regex: bool) -> Self {
-        // `ImplementationSpecific` means `Prefix` here. Only such paths may be missing.
-        let text = merge_slashes(decode(path.path.as_deref().unwrap_or("/")));
-        let (comparison, path) = if is_regex {
-            (Comparison::Start, literal_start(&text).to_ascii_lowercase())
-        } else if path.path_type == "Exact" {
-            (Comparison::Exact, text.into_owned())
-        } else {
-            (Comparison::Prefix, text.trim_end_matches('/').to_owned())
-        };
-        Self { namespace: namespace.to_owned(), path, comparison, target }
+/// `has_regex` says whether any path of the host is a regular expression.
+fn comparisons(path: &HTTPIngressPath, index: usize, settings: &Settings, has_regex: bool) -> Vec<Comparison> {
+    let (text, is_restricted) = (path_text(path), settings.access.is_restricted());
+    let is_regex = settings.paths.is_regex(text);
+    let mut all = Vec::new();
+    if !is_regex {
+        let mut literal = Vec::from_iter(percent_decode_str(text));
+        literal.dedup_by(|one, other| (*one, *other) == (b'/', b'/'));
+        all.push(match (path.path_type.as_str(), literal.strip_suffix(b"/")) {
+            ("Exact", _) => Comparison::Exact(literal),
+            (_, Some(trimmed)) => Comparison::Prefix(trimmed.to_vec()),
+            ("ImplementationSpecific", None) if is_restricted => Comparison::Start(literal),
+            (_, None) => Comparison::Prefix(literal),
+        });
     }
+    // In ingress-nginx, one regular expression makes all paths of its host so. A restriction may rely on that.
+    if is_regex || (is_restricted && has_regex) {
+        match path_pattern(text, index) {
+            Ok(pattern) => all.push(Comparison::Pattern(pattern)),
+            Err(_) if is_restricted => all.push(Comparison::Unsupported(literal_start(text).into())),
+            Err(_) => {}
+        }
+        // There, such a prefix also has a final slash, which counts for its length.
+        if !is_regex && path.path_type == "Prefix" && !text.ends_with('/') {
+            all.extend(path_pattern(&format!("{text}/"), index).ok().map(Comparison::Pattern));
+        }
+    }
+    all
+}
 
-    fn matches(&self, path: &str) -> bool {
-        match self.comparison {
-            Comparison::Exact => path == self.path,
-            // A prefix ends at a slash: `/a` matches `/a/b`, but not `/ab`.
-            Comparison::Prefix => {
-                path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            }
-            Comparison::Start => {
-                path.get(..self.path.len()).is_some_and(|start| start.eq_ignore_ascii_case(&self.path))
-            }
+impl Rule {
+    /// The highest comes first. Of two paths of one length, ingress-nginx prefers `/shop` to `/(.*)` by their bytes.
+    fn rank(&self) -> (bool, usize, &[u8], bool) {
+        let text: &[u8] = match &self.comparison {
+            Comparison::Exact(path) | Comparison::Prefix(path) | Comparison::Start(path) => path,
+            // Equal to the prefix `/`.
+            Comparison::Pattern(_) if self.path == "/" => &[],
+            Comparison::Pattern(pattern) => pattern.as_str().trim_start_matches('^').as_bytes(),
+            Comparison::Unsupported(_) => self.path.as_bytes(),
+        };
+        (matches!(self.comparison, Comparison::Exact(_)), text.len(), text, !self.settings.is_canary)
+    }
+}
+
+impl Comparison {
+    fn matches(&self, path: &[u8]) -> bool {
+        match self {
+            Self::Exact(exact) => path == exact,
+            Self::Prefix(prefix) => path.strip_prefix(&prefix[..]).is_some_and(|rest| matches!(rest, [] | [b'/', ..])),
+            Self::Start(start) => path.starts_with(start),
+            Self::Pattern(pattern) => pattern.is_match(path),
+            Self::Unsupported(start) => path.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start)),
         }
     }
 }
@@ -144,16 +196,6 @@ fn literal_start(pattern: &str) -> &str {
     if rest.starts_with(['*', '?', '{']) { start.strip_suffix(|_: char| true).unwrap_or_default() } else { start }
 }
 
-/// As nginx and most backends do. Otherwise, `//admin` would get around a rule for `/admin`.
-fn merge_slashes(path: Cow<'_, str>) -> Cow<'_, str> {
-    if !path.contains("//") {
-        return path;
-    }
-    let mut characters = Vec::from_iter(path.chars());
-    characters.dedup_by(|one, other| (*one, *other) == ('/', '/'));
-    String::from_iter(characters).into()
-}
-
 fn backend(backend: &IngressBackend, namespace: &str) -> Backend {
     let Some(service) = &backend.service else { return Backend::Resource };
     let port = service.port.as_ref();
@@ -164,35 +206,6 @@ fn backend(backend: &IngressBackend, namespace: &str) -> Backend {
     };
     let name = ServiceName { namespace: namespace.to_owned(), name: service.name.clone() };
     Backend::Service { name, port }
-}
-
-/// The path that rules are compared with.
-pub(super) fn plain_path(path: &str) -> Result<Cow<'_, str>, AmbiguousPath> {
-    let path = decode(path);
-    if path.split('/').any(|segment| matches!(segment, "." | "..")) { Err(AmbiguousPath) } else { Ok(path) }
-}
-
-/// Replaces `%2e` and the like, since backends do so too. Otherwise, `/%61dmin` would get around a rule for `/admin`.
-pub(super) fn decode(path: &str) -> Cow<'_, str> {
-    if !path.contains('%') {
-        return path.into();
-    }
-    let (mut out, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
-    while let [first, tail @ ..] = rest {
-        let digits = tail.get(..2).filter(|digits| *first == b'%' && digits.iter().all(u8::is_ascii_hexdigit));
-        let code = digits.and_then(|digits| std::str::from_utf8(digits).ok());
-        match code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                rest = &tail[2..];
-            }
-            None => {
-                out.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned().into()
 }
 
 #[cfg(test)]

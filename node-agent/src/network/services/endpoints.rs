@@ -167,7 +167,7 @@ fn is_allowed(name: &ServiceName, address: IpAddr) -> bool {
 }
 
 /// Whether the address means something else on every machine or link.
-pub(super) fn is_private(address: IpAddr) -> bool {
+pub(crate) fn is_private(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),

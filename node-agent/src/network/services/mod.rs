@@ -22,6 +22,8 @@ pub mod table;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+pub(crate) use endpoints::is_private;
+
 /// Namespace and name of a Service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceName {

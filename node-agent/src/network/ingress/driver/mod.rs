@@ -2,8 +2,9 @@
 //!
 //! The proxy listens only while there is an Ingress for it. So a cluster with another Ingress controller keeps its ports.
 
-mod certificates;
 pub(crate) mod gateways;
+mod passwords;
+mod secrets;
 mod sockets;
 
 use std::collections::HashSet;
@@ -19,13 +20,17 @@ use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
 use kube::runtime::watcher::{self, watcher};
 use kube::{Api, Client, Resource, ResourceExt as _};
+use rustls::crypto::ring::default_provider;
+use rustls::sign::CertifiedKey;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::certificates::Certificates;
-use super::server::{Proxy, Rules, fallback_certificate, tls};
+use super::certificates::{Certificates, parse, secret_names};
+use super::passwords::Passwords;
+use super::server::{Ingresses, Proxy, Rules, fallback_certificate, tls};
 use super::table::Table;
+use super::trusted::TrustedProxies;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
@@ -33,7 +38,7 @@ use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
-use certificates::Keeper;
+use secrets::{Keeper, Secrets};
 use sockets::Sockets;
 
 /// The Ingresses that belong to the proxy. Changes for the first time when they are known.
@@ -64,16 +69,39 @@ pub(crate) async fn serve(
     let certificates = watch::Sender::new(Arc::new(none));
     let shutdown = CancellationToken::new();
     let _ends_connections = shutdown.clone().drop_guard();
-    let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services.clone(), shutdown);
+    let users = watch::Sender::<Passwords>::default();
+    let trusted = TrustedProxies(config.ingress_trusted_proxies.clone());
+    let ingresses = Ingresses::new(table.subscribe(), users.subscribe(), trusted, &config.cluster_domain);
+    let proxy = Proxy::new(Rules::Ingresses(Box::new(ingresses)), services.clone(), shutdown);
     let sockets = Sockets::new(client.clone(), config, proxy, tls(certificates.subscribe()), recorder.clone());
-    let keeper = Keeper::new(client.clone(), fallback, certificates);
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
     tokio::join!(
-        essential("Ingresses", follow(client, &served, &table, Problems::new(recorder))),
-        keeper.keep(served.subscribe()),
+        essential("Ingresses", follow(client.clone(), &served, &table, Problems::new(recorder.clone()))),
+        keep_certificates(client.clone(), served.subscribe(), certificates, fallback),
+        passwords::keep(client, served.subscribe(), users, Problems::new(recorder)),
         sockets.keep_open(served.subscribe()),
     );
+}
+
+/// Never returns.
+async fn keep_certificates(
+    client: Client,
+    served: watch::Receiver<Arc<Served>>,
+    published: watch::Sender<Arc<Certificates>>,
+    fallback: Arc<CertifiedKey>,
+) {
+    let names = |served: &Served| secret_names(served.ingresses.iter().map(|ingress| &**ingress));
+    let publish = |served: &Served, secrets: &Secrets<CertifiedKey>| {
+        let ingresses = served.ingresses.iter().map(|ingress| &**ingress);
+        published.send_replace(Arc::new(Certificates::new(
+            ingresses,
+            &served.owners,
+            &secrets.known,
+            fallback.clone(),
+        )));
+    };
+    Keeper::new(client, |secret| parse(secret, &default_provider())).keep(served, names, publish).await;
 }
 
 async fn follow(

@@ -3,8 +3,14 @@
 //! Each request uses the rules, endpoints and certificates of its moment. Connections outlive all changes of them, and even
 //! the port on which they arrived.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
+#![allow(clippy::disallowed_methods, reason = "spawns tasks, reads the clock and draws random numbers")]
 
+mod backends;
+mod escaping;
+mod hashing;
+mod ingresses;
+mod link;
+mod names;
 mod pods;
 mod proxy;
 mod silence;
@@ -36,6 +42,8 @@ use crate::limits::{
     API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE,
     TLS_HANDSHAKE_TIMEOUT,
 };
+use escaping::Escaping;
+pub(crate) use ingresses::Ingresses;
 pub(crate) use proxy::{Proxy, Rules};
 
 const TIMEOUTS: Timeouts =
@@ -90,8 +98,10 @@ pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let address = peer.ip().to_canonical();
+                // All clients may come through one proxy, so the limit for an address does not apply to that.
+                let counted_as = Some(address).filter(|address| !proxy.trusts(*address));
                 // Closed at once if there is no room.
-                let Some(place) = proxy.gate.enter(Some(address)) else { continue };
+                let Some(place) = proxy.gate.enter(counted_as) else { continue };
                 tokio::spawn(connection(stream, address, tls.clone(), proxy.clone(), place));
             }
             Err(error) => {
@@ -143,7 +153,7 @@ where
         .timer(TokioTimer::new())
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(Escaping::new(stream)), service).into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
     if let Err(error) = place.drive_by(connection, shut_down, TIMEOUTS, proxy.shutdown.clone(), CLOSE_LINGER).await {
         tracing::debug!(%error, "a connection to the Ingress proxy failed");

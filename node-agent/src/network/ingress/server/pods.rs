@@ -14,22 +14,19 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::Body as _;
-use http_body_util::{Either, Empty};
+use http_body_util::{Either, Empty, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
-use super::silence::Watched;
-use crate::limits::{
-    INGRESS_ATTEMPTS_MAX, INGRESS_CONNECT_TIMEOUT, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR, INGRESS_KEPT_MAX,
-    INGRESS_SILENCE_MAX,
-};
-use crate::network::ingress::endpoints::{Endpoints, Protocol};
+use super::link::Link;
+use crate::limits::{INGRESS_ATTEMPTS_MAX, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR, INGRESS_KEPT_MAX};
+use crate::network::ingress::endpoints::Protocol;
 
-pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
+pub(crate) type RequestBody = Either<Limited<Incoming>, Empty<Bytes>>;
+
+type Key = (SocketAddr, Link);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
@@ -48,6 +45,16 @@ impl Failure {
         };
         kind == Some(io::ErrorKind::TimedOut)
     }
+
+    #[must_use]
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, Self::Broken(error) if error.source().is_some_and(|cause| cause.is::<LengthLimitError>()))
+    }
+
+    #[must_use]
+    pub(crate) fn is_tls(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()))
+    }
 }
 
 /// A failure, with the request if it can be sent to another pod.
@@ -61,7 +68,7 @@ pub(crate) struct Pods(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    connections: HashMap<SocketAddr, Vec<(Connection, Instant)>>,
+    connections: HashMap<Key, Vec<(Connection, Instant)>>,
     swept: Option<Instant>,
 }
 
@@ -72,16 +79,17 @@ enum Connection {
 }
 
 impl Pods {
-    /// Sends a request to the first pod that can be reached.
-    pub(crate) async fn send(
+    /// Sends a request to the first pod that can be reached, and also returns which that was.
+    pub(super) async fn send(
         &self,
-        endpoints: &Endpoints,
+        addresses: &[SocketAddr],
+        link: &Link,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<(Response<Incoming>, SocketAddr), Failure> {
         let mut last = Failure::Unreachable(io::ErrorKind::NotFound.into());
-        for address in endpoints.addresses.iter().take(INGRESS_ATTEMPTS_MAX) {
-            match self.send_to(*address, endpoints.protocol, request).await {
-                Ok(response) => return Ok(response),
+        for address in addresses.iter().take(INGRESS_ATTEMPTS_MAX) {
+            match self.send_to(&(*address, link.clone()), request).await {
+                Ok(response) => return Ok((response, *address)),
                 Err((failure, Some(unsent))) => (last, request) = (failure, unsent),
                 Err((failure, None)) => return Err(failure),
             }
@@ -89,10 +97,10 @@ impl Pods {
         Err(last)
     }
 
-    async fn send_to(&self, address: SocketAddr, protocol: Protocol, mut request: Request<RequestBody>) -> Attempt {
-        while let Some(connection) = self.take(address, protocol) {
+    async fn send_to(&self, key: &Key, mut request: Request<RequestBody>) -> Attempt {
+        while let Some(connection) = self.take(key) {
             let copy = repeatable(&request);
-            match self.send_on(connection, address, request).await {
+            match self.send_on(connection, key, request).await {
                 Ok(response) => return Ok(response),
                 // The pod may close a connection at the moment of the next request.
                 Err((error, unsent)) => match unsent.or_else(|| copy.filter(|_| is_closed(&error))) {
@@ -101,34 +109,33 @@ impl Pods {
                 },
             }
         }
-        let connection = match Connection::open(address, protocol).await {
+        let connection = match Connection::open(key).await {
             Ok(connection) => connection,
             Err(error) => return Err((Failure::Unreachable(error), Some(request))),
         };
         if let Connection::Http2(sender) = &connection {
-            self.keep(address, Connection::Http2(sender.clone()));
+            self.keep(key, Connection::Http2(sender.clone()));
         }
-        let result = self.send_on(connection, address, request).await;
+        let result = self.send_on(connection, key, request).await;
         result.map_err(|(error, unsent)| (Failure::Broken(error), unsent))
     }
 
-    async fn send_on(&self, mut connection: Connection, address: SocketAddr, request: Request<RequestBody>) -> Sent {
+    async fn send_on(&self, mut connection: Connection, key: &Key, request: Request<RequestBody>) -> Sent {
         let sent = connection.send(request).await;
         match (&sent, &connection) {
-            (Ok(_), Connection::Http1(_)) => self.keep(address, connection),
-            (Err(_), Connection::Http2(_)) => drop(self.0.lock().connections.remove(&address)),
+            (Ok(_), Connection::Http1(_)) => self.keep(key, connection),
+            (Err(_), Connection::Http2(_)) => drop(self.0.lock().connections.remove(key)),
             _ => {}
         }
         sent
     }
 
     /// A kept connection that is ready for a request.
-    fn take(&self, address: SocketAddr, protocol: Protocol) -> Option<Connection> {
+    fn take(&self, key: &Key) -> Option<Connection> {
         let mut kept = self.0.lock();
-        let connections = kept.connections.get_mut(&address)?;
-        let is_usable = |(connection, since): &(Connection, Instant)| {
-            connection.is_ready() && connection.protocol() == protocol && since.elapsed() < INGRESS_KEPT_FOR
-        };
+        let connections = kept.connections.get_mut(key)?;
+        let is_usable =
+            |(connection, since): &(Connection, Instant)| connection.is_ready() && since.elapsed() < INGRESS_KEPT_FOR;
         let at = connections.iter().rposition(is_usable)?;
         if let (Connection::Http2(sender), since) = &mut connections[at] {
             *since = Instant::now();
@@ -138,7 +145,7 @@ impl Pods {
     }
 
     /// Keeps a connection, which becomes ready when its response has been read.
-    fn keep(&self, address: SocketAddr, connection: Connection) {
+    fn keep(&self, key: &Key, connection: Connection) {
         let (mut kept, now) = (self.0.lock(), Instant::now());
         let kept = &mut *kept;
         if kept.swept.is_none_or(|swept| now - swept > INGRESS_KEPT_FOR) {
@@ -148,7 +155,7 @@ impl Pods {
                 !connections.is_empty()
             });
         }
-        let connections = kept.connections.entry(address).or_default();
+        let connections = kept.connections.entry(key.clone()).or_default();
         if connections.len() < INGRESS_KEPT_MAX {
             connections.push((connection, now));
         }
@@ -156,11 +163,9 @@ impl Pods {
 }
 
 impl Connection {
-    async fn open(address: SocketAddr, protocol: Protocol) -> io::Result<Self> {
-        let stream = timeout(INGRESS_CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-        stream.set_nodelay(true)?;
-        let io = TokioIo::new(Watched::new(stream, INGRESS_SILENCE_MAX));
-        Ok(match protocol {
+    async fn open((address, link): &Key) -> io::Result<Self> {
+        let io = TokioIo::new(link.open(*address).await?);
+        Ok(match link.protocol {
             Protocol::Http1 => {
                 let (sender, connection) = http1::handshake(io).await.map_err(io::Error::other)?;
                 tokio::spawn(connection.with_upgrades());
@@ -168,7 +173,9 @@ impl Connection {
             }
             Protocol::Http2 => {
                 let mut builder = http2::Builder::new(TokioExecutor::new());
-                builder.timer(TokioTimer::new()).keep_alive_interval(INGRESS_KEEP_ALIVE);
+                // Answers to pings would keep a read timeout from passing.
+                let pings = link.timeouts.read.is_none().then_some(INGRESS_KEEP_ALIVE);
+                builder.timer(TokioTimer::new()).keep_alive_interval(pings);
                 let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
                 tokio::spawn(connection);
                 Self::Http2(sender)
@@ -191,13 +198,6 @@ impl Connection {
         match self {
             Self::Http1(sender) => sender.is_ready(),
             Self::Http2(sender) => sender.is_ready(),
-        }
-    }
-
-    fn protocol(&self) -> Protocol {
-        match self {
-            Self::Http1(_) => Protocol::Http1,
-            Self::Http2(_) => Protocol::Http2,
         }
     }
 }

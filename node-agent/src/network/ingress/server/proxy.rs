@@ -1,8 +1,9 @@
-//! Answers one request: finds the pod, passes the request on, and returns its response.
+//! Answers one request: has the rules of its port pass it on, and returns the response.
 
 #![allow(clippy::disallowed_methods, reason = "draws random numbers and spawns tasks")]
 
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -10,55 +11,44 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use http::request::Parts;
+use http::uri::Authority;
 use http::{Method, Request, Response, StatusCode, Version};
-use http_body_util::{Either, Full};
+use http_body_util::{Either, Full, Limited};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::{Gate, NoMemory, Place, RequestGuard, ResponseBody};
+use kontiki_rules::ingress::Upstream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::pods::Pods;
-use crate::network::ingress::endpoints::{Endpoints, Protocol, endpoints};
+use super::backends::Backends;
+use super::ingresses::Ingresses;
 use crate::network::ingress::forwarding::{self, Client};
 use crate::network::ingress::gateway::{GatewayPort, change_headers};
-use crate::network::ingress::table::Table;
 use crate::network::ingress::{Forward, Reply};
 use crate::network::services::driver::Services;
 
-type Body = Either<Incoming, Full<Bytes>>;
+pub(super) type Body = Either<Incoming, Full<Bytes>>;
 
 /// What a port serves.
-#[derive(Clone)]
 pub(crate) enum Rules {
-    Ingresses(watch::Receiver<Arc<Table>>),
+    Ingresses(Box<Ingresses>),
     Gateway(watch::Receiver<GatewayPort>),
 }
 
-impl Rules {
-    fn route(&self, host: &str, request: &mut Parts, client: Client) -> Result<Forward, Reply> {
-        match self {
-            Self::Gateway(port) => port.borrow().route(host, request, rand::random()),
-            Self::Ingresses(table) => match table.borrow().find(host, request.uri.path())? {
-                Some(target) if target.access.admits(client.address) => Ok(Forward::to(target.backend.clone())),
-                Some(target) if target.access.closed.is_some() => {
-                    Err(Reply::Refuse(StatusCode::SERVICE_UNAVAILABLE, "the Ingress is not served; its Events say why"))
-                }
-                Some(_) => {
-                    Err(Reply::Refuse(StatusCode::FORBIDDEN, "the Ingress does not admit this client's address"))
-                }
-                None => Err(Reply::Refuse(StatusCode::NOT_FOUND, "no Ingress has a rule for this host and path")),
-            },
-        }
-    }
+/// A request as it has arrived.
+pub(super) struct Arrival {
+    pub request: Parts,
+    pub body: Incoming,
+    pub authority: Option<Authority>,
+    pub client: Client,
 }
 
 pub(crate) struct Proxy {
     rules: Rules,
-    services: Arc<Services>,
-    pods: Pods,
+    backends: Backends,
     pub(super) gate: Arc<Gate>,
     pub(super) shutdown: CancellationToken,
 }
@@ -68,7 +58,11 @@ impl Proxy {
     pub(crate) fn new(rules: Rules, services: Arc<Services>, shutdown: CancellationToken) -> Arc<Self> {
         // The limits are those of the process, however many ports it serves.
         static GATE: LazyLock<Arc<Gate>> = LazyLock::new(|| Gate::new(Limits::of_process()));
-        Arc::new(Self { rules, services, pods: Pods::default(), gate: GATE.clone(), shutdown })
+        Arc::new(Self { rules, backends: Backends::new(services), gate: GATE.clone(), shutdown })
+    }
+
+    pub(super) fn trusts(&self, peer: IpAddr) -> bool {
+        matches!(&self.rules, Rules::Ingresses(ingresses) if ingresses.trusted.include(peer))
     }
 
     pub(super) async fn answer(
@@ -80,7 +74,7 @@ impl Proxy {
         let counted = place.request();
         let is_http1 = request.version() < Version::HTTP_2;
         let response = match place.may_work() {
-            true => self.forward(request, client, &place).await,
+            true => self.forward(request, client, &place).await.unwrap_or_else(Response::from),
             false => {
                 let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections");
                 if is_http1 {
@@ -98,68 +92,74 @@ impl Proxy {
         }
     }
 
-    async fn forward(&self, mut request: Request<Incoming>, client: Client, place: &Arc<Place>) -> Response<Body> {
+    async fn forward(
+        &self,
+        mut request: Request<Incoming>,
+        client: Client,
+        place: &Arc<Place>,
+    ) -> Result<Response<Body>, Reply> {
         if request.method() == Method::CONNECT {
-            return refuse(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy");
+            return Err(Reply::Refuse(StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy"));
         }
         let upgraded_client = hyper::upgrade::on(&mut request);
-        let (mut parts, body) = request.into_parts();
-        let authority = match forwarding::authority(&parts) {
-            Ok(authority) => authority,
-            Err(why) => return refuse(StatusCode::BAD_REQUEST, why),
+        let (request, body) = request.into_parts();
+        let authority = forwarding::authority(&request).map_err(|why| Reply::Refuse(StatusCode::BAD_REQUEST, why))?;
+        let arrival = Arrival { request, body, authority, client };
+        let mut response = match &self.rules {
+            Rules::Ingresses(ingresses) => ingresses.answer(&self.backends, arrival).await?,
+            Rules::Gateway(port) => self.answer_for_gateway(port, arrival).await?,
         };
-        let host = authority.as_ref().map_or("", |authority| authority.host());
-        let Forward { backend, host, filters, is_grpc, timeout } = match self.rules.route(host, &mut parts, client) {
-            Ok(forward) => forward,
-            Err(Reply::Refuse(status, why)) => return refuse(status, why),
-            Err(Reply::Redirect(status, headers)) => {
-                let mut response = Response::new(Either::Right(Full::default()));
-                (*response.status_mut(), *response.headers_mut()) = (status, *headers);
-                return response;
-            }
-        };
-        let random = rand::random();
-        let found = self.services.read(|objects| endpoints(objects, &backend, client.address, random));
-        let endpoints = match found {
-            Ok(endpoints) if is_grpc => Endpoints { protocol: Protocol::Http2, ..endpoints },
-            Ok(endpoints) => endpoints,
-            Err(why) => return refuse(StatusCode::SERVICE_UNAVAILABLE, why),
-        };
-        forwarding::prepare(&mut parts, host.or(authority).as_ref(), client, endpoints.protocol);
-        change_headers(&mut parts.headers, filters.iter().flat_map(|filter| &filter.request_header_modifier));
-        let sending = self.pods.send(&endpoints, Request::from_parts(parts, Either::Left(body)));
-        match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), sending).await {
-            Ok(Ok(mut response)) => {
-                change_headers(
-                    response.headers_mut(),
-                    filters.iter().flat_map(|filter| &filter.response_header_modifier),
-                );
-                self.pass_back(response, upgraded_client, place)
-            }
-            Err(_) => refuse(StatusCode::GATEWAY_TIMEOUT, "the route's timeout has passed"),
-            Ok(Err(failure)) => {
-                tracing::debug!(%failure, ?backend, "a request to an Ingress failed");
-                match failure.is_timeout() {
-                    true => refuse(StatusCode::GATEWAY_TIMEOUT, "the backend takes too long"),
-                    false => refuse(StatusCode::BAD_GATEWAY, "the backend does not answer"),
-                }
-            }
-        }
-    }
-
-    fn pass_back(&self, mut response: Response<Incoming>, client: OnUpgrade, place: &Arc<Place>) -> Response<Body> {
-        *response.version_mut() = Version::default();
-        let protocol = response.headers().get(UPGRADE).cloned();
-        forwarding::remove_hop_by_hop(response.headers_mut());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let pod = hyper::upgrade::on(&mut response);
-            let (headers, protocol) = (response.headers_mut(), protocol.unwrap_or(HeaderValue::from_static("")));
-            headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-            headers.insert(UPGRADE, protocol);
-            let copying = copy(client, pod, place.request());
+            let copying = copy(upgraded_client, hyper::upgrade::on(&mut response), place.request());
             tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(copying));
         }
-        response.map(Either::Left)
+        Ok(response)
+    }
+
+    async fn answer_for_gateway(
+        &self,
+        port: &watch::Receiver<GatewayPort>,
+        Arrival { mut request, body, authority, client }: Arrival,
+    ) -> Result<Response<Body>, Reply> {
+        let host = authority.as_ref().map_or("", Authority::host);
+        let Forward { backend, host, filters, is_grpc, timeout } =
+            port.borrow().route(host, &mut request, rand::random())?;
+        let to = self.backends.locate(&backend, &Upstream { is_grpc, ..Upstream::default() }, client.address).await?;
+        forwarding::prepare(&mut request, host.or(authority).as_ref(), client, to.link.protocol);
+        change_headers(&mut request.headers, filters.iter().flat_map(|filter| &filter.request_header_modifier));
+        let sending = self.backends.send(&to, request, Either::Left(Limited::new(body, usize::MAX)));
+        let sent = tokio::time::timeout(timeout.unwrap_or(Duration::MAX), sending).await;
+        let (mut response, _) =
+            sent.or(Err(Reply::Refuse(StatusCode::GATEWAY_TIMEOUT, "the route's timeout has passed")))??;
+        change_headers(response.headers_mut(), filters.iter().flat_map(|filter| &filter.response_header_modifier));
+        Ok(pass_back(response))
+    }
+}
+
+/// Prepares a backend's response for the client.
+pub(super) fn pass_back(mut response: Response<Incoming>) -> Response<Body> {
+    *response.version_mut() = Version::default();
+    let protocol = response.headers().get(UPGRADE).cloned();
+    forwarding::remove_hop_by_hop(response.headers_mut());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let (headers, protocol) = (response.headers_mut(), protocol.unwrap_or(HeaderValue::from_static("")));
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(UPGRADE, protocol);
+    }
+    response.map(Either::Left)
+}
+
+impl From<Reply> for Response<Body> {
+    fn from(reply: Reply) -> Self {
+        match reply {
+            Reply::Refuse(status, why) => refuse(status, why),
+            Reply::Undecided(why) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &format!("auth-url has failed: {why}")),
+            Reply::Empty(status, headers) => {
+                let mut response = Self::new(Either::Right(Full::default()));
+                (*response.status_mut(), *response.headers_mut()) = (status, *headers);
+                response
+            }
+        }
     }
 }
 

@@ -10,19 +10,23 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// One limit for all that can stall: a pod that does not answer, a client that does not read or send, an abandoned WebSocket.
+/// Limits all that can stall: a pod that does not answer, a client that does not read or send, an abandoned WebSocket.
 #[derive(Debug)]
 pub(crate) struct Watched<I> {
     io: I,
-    silence_max: Duration,
+    read_max: Duration,
+    /// Applies instead while the other side accepts no data.
+    write_max: Duration,
+    is_write_blocked: bool,
     last: Instant,
-    /// Reset only when it fires, because that costs more than reading the clock.
+    /// Postponed only when it fires, because that costs more than reading the clock.
     timer: Pin<Box<Sleep>>,
 }
 
 impl<I> Watched<I> {
-    pub(crate) fn new(io: I, silence_max: Duration) -> Self {
-        Self { io, silence_max, last: Instant::now(), timer: Box::pin(sleep(silence_max)) }
+    pub(crate) fn new(io: I, read_max: Duration, write_max: Duration) -> Self {
+        let timer = Box::pin(sleep(read_max));
+        Self { io, read_max, write_max, is_write_blocked: false, last: Instant::now(), timer }
     }
 
     fn check<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -30,8 +34,11 @@ impl<I> Watched<I> {
             self.last = Instant::now();
             return polled;
         }
+        let end = self.last + if self.is_write_blocked { self.write_max } else { self.read_max };
+        if end < self.timer.deadline() {
+            self.timer.as_mut().reset(end);
+        }
         while self.timer.as_mut().poll(context).is_ready() {
-            let end = self.last + self.silence_max;
             if end <= Instant::now() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -51,6 +58,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
 impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(context, buf);
+        self.is_write_blocked = polled.is_pending();
         self.check(context, polled)
     }
 
@@ -68,6 +76,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write_vectored(context, bufs);
+        self.is_write_blocked = polled.is_pending();
         self.check(context, polled)
     }
 
@@ -86,7 +95,7 @@ mod tests {
     async fn only_silence_ends_a_connection() {
         const MAX: Duration = Duration::from_millis(500);
         let (near, mut far) = duplex(16);
-        let mut near = Watched::new(near, MAX);
+        let mut near = Watched::new(near, MAX, MAX);
         let started = Instant::now();
         let sending = async {
             sleep(MAX / 2).await;
@@ -99,5 +108,13 @@ mod tests {
         let (kind, ()) = tokio::join!(reading, sending);
         assert_eq!(kind, io::ErrorKind::TimedOut);
         assert!(started.elapsed() >= MAX * 3 / 2);
+    }
+
+    #[tokio::test]
+    async fn a_blocked_write_has_its_own_limit() {
+        let (near, _far) = duplex(1);
+        let mut near = Watched::new(near, Duration::from_secs(3600), Duration::from_millis(1));
+        let written = tokio::time::timeout(Duration::from_secs(30), near.write_all(b"xy")).await.unwrap();
+        assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

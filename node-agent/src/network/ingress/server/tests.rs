@@ -1,5 +1,7 @@
 //! The proxy between real clients and servers.
 
+mod annotations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,6 +12,7 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use k8s_openapi::api::networking::v1::Ingress;
+use kontiki_rules::network::Network;
 use kube::runtime::watcher::Event;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
@@ -21,17 +24,21 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
+use crate::network::ingress::passwords::Passwords;
 use crate::network::ingress::table::Table;
+use crate::network::ingress::trusted::TrustedProxies;
 use crate::network::services::driver::Services;
 use crate::network::services::objects::Objects;
 
 const PATIENCE: Duration = Duration::from_secs(30);
+const TRUSTED: [u8; 4] = [127, 0, 0, 9];
 
 /// A proxy for the Ingress `shop.org`, whose pods have loopback addresses.
 struct World {
     http: SocketAddr,
     https: SocketAddr,
     table: watch::Sender<Arc<Table>>,
+    passwords: watch::Sender<Passwords>,
     certificate: Arc<CertifiedKey>,
     serving: Vec<AbortOnDropHandle<()>>,
 }
@@ -54,7 +61,9 @@ impl World {
             Certificates::new([&ingress], &Default::default(), &secrets, fallback_certificate().unwrap());
         let table = watch::Sender::new(Arc::new(Table::new([&ingress], &Default::default())));
         let services = Services::of(objects(port, pods, app_protocol));
-        let proxy = Proxy::new(Rules::Ingresses(table.subscribe()), services, CancellationToken::new());
+        let (passwords, trusted) = (watch::Sender::default(), TrustedProxies(vec![Network::ipv4(TRUSTED, 32)]));
+        let ingresses = Ingresses::new(table.subscribe(), passwords.subscribe(), trusted, "cluster.local");
+        let proxy = Proxy::new(Rules::Ingresses(Box::new(ingresses)), services, CancellationToken::new());
         let tls = tls(watch::Sender::new(Arc::new(certificates)).subscribe());
         let (mut addresses, mut serving) = (Vec::new(), Vec::new());
         for tls in [None, Some(tls)] {
@@ -62,13 +71,19 @@ impl World {
             addresses.push(listener.local_addr().unwrap());
             serving.push(AbortOnDropHandle::new(tokio::spawn(serve(listener, tls, proxy.clone()))));
         }
-        Self { http: addresses[0], https: addresses[1], table, certificate, serving }
+        Self { http: addresses[0], https: addresses[1], table, passwords, certificate, serving }
     }
 
     /// Sends one request as text, and returns the response as text.
     async fn ask(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.http).await.unwrap();
         ask(&mut stream, request).await
+    }
+
+    async fn connect_as_trusted(&self) -> TcpStream {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind((TRUSTED, 0).into()).unwrap();
+        socket.connect(self.http).await.unwrap()
     }
 
     async fn connect_tls(&self, host: &str, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
@@ -116,7 +131,7 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &str) 
 
 type Reply = Response<BoxBody<Bytes, Infallible>>;
 
-/// A pod at 127.0.0.1 that describes each request. Returns its port.
+/// A pod at 127.0.0.1 that describes each request. At `/login`, the cookie is its status. Returns its port.
 async fn pod() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -143,6 +158,14 @@ async fn reply(mut request: Request<Incoming>) -> Reply {
         return response.body(Empty::new().boxed()).unwrap();
     }
     let header = |name: &str| request.headers().get(name).map_or("-", |value| value.to_str().unwrap()).to_owned();
+    if request.uri().path() == "/login" {
+        let response = Response::builder().status(header("cookie").as_str());
+        return response.header("x-user", "ann").header("set-cookie", "renewed").body(Empty::new().boxed()).unwrap();
+    }
+    let mut response = Response::builder();
+    for (name, value) in request.headers() {
+        response = response.header(format!("seen-{name}"), value);
+    }
     let seen = format!(
         "{} {} {:?} from {} by {} to {}",
         request.method(),
@@ -158,9 +181,9 @@ async fn reply(mut request: Request<Incoming>) -> Reply {
     trailers.insert("grpc-status", "0".parse().unwrap());
     if seen.contains("HTTP/2.0") {
         let frames = [Frame::data(text), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
-        return Response::new(StreamBody::new(futures::stream::iter(frames)).boxed());
+        return response.body(StreamBody::new(futures::stream::iter(frames)).boxed()).unwrap();
     }
-    Response::new(Full::new(text).boxed())
+    response.body(Full::new(text).boxed()).unwrap()
 }
 
 /// The status and the body of a response.
@@ -191,7 +214,7 @@ async fn failures_are_explained() {
     let idle = World::start(1, &[], None).await;
     for (world, request, expected) in [
         (&world, "GET / HTTP/1.1\nHost: else.org", "404 Not Found: no Ingress has a rule for this host and path"),
-        (&world, "GET /../x HTTP/1.1\nHost: shop.org", "400 Bad Request: the path has the segment . or .."),
+        (&world, "GET /../x HTTP/1.1\nHost: shop.org", "400 Bad Request: the path leads above the root"),
         (&world, "GET / HTTP/1.1", "400 Bad Request: the request names no host"),
         (&world, "CONNECT shop.org:80 HTTP/1.1\nHost: shop.org", "405 Method Not Allowed: this is no forward proxy"),
         (&dead, "GET / HTTP/1.1\nHost: shop.org", "502 Bad Gateway: the backend does not answer"),
@@ -283,7 +306,7 @@ async fn restrictions_of_access_hold() {
     for (name, value, expected) in [
         ("whitelist-source-range", "127.0.0.0/8", "200 "),
         ("whitelist-source-range", "192.0.2.1", "403 "),
-        ("auth-url", "http://login/", "503 "),
+        ("auth-tls-secret", "ca", "503 "),
     ] {
         let ingress: Ingress = serde_json::from_value(json!({
             "metadata": {"namespace": "default", "annotations": {format!("nginx.ingress.kubernetes.io/{name}"): value}},

@@ -32,9 +32,9 @@ fn answer(table: &Table, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
     match table.find(host, path).map(|target| target.map(|target| &target.backend)) {
         Ok(Some(Backend::Service { name, .. })) => name.name.clone(),
-        Ok(Some(Backend::Resource)) => "resource".to_owned(),
+        Ok(Some(other)) => format!("{other:?}"),
         Ok(None) => "404".to_owned(),
-        Err(AmbiguousPath) => "400".to_owned(),
+        Err(AmbiguousPath(_)) => "400".to_owned(),
     }
 }
 
@@ -109,8 +109,10 @@ fn encoded_paths_do_not_get_around_a_rule() {
         "
         h/%61dmin            admin
         h/admin%2Fusers      admin
-        h/web/../admin       400
-        h/web/%2e%2E/admin   400
+        h/web/../admin       admin
+        h/web/%2e%2E/admin   admin
+        h/admin/../web       web
+        h/../admin           400
         h/web/...            web
         h/a%20b              space
         h/100%               web
@@ -157,14 +159,38 @@ fn another_namespace_gets_no_requests_for_a_host_unless_it_is_shared() {
     assert_eq!(answers("shop.org"), ["longer", "wildcard", "any", "default", "own"]);
 }
 
+fn annotated(mut ingress: Ingress, annotations: &[(&str, &str)]) -> Ingress {
+    let full = |(name, value): &(&str, &str)| (format!("nginx.ingress.kubernetes.io/{name}"), (*value).to_owned());
+    ingress.metadata.annotations = Some(annotations.iter().map(full).collect());
+    ingress
+}
+
+const REGEX: (&str, &str) = ("use-regex", "true");
+const OFFICE: (&str, &str) = ("allowlist-source-range", "10.0.0.0/8");
+
+#[test]
+fn the_longest_regular_expression_that_matches_wins() {
+    let rules = r"
+        a.org /              Prefix                 web
+        a.org /api/.*        ImplementationSpecific api
+        a.org /api/v\d+/x$   ImplementationSpecific x
+        a.org /(?!a)broken   ImplementationSpecific broken
+    ";
+    let expected = "
+        a.org/API/v1/x   x
+        a.org/api/v1/xy  api
+        a.org/b/api/     web
+        a.org/broken     web";
+    check(&table(&[annotated(ingress("a", OLD, None, rules), &[REGEX])]), expected);
+}
+
 #[test]
 fn no_spelling_of_a_closed_path_reaches_an_open_rule() {
-    let mut closed =
-        ingress("closed", NEW, None, "a.org /admin(/|$) ImplementationSpecific closed\n b.org /admins? Prefix closed");
-    let annotations = [("auth-type", "basic"), ("use-regex", "true")];
-    let annotations =
-        annotations.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value.to_owned()));
-    closed.metadata.annotations = Some(annotations.into());
+    let rules = "
+        a.org /admin(/|$)   ImplementationSpecific closed
+        b.org /admins?(?!x) Prefix                 closed
+    ";
+    let closed = annotated(ingress("closed", NEW, None, rules), &[("auth-type", "digest"), REGEX]);
     let open = ingress("open", OLD, None, "a.org / Prefix open\n b.org / Prefix open");
     let expected = "
         a.org/admin/users  closed
@@ -173,4 +199,26 @@ fn no_spelling_of_a_closed_path_reaches_an_open_rule() {
         a.org/about        open
         b.org/admin        closed";
     check(&table(&[open, closed]), expected);
+}
+
+#[test]
+fn a_restriction_covers_all_that_it_does_in_ingress_nginx() {
+    let rules = "
+        a.org /admin    ImplementationSpecific office
+        b.org /admin/.* ImplementationSpecific office
+        c.org /         Prefix                 office
+        b.org /api      Prefix                 office
+    ";
+    let all = [
+        annotated(ingress("office", NEW, None, rules), &[OFFICE]),
+        annotated(ingress("regex", OLD, None, "b.org /(.*) ImplementationSpecific open"), &[REGEX]),
+        annotated(ingress("canary", OLD, None, "c.org / Prefix canary"), &[("canary", "true")]),
+    ];
+    let expected = "
+        a.org/admin.php  office
+        b.org/Admin/a    office
+        b.org/api/users  office
+        b.org/about      open
+        c.org/           office";
+    check(&table(&all), expected);
 }
