@@ -194,7 +194,7 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
         return Vec::new();
     }
     let count = nodes.len().min(pods::copies_per_sync(&set.spec.template));
-    let seen = cluster.pods.in_namespace(namespace).map(|pod| pod.name());
+    let seen = cluster.pods.recent_names(namespace);
     let suffixes = Suffixes::new(set.name(), set.uid());
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
     let create = |(node, name): (&String, &String)| {

@@ -145,7 +145,7 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
     let Some(template) = owner.template() else { return Vec::new() };
     let namespace = owner.namespace();
     let suffixes = Suffixes::new(owner.name(), owner.uid());
-    let seen = cluster.pods.in_namespace(namespace).map(|p| p.name());
+    let seen = cluster.pods.recent_names(namespace);
     let count = count.min(pods::copies_per_sync(template));
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
     names

@@ -64,6 +64,8 @@ pub struct ObjectCache<K> {
     removed_locally: HashSet<String>,
     /// Uids that the watch recently reported as deleted.
     deleted: VecDeque<String>,
+    /// Keys of the objects that were removed last.
+    departed: VecDeque<Key>,
     unconfirmed: BTreeMap<Key, (String, Timestamp)>,
 }
 
@@ -84,6 +86,7 @@ impl<K: Object> ObjectCache<K> {
             listed: false,
             removed_locally: HashSet::new(),
             deleted: VecDeque::new(),
+            departed: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
         }
     }
@@ -119,6 +122,12 @@ impl<K: Object> ObjectCache<K> {
             .range(Key::new(namespace, "")..)
             .take_while(move |(key, _)| key.namespace == namespace)
             .map(|(_, o)| o)
+    }
+
+    /// The names in a namespace, with those of objects that have just been removed.
+    pub(crate) fn recent_names<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a str> {
+        let departed = self.departed.iter().filter(move |key| key.namespace == namespace);
+        self.in_namespace(namespace).map(|object| object.name()).chain(departed.map(|key| key.name.as_str()))
     }
 
     pub fn by<'a>(&'a self, index: &Index) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
@@ -269,6 +278,10 @@ impl<K: Object> ObjectCache<K> {
         }
         let old = self.objects.remove(key)?;
         self.unindex(key, &old);
+        if self.departed.len() == limits::REMEMBERED_DELETIONS_MAX {
+            self.departed.pop_front();
+        }
+        self.departed.push_back(key.clone());
         Some(Change { old: Some(old), new: None })
     }
 

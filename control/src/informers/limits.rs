@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Deleted uids that each cache remembers to ignore late responses; the oldest is forgotten.
+/// Deleted objects that each cache remembers, to ignore late responses and to avoid their names;
+/// the oldest is forgotten.
 pub(crate) const REMEMBERED_DELETIONS_MAX: usize = 1024;
 /// Time for the watch to confirm an object that we wrote; then it is dropped from the cache.
 pub(crate) const UNCONFIRMED_WRITE_KEPT: Duration = Duration::from_secs(30);

@@ -177,3 +177,17 @@ fn nothing_is_created_in_a_terminating_namespace() {
     let cluster = Cluster::default().with([controller(3), terminating]);
     assert_eq!(summary(&planned(&cluster, &Attempt::default())), ["status 0/0/0"]);
 }
+
+#[test]
+fn a_replacement_does_not_get_the_name_of_the_removed_pod() {
+    let created = |cluster: &Cluster| {
+        let plan = planned(cluster, &Attempt::default());
+        let Some(Action::Create { object, .. }) = plan.actions().last() else { panic!("no pod is created: {plan:?}") };
+        object["metadata"]["name"].as_str().unwrap().to_owned()
+    };
+    let first = created(&Cluster::default().with([controller(1)]));
+    let mut cluster = Cluster::default().with([controller(1), pod(&first, Some("uid-web"), json!({}))]);
+    let kind = crate::informers::resource::Resource::POD;
+    cluster.record_removal(&kind, &Key::new("a", &first), &format!("uid-{first}"), now());
+    assert_ne!(created(&cluster), first);
+}
