@@ -27,6 +27,7 @@ use crate::informers::resource::{Key, Resource, Target};
 
 mod failure_policy;
 mod indexes;
+mod ownership;
 mod retries;
 mod tracking;
 mod ttl;
@@ -59,7 +60,7 @@ impl Controller for Jobs {
         "job-controller"
     }
 
-    fn affected(&self, _cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Job(change) => keys.push(change.object().key()),
             Changed::Pod(change) => {
@@ -67,6 +68,9 @@ impl Controller for Jobs {
                     let owner = pod.controller().filter(|o| o.kind == KIND.kind);
                     if owner.is_some() || pod.has_finalizer(FINALIZER) {
                         keys.push(Key::new(pod.namespace(), owner.map_or(NO_JOB, |o| &o.name)));
+                    }
+                    if pod.controller().is_none() {
+                        keys.extend(ownership::adopters(cluster, pod));
                     }
                 }
             }
@@ -173,6 +177,13 @@ fn count<T>(items: impl Iterator<Item = T>) -> i32 {
 
 impl Jobs {
     fn sync(&self, cluster: &Cluster, job: &Arc<Job>, now: Timestamp) -> Plan {
+        let claims = ownership::claim(cluster, job);
+        if !claims.is_empty() {
+            // Count only once the cache shows which pods the Job has.
+            let mut plan = Plan::nothing();
+            plan.then(claims);
+            return plan;
+        }
         let pods: Vec<Arc<Pod>> = cluster.pods.by(&Index::Controller(job.uid().to_owned())).cloned().collect();
         let view = View { cluster, job, spec: spec(job), pods, now };
         let old = job.status.clone().unwrap_or_default();

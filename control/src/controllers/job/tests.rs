@@ -363,3 +363,22 @@ fn one_index_backs_off_while_the_others_start() {
     assert_eq!(summary(&plan), ["status active 0 succeeded 0+0 failed 0+0", "create 1"]);
     assert_eq!(plan.wake_at, Some(at(5)));
 }
+
+#[test]
+fn orphans_are_adopted_and_relabelled_pods_released() {
+    let selecting = job(json!({"selector": {"matchLabels": {"job": "sum"}}}));
+    let mut orphan = counted(pod("orphan", "Running"));
+    orphan["metadata"]["ownerReferences"] = Value::Null;
+    orphan["metadata"]["labels"] = json!({"job": "sum"});
+    let plan = planned([selecting, orphan, pod("relabelled", "Running")]);
+    let metadata = |action: &Action| match action {
+        Action::Patch { patch, .. } => patch["metadata"].clone(),
+        other => panic!("unexpected {other:?}"),
+    };
+    let [adopted, released] = Vec::from_iter(plan.actions().map(metadata)).try_into().unwrap();
+    assert_eq!(
+        (&adopted["ownerReferences"][0]["uid"], &adopted["finalizers"]),
+        (&json!("uid-sum"), &json!([FINALIZER]))
+    );
+    assert_eq!(released["ownerReferences"], json!([]));
+}
