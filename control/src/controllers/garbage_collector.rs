@@ -4,6 +4,8 @@
 //! the API confirms its absence before anything is deleted. References to kinds without a watch are assumed to be
 //! valid.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
@@ -68,7 +70,10 @@ fn orphan_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
 
 /// Deletes the dependents that block the deletion of the owner, and removes its finalizer when none is left.
 fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
-    let mut blocking = graph.dependents(&owner.uid).filter(|d| blocks(d, &owner.uid)).peekable();
+    // In a cycle, each object would wait for the next one forever.
+    let waiting = waiting_for(graph, owner);
+    let is_blocking = |dependent: &&Vertex| blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid);
+    let mut blocking = graph.dependents(&owner.uid).filter(is_blocking).peekable();
     let mut plan = Plan::nothing();
     if blocking.peek().is_none() {
         plan.then([drop_finalizer(owner, FOREGROUND)]);
@@ -90,6 +95,17 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
         }
     }
     plan
+}
+
+/// The uids of the objects whose foreground deletion waits for this one, directly or through others.
+fn waiting_for<'a>(graph: &'a OwnerGraph, vertex: &'a Vertex) -> BTreeSet<&'a str> {
+    let (mut found, mut open) = (BTreeSet::new(), vec![vertex]);
+    while let Some(dependent) = open.pop() {
+        let blocked = dependent.owners.iter().filter(|owner| owner.block_owner_deletion == Some(true));
+        let waiting = blocked.filter_map(|owner| graph.get(&owner.uid)).filter(|owner| owner.waits_for_dependents());
+        open.extend(waiting.filter(|owner| found.insert(&*owner.uid)));
+    }
+    found
 }
 
 fn blocks(dependent: &Vertex, owner_uid: &str) -> bool {

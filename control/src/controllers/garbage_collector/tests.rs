@@ -172,3 +172,12 @@ fn an_owner_counts_as_deleted_when_a_list_lacks_it_but_not_when_its_kind_vanishe
     assert_eq!(after(vec![secrets(WatchEvent::Init), secrets(WatchEvent::InitDone)]), ["delete p Background"]);
     assert_eq!(after(vec![Watched::Kinds(Vec::new())]), [""; 0]);
 }
+
+#[test]
+fn foreground_deletion_of_a_cycle_ends() {
+    let pod = |name, of| terminating(object("Pod", name, &[owner("Pod", of, true)]), FOREGROUND);
+    let steps = |objects: &[Value], name| decided(&Cluster::default().with(objects.to_vec()), name).len();
+    assert_eq!(steps(&[pod("a", "a")], "a"), 1);
+    assert_eq!(steps(&[pod("a", "c"), pod("b", "a"), pod("c", "b")], "a"), 1);
+    assert_eq!(steps(&[pod("a", "elsewhere"), pod("b", "a"), pod("c", "b")], "a"), 0, "a chain is waited for");
+}
