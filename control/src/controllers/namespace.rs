@@ -124,6 +124,18 @@ fn conditions(
     let error = failed.map(|f| format!("Failed to delete all resource types, 1 remaining: {f}")).unwrap_or_default();
     let facts = [
         (
+            "NamespaceDeletionDiscoveryFailure",
+            false,
+            ("DiscoveryFailed", String::new()),
+            ("ResourcesDiscovered", "All resources successfully discovered"),
+        ),
+        (
+            "NamespaceDeletionGroupVersionParsingFailure",
+            false,
+            ("GroupVersionParsingFailed", String::new()),
+            ("ParsedGroupVersions", "All legacy kube types successfully parsed"),
+        ),
+        (
             "NamespaceDeletionContentFailure",
             failed.is_some(),
             ("ContentDeletionFailed", error),
@@ -146,27 +158,27 @@ fn conditions(
         ),
     ];
     let old = namespace.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
+    // A namespace that goes at once needs no write.
+    if old.is_empty() && facts.iter().all(|(_, holds, ..)| !holds) {
+        return None;
+    }
     let conditions: Vec<NamespaceCondition> = facts
         .into_iter()
-        .filter_map(|(kind, holds, bad, good)| {
+        .map(|(kind, holds, bad, good)| {
             let known = old.iter().find(|c| c.type_ == kind);
-            // Conditions appear only after a problem, and report when it is solved.
-            if !holds && known.is_none() {
-                return None;
-            }
             let (status, (reason, message)) =
                 if holds { ("True", bad) } else { ("False", (good.0, good.1.to_owned())) };
             let since = known.filter(|c| c.status == status).and_then(|c| c.last_transition_time.clone());
-            Some(NamespaceCondition {
+            NamespaceCondition {
                 type_: kind.into(),
                 status: status.into(),
                 reason: Some(reason.into()),
                 message: Some(message),
                 last_transition_time: Some(since.unwrap_or_else(|| object::time(now))),
-            })
+            }
         })
         .collect();
-    (!conditions.is_empty()).then_some(conditions)
+    Some(conditions)
 }
 
 #[cfg(test)]

@@ -32,7 +32,13 @@ fn decided(objects: impl IntoIterator<Item = Value>) -> Vec<String> {
         Action::Finalize { object, .. } => format!("finalize with {}", object["spec"]["finalizers"]),
         Action::Patch { patch, .. } => {
             let conditions = patch["status"]["conditions"].as_array().unwrap();
-            conditions.iter().map(|c| c["message"].as_str().unwrap()).collect::<Vec<_>>().join("; ")
+            assert_eq!(conditions.len(), 5, "those that do not hold are listed too");
+            conditions
+                .iter()
+                .filter(|c| c["status"] == "True")
+                .map(|c| c["message"].as_str().unwrap())
+                .collect::<Vec<_>>()
+                .join("; ")
         }
         other => panic!("unexpected {other:?}"),
     });
