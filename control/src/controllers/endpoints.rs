@@ -18,12 +18,16 @@ use crate::informers::cache::Change;
 use crate::informers::object::{self, Object, selects};
 use crate::informers::resource::{Key, Resource};
 
+const NAME: &str = "endpoint-controller";
+const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+const HEADLESS: &str = "service.kubernetes.io/headless";
+
 #[derive(Debug, Default)]
 pub(crate) struct ServiceEndpoints;
 
 impl Controller for ServiceEndpoints {
     fn name(&self) -> &'static str {
-        "endpoint-controller"
+        NAME
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
@@ -44,10 +48,10 @@ impl Controller for ServiceEndpoints {
         }
         let (subsets, is_over) = subsets(cluster, service);
         let annotations = json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
+        let labels = labels(service);
         match cluster.endpoints.get(key) {
             None => {
-                let mut metadata =
-                    json!({"name": key.name, "namespace": key.namespace, "labels": service.metadata.labels});
+                let mut metadata = json!({"name": key.name, "namespace": key.namespace, "labels": labels});
                 if is_over {
                     metadata["annotations"] = annotations;
                 }
@@ -55,9 +59,14 @@ impl Controller for ServiceEndpoints {
                 let resource = Resource::ENDPOINTS;
                 Plan::one(Action::Create { resource, namespace: key.namespace.clone(), object })
             }
-            Some(old) if old.subsets.as_deref().unwrap_or_default() != subsets.as_slice() => {
+            Some(old)
+                if old.subsets.as_deref().unwrap_or_default() != subsets
+                    || old.metadata.labels.as_ref() != Some(&labels) =>
+            {
+                let stale = old.metadata.labels.iter().flatten().map(|(key, _)| (key, None));
+                let labels = BTreeMap::from_iter(stale.chain(labels.iter().map(|(key, value)| (key, Some(value)))));
                 let subsets = if subsets.is_empty() { Value::Null } else { json!(subsets) };
-                let patch = json!({"metadata": {"annotations": annotations}, "subsets": subsets});
+                let patch = json!({"metadata": {"labels": labels, "annotations": annotations}, "subsets": subsets});
                 let patch = object::guarded(old.as_ref(), patch);
                 let target = object::target(&Resource::ENDPOINTS, old.as_ref());
                 Plan::one(Action::Patch { target, subresource: None, patch })
@@ -65,6 +74,16 @@ impl Controller for ServiceEndpoints {
             Some(_) => Plan::nothing(),
         }
     }
+}
+
+fn labels(service: &Service) -> BTreeMap<String, String> {
+    let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    labels.remove(HEADLESS);
+    if service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None")) {
+        labels.insert(HEADLESS.to_owned(), String::new());
+    }
+    labels.insert(MANAGED_BY.to_owned(), NAME.to_owned());
+    labels
 }
 
 /// Services whose endpoints a change of a pod may affect.
@@ -104,10 +123,12 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
     plan
 }
 
+/// Those of earlier releases have no label, but refer to pods.
 fn is_ours(endpoints: &Endpoints) -> bool {
-    endpoints.subsets.iter().flatten().any(|s| {
-        s.addresses.iter().flatten().chain(s.not_ready_addresses.iter().flatten()).any(|a| a.target_ref.is_some())
-    })
+    endpoints.label(MANAGED_BY) == Some(NAME)
+        || endpoints.subsets.iter().flatten().any(|s| {
+            s.addresses.iter().flatten().chain(s.not_ready_addresses.iter().flatten()).any(|a| a.target_ref.is_some())
+        })
 }
 
 type Ports = Vec<(Option<String>, i32, String)>;

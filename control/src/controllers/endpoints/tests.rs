@@ -79,3 +79,21 @@ fn only_endpoints_of_a_deleted_service_are_deleted() {
     let by_hand = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": [{"addresses": [{"ip": "10.1.1.1"}]}]});
     assert_eq!(planned([by_hand]), Plan::nothing());
 }
+
+#[test]
+fn endpoints_without_addresses_go_with_their_service() {
+    let plan = planned([service(selecting())]);
+    let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created") };
+    assert!(matches!(planned([object.clone()]).actions().last(), Some(Action::Delete { .. })));
+}
+
+#[test]
+fn endpoints_follow_the_labels_of_their_service() {
+    let old = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a", "labels": {"old": "1"}}});
+    let mut headless = service(selecting());
+    headless["spec"]["clusterIP"] = "None".into();
+    headless["metadata"]["labels"] = json!({"new": "2"});
+    let plan = planned([headless, old]);
+    let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("labels are patched: {plan:?}") };
+    assert_eq!(patch["metadata"]["labels"], json!({"old": null, "new": "2", HEADLESS: "", MANAGED_BY: NAME}));
+}
