@@ -106,6 +106,8 @@ fn delete(revision: &ControllerRevision) -> Step {
 fn restoring(template: &PodTemplateSpec) -> Value {
     let mut template = json!(template);
     template["$patch"] = "replace".into();
+    // kubectl and other Go clients compare the bytes with their own, whose keys are sorted.
+    template.sort_all_objects();
     json!({"spec": {"template": template}})
 }
 
@@ -121,4 +123,18 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
 #[must_use]
 pub(crate) fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
     pods.iter().filter_map(|pod| pod.label(HASH_LABEL)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_of_a_revision_are_sorted() {
+        let template = json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});
+        assert_eq!(
+            restoring(&serde_json::from_value(template).unwrap()).to_string(),
+            r#"{"spec":{"template":{"$patch":"replace","metadata":{},"spec":{"containers":[{"image":"i","name":"c"}]}}}}"#
+        );
+    }
 }
