@@ -13,9 +13,11 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use kontiki_kinds::catalog::apiregistration::api_service;
+use kontiki_kinds::catalog::json_fields::items;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::storage::storage_class;
-use kontiki_kinds::catalog::{Kind, Ranges, User, kind};
+use kontiki_kinds::catalog::{Context, Kind, Ranges, User, kind};
+use kontiki_kinds::verbs::Target;
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_schema::status::ApiError;
@@ -136,6 +138,7 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
     });
     create_if_absent(api, core_kind("services"), Some("default"), service).await?;
     create_dns_service(api).await?;
+    create_service_cidr(api).await?;
     let authentication = json!({
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
         "data": {
@@ -223,6 +226,26 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
         }
         result => result,
     }
+}
+
+/// Publishes the range of cluster IPs.
+async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
+    let kind = kind("networking.k8s.io", "servicecidrs");
+    let cidrs = Vec::from_iter(api.ranges().services.iter().map(|range| range.to_string()));
+    create_if_absent(api, kind, None, json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}})).await?;
+    let set_ready = |old: &Value, ctx: &Context| {
+        let mut new = old.clone();
+        if items(old, "/status/conditions").is_empty() {
+            new["status"] = json!({"conditions": [{
+                "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": ctx.now,
+                "message": "Kubernetes default Service CIDR is ready",
+            }]});
+        }
+        Ok(new)
+    };
+    let options = WriteOptions { subresource: "status".to_owned(), ..WriteOptions::of(system()) };
+    let key = ObjectKey { kind, namespace: None, name: "kubernetes" };
+    api.modify(key, Target::Status, &options, set_ready).await.map(drop)
 }
 
 /// Creates missing default roles and bindings.

@@ -129,3 +129,11 @@ fn of_concurrent_claims_to_a_host_or_an_address_one_wins() {
         assert_eq!(codes, [201, 403, 403, 403, 403, 403], "{resource}");
     }
 }
+
+#[test]
+fn the_range_of_cluster_ips_is_published() {
+    let cluster = Cluster::start(false);
+    let (client, path) = (Client::of(&cluster), "/apis/networking.k8s.io/v1/servicecidrs/kubernetes");
+    cluster.wait("the ServiceCIDR to be ready", || client.get(path).1.contains("Ready"));
+    assert_eq!(client.json(path)["spec"]["cidrs"], json!(["10.96.0.0/16"]));
+}
