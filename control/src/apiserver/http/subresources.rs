@@ -109,7 +109,9 @@ impl HttpServer {
         let reference = &request["spec"]["boundObjectRef"];
         let (account, bound) = tokio::join!(self.inner.api.get(key, false), self.bound_object(namespace, reference));
         let (account, bound) = (account?, bound?);
-        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid") };
+        let node = bound.as_ref().and_then(|pod| self.cached("nodes", "", pod["spec"]["nodeName"].as_str()?));
+        let node = node.as_ref().map(|node| (meta(node, "name"), meta(node, "uid")));
+        let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid"), node };
         let audiences = bound.as_ref().map(|pod| self.driver_audiences(pod)).unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;

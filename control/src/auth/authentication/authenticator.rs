@@ -40,6 +40,13 @@ impl Credentials {
         let mut user = User::new(&self.name, self.groups.clone());
         let Some(claims) = &self.token else { return Some(user) };
         user.uid.clone_from(&claims.service_account_uid);
+        let mut add = |key: &str, value: &str| {
+            if !value.is_empty() {
+                user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+            }
+        };
+        add("credential-id", &format!("JTI={}", claims.id));
+        add("node-uid", &claims.node_uid);
         for RequiredObject { resource, namespace, name, uid } in claims.objects() {
             // Another server's clock set the end of the pod's grace period.
             let skew_s = if resource == "pods" { limits::TOKEN_CLOCK_SKEW_S } else { 0 };
@@ -47,12 +54,10 @@ impl Credentials {
             let object = find(resource, namespace, name).filter(is_valid)?;
             let extra: &[(&str, &str)] = match resource {
                 "pods" => &[("pod-name", name), ("pod-uid", uid), ("node-name", text(&object, "/spec/nodeName"))],
-                "nodes" => &[("node-name", name), ("node-uid", uid)],
+                "nodes" => &[("node-name", name)],
                 _ => &[],
             };
-            for (key, value) in extra.iter().filter(|(_, value)| !value.is_empty()) {
-                user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![(*value).to_owned()]);
-            }
+            extra.iter().for_each(|(key, value)| add(key, value));
         }
         Some(user)
     }
@@ -200,6 +205,8 @@ mod tests {
             audiences: Vec::new(),
             expires_s: u64::MAX,
             bound: Some(BoundObject { kind: "pod".to_owned(), name: "p".to_owned(), uid: "pod-1".to_owned() }),
+            id: "7".to_owned(),
+            node_uid: "node-1".to_owned(),
         };
         let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
         // 2026-01-01T00:10:00Z
@@ -207,7 +214,8 @@ mod tests {
             let key = format!("{resource}:{namespace}:{name}");
             objects.iter().find(|(k, _)| *k == key).map(|(_, metadata)| json!({"metadata": metadata}))
         });
-        user.is_some()
+        let extra = |user: &User, key| user.extra[&format!("authentication.kubernetes.io/{key}")].concat();
+        user.inspect(|user| assert_eq!([extra(user, "credential-id"), extra(user, "node-uid")], ["JTI=7", "node-1"])).is_some()
     }
 
     #[test]

@@ -77,6 +77,8 @@ pub struct TokenRequest {
     pub audiences: Vec<String>,
     pub expiration_s: u64,
     pub bound: Option<BoundObject>,
+    /// The node of a bound pod. Its deletion does not invalidate the token.
+    pub node: Option<BoundObject>,
 }
 
 /// A verified token. The caller checks that its ServiceAccount and bound object still exist.
@@ -88,6 +90,10 @@ pub struct Claims {
     pub audiences: Vec<String>,
     pub expires_s: u64,
     pub bound: Option<BoundObject>,
+    /// The `jti`.
+    pub id: String,
+    /// Of the bound node, or of the bound pod's; empty if unknown.
+    pub node_uid: String,
 }
 
 /// An object that must exist for a token to be valid.
@@ -154,12 +160,12 @@ impl SigningKey {
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
     pub fn mint(&self, request: &TokenRequest, now_s: u64, id: &str) -> Result<(String, u64), ApiError> {
-        let TokenRequest { namespace, service_account, service_account_uid, audiences, expiration_s, bound } = request;
+        let TokenRequest { namespace, service_account, service_account_uid, audiences, expiration_s, bound, node } = request;
         let mut kubernetes = json!({
             "namespace": namespace,
             "serviceaccount": {"name": service_account, "uid": service_account_uid},
         });
-        if let Some(BoundObject { kind, name, uid }) = bound {
+        for BoundObject { kind, name, uid } in bound.iter().chain(node) {
             kubernetes[kind.as_str()] = json!({"name": name, "uid": uid});
         }
         let expires_s = now_s.saturating_add((*expiration_s).min(limits::TOKEN_EXPIRATION_S_MAX));
@@ -199,6 +205,8 @@ impl SigningKey {
             audiences: payload.aud,
             expires_s: payload.exp,
             bound,
+            id: payload.jti,
+            node_uid: text(&about["node"]["uid"]),
         };
         let is_whole = !claims.namespace.is_empty() && !claims.service_account.is_empty();
         if is_whole { Ok(claims) } else { Err(ApiError::unauthorized()) }
@@ -226,6 +234,7 @@ mod tests {
             audiences: Vec::new(),
             expiration_s: 3600,
             bound: Some(BoundObject { kind: "pod".to_owned(), name: "p".to_owned(), uid: "p-uid".to_owned() }),
+            node: Some(BoundObject { kind: "node".to_owned(), name: "n".to_owned(), uid: "n-uid".to_owned() }),
         }
     }
 
@@ -238,6 +247,7 @@ mod tests {
         assert_eq!((claims.namespace.as_str(), claims.service_account.as_str()), ("team", "robot"));
         assert_eq!((claims.service_account_uid.as_str(), claims.bound), ("sa-uid", request().bound));
         assert_eq!(claims.audiences, [ISSUER]);
+        assert_eq!((claims.id.as_str(), claims.node_uid.as_str()), ("id-1", "n-uid"));
         assert_eq!(key.verify(&token, 4_600).unwrap_err().code, 401);
         assert_eq!(key.verify(&token, 500).unwrap_err().code, 401, "not yet valid");
     }
@@ -249,7 +259,8 @@ mod tests {
         let payload: Value = serde_json::from_slice(&payload).unwrap();
         let expected = json!({"aud": [ISSUER], "exp": 4600, "iat": 1000, "iss": ISSUER, "jti": "id-1", "nbf": 1000,
             "sub": "system:serviceaccount:team:robot", "kubernetes.io": {"namespace": "team",
-            "serviceaccount": {"name": "robot", "uid": "sa-uid"}, "pod": {"name": "p", "uid": "p-uid"}}});
+            "serviceaccount": {"name": "robot", "uid": "sa-uid"}, "pod": {"name": "p", "uid": "p-uid"},
+            "node": {"name": "n", "uid": "n-uid"}}});
         assert_eq!(payload, expected);
     }
 

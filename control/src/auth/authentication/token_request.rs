@@ -14,6 +14,8 @@ pub(crate) struct Subject<'a> {
     pub namespace: &'a str,
     pub name: &'a str,
     pub uid: &'a str,
+    /// Name and uid of the node of the pod to which the token is bound.
+    pub node: Option<(&'a str, &'a str)>,
 }
 
 /// Answers a TokenRequest. `bound_uid` is the stored uid of the object in `spec.boundObjectRef`; `id` is a fresh UUID.
@@ -48,6 +50,7 @@ pub(crate) fn respond(
         audiences: audiences.clone(),
         expiration_s,
         bound,
+        node: subject.node.map(|(name, uid)| BoundObject { kind: "node".to_owned(), name: name.to_owned(), uid: uid.to_owned() }),
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
     let rfc3339 = |unix_s: u64| {
@@ -109,7 +112,7 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
 mod tests {
     use super::*;
 
-    const ROBOT: Subject<'static> = Subject { namespace: "team", name: "robot", uid: "u" };
+    const ROBOT: Subject<'static> = Subject { namespace: "team", name: "robot", uid: "u", node: None };
 
     fn answer(spec: &Value, bound_uid: Option<&str>) -> Result<Value, ApiError> {
         let key = SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();

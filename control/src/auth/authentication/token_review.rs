@@ -41,6 +41,8 @@ mod tests {
             audiences: vec![ISSUER.to_owned(), "vault".to_owned()],
             expires_s: 0,
             bound: None,
+            id: String::new(),
+            node_uid: String::new(),
         };
         let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
         let status = |spec: Value, objects_exist: bool| {
