@@ -202,6 +202,7 @@ fn without_kubectl(dev: &Dev, kubectl: &Kubectl, pod: &str) {
         let client = dev.client(None).await;
         service_proxy(&client, pod).await;
         port_forward_over_channels(&client, pod).await;
+        logs_over_websocket(&client, pod).await;
     });
 }
 
@@ -215,17 +216,29 @@ async fn service_proxy(client: &kube::Client, service: &str) {
     assert_eq!(answer.status(), StatusCode::NOT_IMPLEMENTED, "what the pod's web server says");
 }
 
-/// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for errors.
-async fn port_forward_over_channels(client: &kube::Client, pod: &str) {
-    let request = Request::get(format!("/api/v1/namespaces/default/pods/{pod}/portforward?ports=8080"))
+async fn open_websocket(client: &kube::Client, path: &str, protocol: &str) -> TokioIo<hyper::upgrade::Upgraded> {
+    let request = Request::get(format!("/api/v1/namespaces/default/pods/{path}"))
         .header("connection", "Upgrade")
         .header("upgrade", "websocket")
         .header("sec-websocket-version", "13")
         .header("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA==")
-        .header("sec-websocket-protocol", "v4.channel.k8s.io");
+        .header("sec-websocket-protocol", protocol);
     let response = client.send(request.body(Body::empty()).unwrap()).await.unwrap();
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
-    let mut socket = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    TokioIo::new(hyper::upgrade::on(response).await.unwrap())
+}
+
+/// As dashboards in a browser do it.
+async fn logs_over_websocket(client: &kube::Client, pod: &str) {
+    let mut socket = open_websocket(client, &format!("{pod}/log?container=echo&limitBytes=3"), "binary.k8s.io").await;
+    let mut frames = [0; 6];
+    socket.read_exact(&mut frames).await.unwrap();
+    assert_eq!(&frames, b"\x82\x03got\x88", "a binary frame, and then a close frame");
+}
+
+/// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for errors.
+async fn port_forward_over_channels(client: &kube::Client, pod: &str) {
+    let mut socket = open_websocket(client, &format!("{pod}/portforward?ports=8080"), "v4.channel.k8s.io").await;
     // A binary frame with a mask of zeros, for channel 0.
     let message = b"\0GET / HTTP/1.0\r\n\r\n";
     let head = [0x82, 0x80 | message.len() as u8, 0, 0, 0, 0];

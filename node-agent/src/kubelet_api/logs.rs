@@ -5,9 +5,14 @@
 use std::collections::HashMap;
 
 use axum::body::Body;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use tokio::sync::{mpsc, watch};
@@ -19,12 +24,19 @@ use crate::io::files::Files;
 use crate::limits::LOG_CHUNKS_IN_FLIGHT;
 use crate::pod::status::all_containers;
 
+/// The WebSocket protocols.
+const BINARY: &str = "binary.k8s.io";
+const BASE64: &str = "base64.binary.k8s.io";
+/// Clients have nothing to say.
+const CLIENT_MESSAGE_BYTES_MAX: usize = 1024;
+
 type LogPath = (String, String, String);
 
 pub(crate) async fn read(
     State(served): State<Served>,
     Path((namespace, name, container)): Path<LogPath>,
     Query(query): Query<HashMap<String, String>>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let Some((pod, status)) = served.pod_table.find(&namespace, &name) else {
         return (StatusCode::NOT_FOUND, format!("pod \"{name}\" not found")).into_response();
@@ -34,9 +46,39 @@ pub(crate) async fn read(
         Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
     let attempt = attempt(&status.borrow(), &name, &container, previous);
-    match attempt {
+    let response = match attempt {
         Ok(attempt) => stream(&served.files, &pod, Instance { container, attempt }, options, status),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
+    };
+    match upgrade {
+        Ok(upgrade) if response.status() == StatusCode::OK => {
+            let upgrade = upgrade.protocols([BINARY, BASE64]).max_message_size(CLIENT_MESSAGE_BYTES_MAX);
+            upgrade.max_frame_size(CLIENT_MESSAGE_BYTES_MAX).on_upgrade(|socket| relay(response.into_body(), socket))
+        }
+        _ => response,
+    }
+}
+
+/// Sends the log until it ends or the client leaves.
+async fn relay(log: Body, mut socket: WebSocket) {
+    let is_base64 = socket.protocol().is_some_and(|protocol| protocol == BASE64);
+    let mut chunks = log.into_data_stream();
+    loop {
+        let message = tokio::select! {
+            chunk = chunks.next() => match chunk {
+                Some(Ok(chunk)) if is_base64 => Message::text(STANDARD.encode(chunk)),
+                Some(Ok(chunk)) => Message::Binary(chunk),
+                Some(Err(_)) | None => Message::Close(None),
+            },
+            received = socket.recv() => match received {
+                Some(Ok(_)) => continue,
+                Some(Err(_)) | None => return,
+            },
+        };
+        let is_last = matches!(message, Message::Close(_));
+        if socket.send(message).await.is_err() || is_last {
+            return;
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::agents::escaped;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::{Call, HandlerResult, HttpServer, connect, respond};
 use crate::apiserver::api::ObjectKey;
 
 /// Annotation that names the default container.
@@ -38,8 +38,14 @@ impl HttpServer {
                 separator = '&';
             }
         }
-        let request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
+        let mut request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
+        if connect::is_upgrade(&call.headers) {
+            *request.headers_mut() = connect::upgrade_headers(&call.headers);
+        }
         let response = self.ask_agent(node_name, request).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response.map(Body::new));
+        }
         if response.status() != StatusCode::OK {
             return Err(agent_error(response).await);
         }
