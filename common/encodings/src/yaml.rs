@@ -58,6 +58,16 @@ pub fn from_slice_seed<'de, S: DeserializeSeed<'de>>(bytes: &[u8], seed: S) -> R
     tree::parse(&text)?.give_to(seed)
 }
 
+/// The first `count_max` keys that a map of a valid document repeats, in Go's words.
+#[must_use]
+pub fn duplicates(bytes: &[u8], count_max: usize) -> Vec<Error> {
+    let mut found = Vec::new();
+    if let Some(document) = text::decode(bytes).ok().and_then(|text| tree::parse(&text).ok()) {
+        document.find_duplicates(&mut found, count_max);
+    }
+    found
+}
+
 impl Error {
     fn new(line: usize, message: impl fmt::Display) -> Self {
         Self { line: Some(line), message: message.to_string() }

@@ -42,6 +42,11 @@ pub fn check(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
 pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
     let mut walk = Walk::default();
     let value = read_yaml(raw, &mut walk, expectation(gvk))?;
+    // In YAML, Go names duplicates by line, and before the unknown fields.
+    let count = walk.strict_errors.extract_if(.., |error| error.starts_with("duplicate ")).count();
+    if count > 0 {
+        walk.strict_errors.splice(..0, yaml::duplicates(raw, count).iter().map(ToString::to_string));
+    }
     finish(gvk, walk, value)
 }
 

@@ -128,10 +128,8 @@ impl Converter {
         let webhooks = self.webhooks.get().ok_or("failed: the server is starting")?;
         let uid = clock::new_uid();
         let review = webhook.review(&uid, api_version, objects);
-        let answer = webhooks.post(&webhook.client_config, &review);
-        let answer = tokio::time::timeout(limits::CONVERSION_TIMEOUT, answer).await;
-        let answer =
-            answer.map_err(|_| "failed: context deadline exceeded")?.map_err(|why| format!("failed: {why}"))?;
+        let answer = webhooks.post(&webhook.client_config, &review, limits::CONVERSION_TIMEOUT).await;
+        let answer = answer.map_err(|why| format!("failed: {why}"))?;
         webhook.converted(&uid, api_version, objects, answer)
     }
 }

@@ -181,7 +181,7 @@ fn build_v3(kinds: &[&Kind]) -> Value {
 fn build_v2(kinds: &[&Kind]) -> Value {
     let (mut paths, mut schemas) = paths_and_schemas(kinds);
     for (name, _) in kinds.iter().filter_map(|kind| custom::schema(kind)) {
-        schemas.get_mut(&name).into_iter().for_each(custom::simplify);
+        schemas.get_mut(&name).into_iter().for_each(custom::simplify_root);
     }
     v2::convert(&mut paths, &mut schemas);
     json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": schemas})

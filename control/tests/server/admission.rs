@@ -168,7 +168,7 @@ async fn webhooks_are_called_when_their_conditions_hold_and_only_waited_for_so_l
     for (name, code, why) in [
         ("denied", 400, "denied the request"),
         ("failing", 403, "== 'x'' resulted in error: no such key"),
-        ("slow", 500, "context deadline exceeded"),
+        ("slow", 500, "/?timeout=1s\": context deadline exceeded"),
     ] {
         assert_refused(&call(admin, "POST", MAPS, named(name)).await, code, why);
     }

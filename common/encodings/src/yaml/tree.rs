@@ -3,13 +3,16 @@
 //! An alias shares its anchor's node, but counts with its full size, because the reader of the tree will expand it.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
 use super::scalar::{Meaning, Scalar};
 use super::{ALIASED_VALUES_MAX, DEPTH_MAX, Error, REPARSED_SIZE_MAX, TEXT_SIZE_MAX, VALUES_MAX, lenient};
+
+/// An error quotes no more of a key.
+const QUOTED_KEY_SIZE_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Node {
@@ -71,6 +74,28 @@ pub(super) fn parse(text: &str) -> Result<Rc<Node>, Error> {
 impl Node {
     pub(super) fn is_null(&self) -> bool {
         matches!(self.content, Content::Scalar(Scalar { meaning: Meaning::Null, .. }))
+    }
+
+    pub(super) fn find_duplicates(&self, found: &mut Vec<Error>, count_max: usize) {
+        match &self.content {
+            Content::Scalar(_) => {}
+            Content::List(items) => items.iter().for_each(|item| item.find_duplicates(found, count_max)),
+            Content::Map(entries) => {
+                let mut keys = BTreeSet::new();
+                for Entry { key, value, .. } in entries {
+                    value.find_duplicates(found, count_max);
+                    if !keys.insert(key) && found.len() < count_max {
+                        found.push(Error::new(
+                            value.line,
+                            format_args!(
+                                "key {:?} already set in map",
+                                &key[..key.floor_char_boundary(QUOTED_KEY_SIZE_MAX)]
+                            ),
+                        ));
+                    }
+                }
+            }
+        }
     }
 }
 

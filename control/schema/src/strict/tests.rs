@@ -165,7 +165,7 @@ fn yaml_in_flow_style_is_not_taken_for_invalid_json() {
 fn yaml_bodies_are_validated_like_json() {
     let decoded = check_yaml(&pod(), b"spec:\n  priority: 1.0\n  foo: 1\n  nodeName: a\n  nodeName: b\n").unwrap();
     assert_eq!(decoded.value, json!({"spec": {"priority": 1, "nodeName": "b"}}));
-    assert_eq!(decoded.strict_errors, ["unknown field \"spec.foo\"", "duplicate field \"spec.nodeName\""]);
+    assert_eq!(decoded.strict_errors, ["line 5: key \"nodeName\" already set in map", "unknown field \"spec.foo\""]);
 }
 
 #[test]

@@ -19,8 +19,8 @@ const TIMEOUT_S_DEFAULT: u64 = 10;
 /// Sends reviews to webhooks.
 #[async_trait]
 pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
-    /// Posts a body to the server of a `clientConfig`, and returns its answer.
-    async fn post(&self, config: &Value, body: &Value) -> Result<Value, String>;
+    /// Posts a body to the server of a `clientConfig`, and returns its answer. The server is told the `timeout`.
+    async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String>;
 }
 
 impl Api {
@@ -48,11 +48,9 @@ impl Api {
         let uid = clock::new_uid();
         let body = review.body(review::api_version(webhook), &uid);
         let timeout = Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT_S_DEFAULT));
-        let response = tokio::time::timeout(timeout, webhooks.post(&webhook["clientConfig"], &body)).await;
-        let response = match response {
-            Ok(Ok(response)) => response,
-            Ok(Err(why)) => return failed(format!("failed to call webhook: {why}")),
-            Err(_) => return failed("failed to call webhook: context deadline exceeded".to_owned()),
+        let response = match webhooks.post(&webhook["clientConfig"], &body, timeout).await {
+            Ok(response) => response,
+            Err(why) => return failed(format!("failed to call webhook: {why}")),
         };
         let Answer { denial, patch, warnings, audit } = match review::answer(webhook, &uid, &response) {
             Ok(answer) => answer,

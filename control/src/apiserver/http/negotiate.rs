@@ -60,6 +60,18 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
     Err(ApiError::new(406, "NotAcceptable", why))
 }
 
+/// For resources without columns.
+///
+/// # Errors
+/// 406 if the client accepts nothing but a Table.
+pub(crate) fn refuse_table(headers: &HeaderMap) -> Result<(), ApiError> {
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if accept.split(',').all(|clause| clause.split(';').any(|parameter| parameter.trim() == "as=Table")) {
+        return Err(ApiError::new(406, "NotAcceptable", "the resource does not support being converted to a Table"));
+    }
+    Ok(())
+}
+
 /// The requested version of aggregated discovery, unless plain JSON is preferred.
 #[must_use]
 pub(crate) fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
@@ -132,6 +144,14 @@ mod tests {
 
     fn accept(text: &str) -> HeaderMap {
         HeaderMap::from_iter([(ACCEPT, text.parse().unwrap())])
+    }
+
+    #[test]
+    fn a_table_is_refused_only_if_nothing_else_is_accepted() {
+        let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+        assert_eq!(refuse_table(&accept(table)).unwrap_err().code, 406);
+        assert!(refuse_table(&accept(&format!("{table},application/json"))).is_ok());
+        assert!(refuse_table(&HeaderMap::new()).is_ok());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Requests to servers that objects name by URL or Service: webhooks and aggregated API servers.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
@@ -144,17 +145,22 @@ impl HttpServer {
         json_of(self.send_out(&destination, request).await?, size_max).await
     }
 
-    async fn post_review(&self, config: &Value, body: &Value) -> Result<Value, String> {
+    async fn post_review(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
         let destination = Destination::new(config)?;
         let path = if destination.path.is_empty() { "/" } else { &destination.path };
+        let path = format!("{path}?timeout={}s", timeout.as_secs());
         let body = body.to_string();
         // Conversions return as many objects as they are sent.
         let answer_size_max = limits::REQUEST_BODY_SIZE_MAX + 2 * body.len();
-        let request = Request::post(path)
+        let request = Request::post(&path)
             .header(CONTENT_TYPE, "application/json")
             .body(Body::from(body))
             .map_err(|error| error.to_string())?;
-        json_of(self.send_out(&destination, request).await?, answer_size_max).await
+        let exchange = async { json_of(self.send_out(&destination, request).await?, answer_size_max).await };
+        tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
+            let (Place::Url { port, .. } | Place::Service { port, .. }) = destination.place;
+            Err(format!("Post \"https://{}:{port}{path}\": context deadline exceeded", destination.host))
+        })
     }
 }
 
@@ -185,8 +191,8 @@ impl std::fmt::Debug for WebhookClient {
 
 #[async_trait]
 impl Webhooks for WebhookClient {
-    async fn post(&self, config: &Value, body: &Value) -> Result<Value, String> {
+    async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
         let inner = self.0.upgrade().ok_or("the server is shutting down")?;
-        HttpServer { inner }.post_review(config, body).await
+        HttpServer { inner }.post_review(config, body, timeout).await
     }
 }

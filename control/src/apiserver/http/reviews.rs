@@ -7,7 +7,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, body, respond};
+use super::{Call, HandlerResult, HttpServer, body, negotiate, respond};
 use crate::auth::authentication::token_review;
 use crate::auth::authorization::Decision;
 use crate::auth::authorization::review::{self, AccessReview};
@@ -16,6 +16,7 @@ use crate::clock;
 impl HttpServer {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
     pub(super) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
+        negotiate::refuse_table(&call.headers)?;
         let review = body::created(call, kind, body).await?;
         let spec = &review["spec"];
         let (kind, status) = match (path.group.as_str(), path.resource.as_str(), path.namespace.as_deref()) {

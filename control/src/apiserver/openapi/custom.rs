@@ -52,9 +52,19 @@ fn add_embedded(schema: &mut Value) {
     }
 }
 
+/// [`simplify`] for the schema of a whole kind. If that keeps unknown fields, it is published as any object.
+pub(super) fn simplify_root(schema: &mut Value) {
+    const KIND: &str = "x-kubernetes-group-version-kind";
+    if schema["x-kubernetes-preserve-unknown-fields"] == true {
+        *schema = json!({"type": "object", KIND: schema[KIND]});
+    } else {
+        simplify(schema);
+    }
+}
+
 /// Removes what the v2 parser of kubectl does not understand. Unknown fields and nulls leave a value without a type, which
 /// that parser accepts.
-pub(super) fn simplify(schema: &mut Value) {
+fn simplify(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else { return };
     // `allOf` with a description is how v3 refers to another schema.
     let is_reference = map.get("allOf").is_some_and(|all| all[0].get("$ref").is_some());
@@ -81,5 +91,21 @@ pub(super) fn simplify(schema: &mut Value) {
         if let Some(inner) = map.get_mut(inner) {
             simplify(inner);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kind_without_a_schema_is_any_object() {
+        let kind = json!([{"kind": "Thing"}]);
+        let mut schema = json!({
+            "x-kubernetes-preserve-unknown-fields": true, "x-kubernetes-group-version-kind": kind,
+            "properties": {"kind": {"type": "string"}},
+        });
+        simplify_root(&mut schema);
+        assert_eq!(schema, json!({"type": "object", "x-kubernetes-group-version-kind": kind}));
     }
 }

@@ -132,8 +132,15 @@ impl Strategy for EventObject {
         core::event_object::EventObject.cells(&Self::stored(object), now)
     }
 
+    /// By the names of both versions.
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        core::event_object::EventObject.selectable_fields(&Self::stored(object))
+        let mut fields = core::event_object::EventObject.selectable_fields(&Self::stored(object));
+        let renamed = |(name, value): &(Cow<'static, str>, String)| match name.strip_prefix("involvedObject.") {
+            Some(field) => Some((format!("regarding.{field}").into(), value.clone())),
+            None => (name == "reportingComponent").then(|| ("reportingController".into(), value.clone())),
+        };
+        fields.extend(Vec::from_iter(fields.iter().filter_map(renamed)));
+        fields
     }
 }
 
@@ -170,6 +177,14 @@ mod tests {
         assert_eq!(row(kind("", "events"), &event.to_string()), row(kind("events.k8s.io", "events"), EVENT));
         strategy.convert_from_storage(&mut event);
         assert_eq!(event, object(EVENT));
+    }
+
+    #[test]
+    fn events_are_selected_by_the_fields_of_this_version() {
+        let fields = kind("events.k8s.io", "events").strategy.selectable_fields(&object(EVENT));
+        for (name, value) in [("regarding.name", "p"), ("reportingController", "a.b/c"), ("reason", "Started")] {
+            assert!(fields.contains(&(name.into(), value.to_owned())), "{name}");
+        }
     }
 
     #[test]
