@@ -66,6 +66,8 @@ pub const LOG_CHUNKS_IN_FLIGHT: usize = 8;
 pub const PROJECTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How often volumes from ConfigMaps, Secrets and tokens are refreshed.
 pub const VOLUME_REFRESH_S: i64 = 60;
+/// Wait for the signer of a pod's certificate. Then the mount fails, and is retried with the same request.
+pub const SIGNER_WAIT: Duration = Duration::from_secs(5);
 /// Minimum grace period for the stop signal after a `preStop` hook or other containers have used up the rest.
 pub const GRACE_AFTER_WAIT_S: i64 = 2;
 /// How often a probe that cannot run is attempted before it counts as failed.

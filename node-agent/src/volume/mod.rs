@@ -1,8 +1,9 @@
 //! The volumes of pods.
 //!
 //! [`plan`] and [`claim`] decide what a volume holds, and are pure. `driver` prepares and refreshes volumes, through
-//! [`disk`] for directories of this machine and [`csi`] for those of storage drivers.
+//! [`disk`] for directories of this machine, [`nfs`] for shares, and [`csi`] for the volumes of storage drivers.
 
+mod certificates;
 mod claim;
 pub mod csi;
 pub mod disk;

@@ -103,7 +103,7 @@ pub struct Inputs<'a> {
     pub pod: &'a Pod,
     pub facts: &'a Facts,
     pub objects: &'a Objects,
-    /// Service account tokens by their path in the volume.
+    /// Service account tokens, trust bundles, keys and certificates, by their path in the volume.
     pub tokens: &'a BTreeMap<String, String>,
 }
 
@@ -154,18 +154,29 @@ fn project(out: &mut Contents, inputs: &Inputs<'_>, source: &VolumeProjection, m
         };
         put(out, &item.path, text.as_bytes(), item.mode.unwrap_or(mode));
     }
-    if let Some(source) = &source.service_account_token
-        && let Some(token) = inputs.tokens.get(&source.path)
-    {
-        let spec = spec_of(inputs.pod);
-        let (owner, group) = (only_user(spec), spec.security_context.as_ref().and_then(|context| context.fs_group));
-        if owner.is_some() || group.is_some() {
-            out.insert(source.path.clone(), FileContent { bytes: token.clone().into_bytes(), mode: 0o600, owner });
-        } else {
-            put(out, &source.path, token.as_bytes(), mode);
-        }
+    if let Some(source) = &source.service_account_token {
+        put_issued(out, inputs, &source.path, None, mode);
+    }
+    if let Some(source) = &source.cluster_trust_bundle {
+        put_issued(out, inputs, &source.path, source.user, mode);
+    }
+    if let Some(source) = &source.pod_certificate {
+        let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
+        paths.into_iter().flatten().for_each(|path| put_issued(out, inputs, path, source.user, mode));
     }
     Ok(())
+}
+
+/// Adds one of [`Inputs::tokens`]. If its reader is known, nobody else may read it.
+fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<i64>, mode: i32) {
+    let Some(text) = inputs.tokens.get(path) else { return };
+    let spec = spec_of(inputs.pod);
+    let owner = user.and_then(|user| u32::try_from(user).ok()).or_else(|| only_user(spec));
+    if owner.is_some() || spec.security_context.as_ref().is_some_and(|context| context.fs_group.is_some()) {
+        out.insert(path.to_owned(), FileContent { bytes: text.clone().into_bytes(), mode: 0o600, owner });
+    } else {
+        put(out, path, text.as_bytes(), mode);
+    }
 }
 
 /// The `runAsUser` that all containers share.

@@ -27,10 +27,34 @@ fn pods_get_the_files_users_and_names_that_they_ask_for() {
     user_namespaces_work_if_the_node_says_so(&node);
     refused_pods_say_why(&node);
     volumes_follow_their_objects(&node);
+    certificates_are_projected(&node);
     usage_is_reported(&node);
     let ending = || node.kubectl("get pod hoarder -o jsonpath={.status.reason},{.status.message}");
     await_eq(ending, "Evicted,Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". ");
     a_lack_of_disk_and_pids_evicts_pods(&node);
+}
+
+/// The test is the signer, and answers with the cluster's CA certificate.
+fn certificates_are_projected(node: &Machine) {
+    let authority = node.kubectl("get configmap kube-root-ca.crt -o 'jsonpath={.data.ca\\.crt}'");
+    let bundle = json!({
+        "apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle", "metadata": {"name": "roots"},
+        "spec": {"trustBundle": authority},
+    });
+    let own = json!({"signerName": "example.com/pods", "keyType": "ED25519", "keyPath": "key", "certificateChainPath": "chain", "user": 7});
+    let sources = json!([{"clusterTrustBundle": {"name": "roots", "path": "roots"}}, {"podCertificate": own}]);
+    let spec = json!({"volumes": [{"name": "v", "projected": {"sources": sources}}]});
+    let script = "cd /v; cmp roots chain && stat -Lc %u,%a key && head -1 key && cat roots";
+    let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    apply_all(node, [bundle, pod_with("certified", script, &spec, &mounts)]);
+    let requests = "get podcertificaterequests --field-selector spec.podName=certified -o name";
+    await_eq(|| node.kubectl(&format!("{requests} | wc -l")), "1\n");
+    let later = "2100-01-01T00:00:00Z";
+    let issued =
+        json!({"type": "Issued", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": later});
+    let patch = json!({"status": {"conditions": [issued], "certificateChain": authority, "beginRefreshAt": later}});
+    node.kubectl(&format!("patch {} --subresource status --type merge -p '{patch}'", node.kubectl(requests).trim()));
+    await_log(node, "certified", &format!("7,600\n-----BEGIN PRIVATE KEY-----\n{authority}"));
 }
 
 fn apply_all(node: &Machine, objects: impl IntoIterator<Item = Value>) {

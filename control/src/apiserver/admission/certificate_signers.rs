@@ -11,6 +11,7 @@ use crate::auth::authorization::rbac::Policy;
 use crate::auth::authorization::{self, Decision, ResourceRequest, authorize};
 
 const GROUP: &str = "certificates.k8s.io";
+const POD_REQUESTS: &str = "podcertificaterequests";
 
 #[derive(Debug)]
 pub(crate) struct CertificateApproval;
@@ -43,6 +44,9 @@ impl Plugin for CertificateSigning {
         };
         match updated(write, "status") {
             Some(old) if !is_same(old) => require(write, old, "sign", view),
+            Some(old) if write.is(GROUP, POD_REQUESTS) && old["status"] != object["status"] => {
+                require(write, old, "sign", view)
+            }
             _ => Ok(()),
         }
     }
@@ -74,7 +78,8 @@ impl Plugin for ClusterTrustBundleAttest {
 /// The request that is updated through this subresource.
 fn updated<'a>(write: &Attributes<'a>, subresource: &str) -> Option<&'a Value> {
     let Attributes { kind, operation, .. } = *write;
-    let is_request = kind.group == GROUP && kind.resource == "certificatesigningrequests";
+    let is_request =
+        kind.group == GROUP && ["certificatesigningrequests", POD_REQUESTS].contains(&kind.resource.as_str());
     write.old.filter(|_| is_request && operation == Operation::Update && write.subresource == subresource)
 }
 

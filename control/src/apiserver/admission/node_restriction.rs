@@ -35,6 +35,10 @@ impl Plugin for NodeRestriction {
     fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
         let Attributes { user, kind, operation, .. } = *write;
         let Some(old) = write.old else {
+            if let Some(node) = node_name(user).filter(|_| write.is("certificates.k8s.io", "podcertificaterequests")) {
+                let get = |resource: &str, namespace: Option<&str>, name: &str| view.get("", resource, namespace, name);
+                return pod_certificate_error(node, object, get).map_or(Ok(()), |why| Err(write.forbidden(&why)));
+            }
             let uid = |node: &str| view.get("", "nodes", None, node).map(|node| meta(&node, "uid").to_owned());
             return check_new(user, kind, object, uid);
         };
@@ -155,6 +159,33 @@ fn is_own_certificate(node: &str, spec: &Value) -> bool {
     let is_for_node = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"]
         .contains(&text(spec, "/signerName"));
     !is_for_node || subject(spec).is_ok_and(|subject| subject.common_name == of_node(node))
+}
+
+/// Signers believe what a PodCertificateRequest says about its pod, so all of it must be true.
+fn pod_certificate_error(
+    node: &str,
+    request: &Value,
+    get: impl Fn(&str, Option<&str>, &str) -> Option<Value>,
+) -> Option<String> {
+    let (spec, namespace) = (&request["spec"], Some(meta(request, "namespace")));
+    let named = |resource: &str, namespace: Option<&str>, field: &str| {
+        let object = get(resource, namespace, text(spec, &format!("/{field}Name")))?;
+        (meta(&object, "uid") == text(spec, &format!("/{field}UID"))).then_some(object)
+    };
+    if spec["nodeName"] != node || named("nodes", None, "node").is_none() {
+        return Some(format!("spec.nodeName and spec.nodeUID must be those of node \"{node}\""));
+    }
+    let is_own = |pod: &Value| pod["spec"]["nodeName"] == node && !is_mirror(pod);
+    let Some(pod) = named("pods", namespace, "pod").filter(is_own) else {
+        return Some(format!("spec.podName and spec.podUID must be those of a pod that is bound to node \"{node}\""));
+    };
+    let account = named("serviceaccounts", namespace, "serviceAccount");
+    if account.is_none() || spec["serviceAccountName"] != pod["spec"]["serviceAccountName"] {
+        return Some("spec.serviceAccountName and spec.serviceAccountUID must be those of the pod".to_owned());
+    }
+    let mut sources = items(&pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]);
+    (!is_mounted).then(|| format!("the pod mounts no podCertificate of the signer {}", spec["signerName"]))
 }
 
 /// Checks a TokenRequest for the account `name`. `pod` is the stored object of `spec.boundObjectRef`.

@@ -256,6 +256,7 @@ const ROLES: &[(&str, &[Row])] = &[
             ("get", CORE, "endpoints"),
             ("get list watch", &["node.k8s.io"], "runtimeclasses"),
             ("get list watch", STORAGE, "csidrivers"),
+            ("get list watch", CERTIFICATES, "clustertrustbundles"),
             // The agent also does the work of kube-proxy and of cluster DNS.
             ("get list watch", &["discovery.k8s.io"], "endpointslices"),
             // It also serves Ingresses.

@@ -9,7 +9,7 @@
 pub mod chains;
 pub mod objects;
 mod rules;
-mod selector;
+pub(crate) mod selector;
 pub mod table;
 
 pub(crate) mod driver;

@@ -1,23 +1,33 @@
 //! Implements [`PodApi`] with a `kube` client.
 
+use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::TryStreamExt as _;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
+use k8s_openapi::api::certificates::v1::{
+    ClusterTrustBundle, PodCertificateRequest, PodCertificateRequestSpec, PodCertificateRequestStatus,
+};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
+    ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret, Service,
+    ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
-use kube::{Api, Client, ResourceExt as _};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions};
+use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::Value;
 
 use super::context::{ApiFailure, PodApi};
 use crate::client::recorder::Recorder;
+use crate::limits::SIGNER_WAIT;
 use crate::network::services::driver::Services;
 use crate::pod::machine::Note;
-use crate::pod::status_patch;
+use crate::pod::{spec_of, status_patch};
 
 pub(crate) struct KubeApi {
     client: Client,
@@ -92,12 +102,7 @@ impl PodApi for KubeApi {
         expiration_s: i64,
     ) -> Result<(String, Option<Timestamp>), ApiFailure> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let account = pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.service_account_name.as_deref())
-            .filter(|name| !name.is_empty())
-            .unwrap_or("default");
+        let account = account_of(pod);
         let bound = BoundObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("Pod".to_owned()),
@@ -118,6 +123,56 @@ impl PodApi for KubeApi {
         let token =
             status.token.ok_or_else(|| ApiFailure::Refused("the TokenRequest response has no token".to_owned()))?;
         Ok((token, status.expiration_timestamp.map(|time| time.0)))
+    }
+
+    async fn trust_bundles(&self, fields: &str) -> Result<Vec<ClusterTrustBundle>, ApiFailure> {
+        Ok(Api::all(self.client.clone()).list(&ListParams::default().fields(fields)).await.map_err(failure)?.items)
+    }
+
+    async fn request_certificate(
+        &self,
+        pod: &Pod,
+        source: &PodCertificateProjection,
+        proof: Vec<u8>,
+    ) -> Result<String, ApiFailure> {
+        let (namespace, node_name) =
+            (pod.namespace().unwrap_or_default(), spec_of(pod).node_name.clone().unwrap_or_default());
+        let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), &namespace);
+        let account = accounts.get(account_of(pod)).await.map_err(failure)?;
+        let node = Api::<Node>::all(self.client.clone()).get(&node_name).await.map_err(failure)?;
+        let spec = PodCertificateRequestSpec {
+            signer_name: source.signer_name.clone(),
+            pod_name: pod.name_any(),
+            pod_uid: pod.uid().unwrap_or_default(),
+            service_account_name: account.name_any(),
+            service_account_uid: account.uid().unwrap_or_default(),
+            node_name,
+            node_uid: node.uid().unwrap_or_default(),
+            max_expiration_seconds: source.max_expiration_seconds,
+            stub_pkc_s10_request: ByteString(proof),
+            unverified_user_annotations: source.user_annotations.clone(),
+        };
+        let owner_references = pod.owner_ref(&()).map(|owner| vec![owner]);
+        let metadata = ObjectMeta { generate_name: Some("req-".to_owned()), owner_references, ..ObjectMeta::default() };
+        let request = PodCertificateRequest { metadata, spec, status: None };
+        let created = Api::namespaced(self.client.clone(), &namespace).create(&PostParams::default(), &request).await;
+        Ok(created.map_err(failure)?.name_any())
+    }
+
+    async fn await_certificate(&self, pod: &Pod, name: &str) -> Result<PodCertificateRequestStatus, ApiFailure> {
+        let requests =
+            Api::<PodCertificateRequest>::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
+        // An agent may read only the requests of its own node.
+        let fields =
+            format!("metadata.name={name},spec.nodeName={}", spec_of(pod).node_name.as_deref().unwrap_or_default());
+        let updates = watcher(requests.clone(), watcher::Config::default().fields(&fields)).applied_objects();
+        let is_answered =
+            |request: &PodCertificateRequest| request.status.as_ref().is_some_and(|status| status.conditions.is_some());
+        let mut answers = pin!(updates.try_filter(|request| ready(is_answered(request))));
+        // However the wait ends, the list tells the rest.
+        let _ = tokio::time::timeout(SIGNER_WAIT, answers.try_next()).await;
+        let request = requests.list(&ListParams::default().fields(&fields)).await.map_err(failure)?.items.pop();
+        Ok(request.ok_or_else(|| ApiFailure::Gone("it has been deleted".to_owned()))?.status.unwrap_or_default())
     }
 
     async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure> {
@@ -153,6 +208,11 @@ impl PodApi for KubeApi {
     fn record(&self, pod: &Pod, note: Note) {
         self.recorder.record(pod, note);
     }
+}
+
+fn account_of(pod: &Pod) -> &str {
+    let name = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
+    name.filter(|name| !name.is_empty()).unwrap_or("default")
 }
 
 /// Maps a client error to what a pod's worker can do about it.

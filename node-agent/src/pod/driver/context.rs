@@ -4,7 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
+use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, PodCertificateRequestStatus};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret, Service,
+};
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
@@ -150,6 +153,10 @@ pub enum ApiFailure {
     Unavailable(String),
 }
 
+fn no_certificates() -> ApiFailure {
+    ApiFailure::Refused("this API has no certificates".to_owned())
+}
+
 /// The API requests of a pod worker.
 #[async_trait]
 pub trait PodApi: Send + Sync {
@@ -168,6 +175,23 @@ pub trait PodApi: Send + Sync {
         audience: Option<&str>,
         expiration_s: i64,
     ) -> Result<(String, Option<Timestamp>), ApiFailure>;
+    /// The ClusterTrustBundles that match a field selector.
+    async fn trust_bundles(&self, _fields: &str) -> Result<Vec<ClusterTrustBundle>, ApiFailure> {
+        Err(no_certificates())
+    }
+    /// Creates a PodCertificateRequest with an empty PKCS #10 request as `proof`. Returns its name.
+    async fn request_certificate(
+        &self,
+        _pod: &Pod,
+        _source: &PodCertificateProjection,
+        _proof: Vec<u8>,
+    ) -> Result<String, ApiFailure> {
+        Err(no_certificates())
+    }
+    /// The status of such a request, after a short wait for its signer.
+    async fn await_certificate(&self, _pod: &Pod, _name: &str) -> Result<PodCertificateRequestStatus, ApiFailure> {
+        Err(no_certificates())
+    }
     /// Applies `status` as a strategic merge patch, if the pod still has this uid.
     async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure>;
     /// Deletes the object without a grace period, if the pod still has this uid.

@@ -4,9 +4,10 @@
 
 mod image;
 mod persistent;
+mod pod_certificate;
 mod projected;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ pub(crate) struct State {
     is_ready: bool,
     /// Issued tokens with their renewal time, by path.
     tokens: BTreeMap<String, (String, Timestamp)>,
+    /// By the index of their source.
+    credentials: BTreeMap<usize, pod_certificate::Credential>,
 }
 
 pub(crate) fn states(pod: &Pod) -> States {

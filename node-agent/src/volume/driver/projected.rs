@@ -1,4 +1,4 @@
-//! Volumes that are made of API objects: ConfigMaps, Secrets, tokens and the pod's own fields.
+//! Volumes that are made of API objects: ConfigMaps, Secrets, tokens, certificates and the pod's own fields.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -15,9 +15,8 @@ use crate::io::blocking;
 use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
 use crate::pod::driver::context::Context;
 use crate::pod::spec_of;
-use crate::volume::disk;
 use crate::volume::mount_points::MountPoints;
-use crate::volume::plan;
+use crate::volume::{certificates, disk, plan};
 
 pub(super) async fn prepare(
     context: &Arc<Context>,
@@ -28,8 +27,9 @@ pub(super) async fn prepare(
 ) -> Result<(), String> {
     let group = fs_group(pod);
     let references = plan::references(volume);
-    let (objects, tokens) =
+    let (objects, mut tokens) =
         tokio::try_join!(context.fetch(pod, &references), current_tokens(context, pod, volume, state))?;
+    tokens.extend(Box::pin(pem_files(context, pod, volume, state)).await?);
     let facts = context.facts(&[]);
     let inputs = plan::Inputs { pod, facts: &facts, objects: &objects, tokens: &tokens };
     let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
@@ -69,4 +69,29 @@ async fn current_tokens(
         out.insert(source.path.clone(), token);
     }
     Ok(out)
+}
+
+/// The trust bundles, keys and certificates of a projected volume by path.
+async fn pem_files(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    state: &Mutex<State>,
+) -> Result<Vec<(String, String)>, String> {
+    let mut files = Vec::new();
+    let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    for (index, source) in sources.enumerate() {
+        if let Some(source) = &source.cluster_trust_bundle {
+            let bundles = context.api.trust_bundles(&certificates::candidates(source)).await;
+            let bundles = bundles.map_err(|error| format!("cannot list ClusterTrustBundles: {error}"))?;
+            files.push((source.path.clone(), certificates::trust_anchors(source, &bundles)?));
+        }
+        if let Some(source) = &source.pod_certificate {
+            let mut credential = state.lock().credentials.get(&index).cloned().unwrap_or_default();
+            let issued = credential.files(context.api.as_ref(), pod, source).await;
+            state.lock().credentials.insert(index, credential);
+            files.extend(issued?);
+        }
+    }
+    Ok(files)
 }

@@ -9,7 +9,7 @@ pub(crate) mod cluster_trust_bundle;
 pub(crate) mod pod_certificate_request;
 
 /// The name of a signer: a domain and a path, such as `kubernetes.io/kubelet-serving`.
-fn signer_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn signer_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
         return;

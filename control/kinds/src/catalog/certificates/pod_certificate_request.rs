@@ -1,5 +1,7 @@
 //! PodCertificateRequest: a node agent asks for a certificate on behalf of a pod.
 
+use std::borrow::Cow;
+
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
@@ -8,7 +10,9 @@ use crate::catalog::json_fields::{integer, items, labels_text, set_default, text
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
 
-const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
+pub(crate) const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
+/// Each renewal creates a request, which is of no use once the node has read it.
+const KEPT_S: i64 = 30 * 60;
 
 #[derive(Debug)]
 pub(crate) struct PodCertificateRequest;
@@ -26,6 +30,15 @@ impl Strategy for PodCertificateRequest {
 
     fn has_generation(&self) -> bool {
         false
+    }
+
+    fn storage_ttl_s(&self) -> Option<i64> {
+        Some(KEPT_S)
+    }
+
+    fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        let field = |name| (format!("spec.{name}").into(), text(&object["spec"], &format!("/{name}")).to_owned());
+        ["signerName", "podName", "nodeName"].map(field).into()
     }
 
     fn allows_unconditional_update(&self) -> bool {

@@ -189,3 +189,24 @@ fn agents_choose_neither_the_owners_of_their_node_nor_the_claims_of_their_pods()
         assert_eq!(changed("pods", "{status: {}}", &claimed), "node \"a\" cannot update resource claim statuses");
     }
 }
+
+#[test]
+fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
+    let get = |resource: &str, _: Option<&str>, name: &str| {
+        let source = json!({"podCertificate": {"signerName": "a.io/pods"}});
+        let node = if name == "theirs" { "b" } else { "a" };
+        let spec =
+            json!({"nodeName": node, "serviceAccountName": "robot", "volumes": [{"projected": {"sources": [source]}}]});
+        Some(json!({"metadata": {"uid": resource}, "spec": spec}))
+    };
+    let own = object(
+        "{spec: {signerName: a.io/pods, nodeName: a, nodeUID: nodes, podName: web, podUID: pods,
+                 serviceAccountName: robot, serviceAccountUID: serviceaccounts}}",
+    );
+    assert_eq!(pod_certificate_error("a", &own, get), None);
+    for field in own["spec"].as_object().unwrap().keys() {
+        let mut forged = own.clone();
+        forged["spec"][field] = "theirs".into();
+        assert!(pod_certificate_error("a", &forged, get).is_some(), "{field}");
+    }
+}

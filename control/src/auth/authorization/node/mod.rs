@@ -30,11 +30,21 @@ pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) 
         ("", "serviceaccounts", "token") if resource.verb == "create" => {
             related(node, resource, Referent::ServiceAccount, pods)
         }
-        ("", "serviceaccounts", "") if resource.verb == "get" => denied("not allowed to get service accounts"),
+        ("", "serviceaccounts", "") if resource.verb == "get" => {
+            related(node, resource, Referent::ServiceAccount, pods)
+        }
         ("", "serviceaccounts", _) => denied("can only create tokens for individual service accounts"),
         ("", "pods", _) => authorize_pod(node, resource, pods),
         ("", "nodes", _) => authorize_node(node, resource),
         ("coordination.k8s.io", "leases", "") => authorize_lease(node, resource),
+        ("certificates.k8s.io", "podcertificaterequests", "") => match resource.verb {
+            // NodeRestriction checks the body.
+            "create" => Decision::Allowed,
+            "list" | "watch" if is_scoped(node, resource) => Decision::Allowed,
+            _ => {
+                denied("can only create podcertificaterequests, and list/watch them with spec.nodeName field selector")
+            }
+        },
         ("storage.k8s.io", "csinodes", "") => match resource.verb {
             // The name is in the body, which NodeRestriction checks.
             "create" => Decision::Allowed,
@@ -50,6 +60,10 @@ pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) 
 fn lists_gateways(request: &ResourceRequest<'_>) -> bool {
     let is_pinned = request.fields.is_some_and(|fields| fields.pinned("type") == Some(gateway::SECRET_TYPE));
     is_pinned && request.namespace == gateway::SECRET_NAMESPACE && matches!(request.verb, "list" | "watch")
+}
+
+fn is_scoped(node: &str, request: &ResourceRequest<'_>) -> bool {
+    request.fields.is_some_and(|fields| fields.pinned("spec.nodeName") == Some(node))
 }
 
 fn denied(why: &str) -> Decision {
@@ -78,14 +92,11 @@ fn related(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: 
 /// NodeRestriction, which sees the pod, checks writes.
 fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &BoundPods) -> Decision {
     match (request.subresource, request.verb) {
-        ("", "list" | "watch") => {
-            let is_scoped = request.fields.is_some_and(|fields| fields.pinned("spec.nodeName") == Some(node));
-            match (is_scoped, request.name) {
-                (true, _) => Decision::Allowed,
-                (false, "") => denied("can only list/watch pods with spec.nodeName field selector"),
-                (false, _) => related(node, request, Referent::Pod, pods),
-            }
-        }
+        ("", "list" | "watch") => match (is_scoped(node, request), request.name) {
+            (true, _) => Decision::Allowed,
+            (false, "") => denied("can only list/watch pods with spec.nodeName field selector"),
+            (false, _) => related(node, request, Referent::Pod, pods),
+        },
         ("", "get") => related(node, request, Referent::Pod, pods),
         ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Decision::Allowed,
         _ => denied(""),

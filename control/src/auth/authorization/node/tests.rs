@@ -91,7 +91,11 @@ fn agents_read_objects_that_their_pods_refer_to() {
         ("create", ":team:serviceaccounts/token:keeper", "later"),
         ("create", ":team:serviceaccounts/token:stolen", "later"),
         ("create", ":kube-system:serviceaccounts/token:generic-garbage-collector", "later"),
-        ("get", ":team:serviceaccounts:robot", "no"),
+        ("create", "certificates.k8s.io:team:podcertificaterequests:", "yes"),
+        ("list", "certificates.k8s.io:team:podcertificaterequests:", "no"),
+        ("update", "certificates.k8s.io:team:podcertificaterequests/status:req-1", "no"),
+        ("get", ":team:serviceaccounts:robot", "yes"),
+        ("get", ":team:serviceaccounts:keeper", "later"),
     ] {
         assert_eq!(answer(&on(verb, place)), expected, "{verb} {place}");
     }

@@ -26,8 +26,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),
     ("GRPCAction", "mode", "probes do not use TLS"),
     ("EmptyDirVolumeSource", "mode", "the mode is 0777"),
-    ("VolumeProjection", "clusterTrustBundle", "no file is written"),
-    ("VolumeProjection", "podCertificate", "no certificate is requested"),
     ("ConfigMapVolumeSource", "defaultUser", NO_OWNER),
     ("DownwardAPIVolumeSource", "defaultUser", NO_OWNER),
     ("ProjectedVolumeSource", "defaultUser", NO_OWNER),

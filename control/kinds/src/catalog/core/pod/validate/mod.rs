@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels};
 use crate::catalog::{checks, json_fields};
 
+mod certificates;
 mod containers;
 mod dns;
 mod environment;

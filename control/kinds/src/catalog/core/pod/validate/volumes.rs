@@ -6,7 +6,7 @@ use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use super::environment;
+use super::{certificates, environment};
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::field_rules::required;
 use crate::catalog::json_fields;
@@ -114,6 +114,7 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             .flat_map(|kind| json_fields::items(&source[*kind], "/items"))
             .chain([&source["serviceAccountToken"], &source["clusterTrustBundle"]])
             .map(|file| json_fields::text(file, "/path"))
+            .chain(certificates::FILES.iter().filter_map(|file| source["podCertificate"][file].as_str()))
             .filter(|file| !file.is_empty() && !files.insert(*file));
         for file in twice {
             errors.push(FieldError::invalid(path, &json!(file), "conflicting duplicate paths"));
@@ -125,6 +126,12 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 required(&source[kind], "name", &format!("{path}.{kind}"), errors);
                 items(&source[kind], &format!("{path}.{kind}"), errors);
             }
+        }
+        if source["clusterTrustBundle"].is_object() {
+            certificates::trust_bundle(&source["clusterTrustBundle"], &format!("{path}.clusterTrustBundle"), errors);
+        }
+        if source["podCertificate"].is_object() {
+            certificates::pod_certificate(&source["podCertificate"], &format!("{path}.podCertificate"), errors);
         }
         if source["serviceAccountToken"].is_object() {
             let token = &source["serviceAccountToken"];
