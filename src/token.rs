@@ -2,7 +2,7 @@
 //! the API.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -14,6 +14,7 @@ use kontiki_rules::text::escaped;
 use kontiki_store::config::duration;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 
+use crate::server::DATA_DIR;
 use crate::{kubeconfig, net};
 
 /// Time to retry while a new cluster starts.
@@ -57,6 +58,9 @@ enum Command {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
+        if arguments.kubeconfig.is_none() && std::env::var_os("KUBECONFIG").is_none_or(|files| files.is_empty()) {
+            await_new_server().await;
+        }
         let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
@@ -77,6 +81,21 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// `systemctl start` returns before a new server has written its kubeconfig.
+async fn await_new_server() {
+    let file = Path::new(DATA_DIR).join("admin.kubeconfig");
+    let is_missing = || file.try_exists().is_ok_and(|exists| !exists);
+    let mut is_active = tokio::process::Command::new("systemctl");
+    is_active.args(["is-active", "kontiki-server"]);
+    if !is_missing() || !is_active.output().await.is_ok_and(|state| state.status.success()) {
+        return;
+    }
+    let begun = std::time::Instant::now();
+    while is_missing() && begun.elapsed() < RETRY_TIMEOUT {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Creates a token and its Secret. Retries while a new cluster starts.
