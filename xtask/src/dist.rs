@@ -1,5 +1,7 @@
 //! What people install: a tarball for `install.sh`, and a Debian package. Both hold the same files.
 
+mod libraries;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -8,14 +10,12 @@ use std::process::{Command, Stdio};
 use crate::process::{
     Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace, write,
 };
-use crate::programs::{self, Program};
 use crate::runner::report::{Report, Verdict};
-use crate::{rootfs, setup};
+use crate::{programs, rootfs, setup};
+use libraries::SymbolVersions;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAINTAINER: &str = "Kontiki maintainers";
-/// Shared libraries that the program loads, by their Debian packages.
-const LIBRARIES: &[&str] = &["libc6", "libgcc-s1", "libstdc++6"];
 
 struct Packages {
     tarball: PathBuf,
@@ -37,27 +37,36 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     step("building the release (twenty minutes on two cores the first time)");
     let mut command = cargo("build");
     command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
-    let packages = pack_program(&programs::built(&mut command)?)?;
+    let program = programs::kontiki(programs::built(&mut command)?)?;
+    let packages = pack_program(&program, &target_dir()?.join("dist"))?;
     println!("{}", packages.tarball.display());
     match packages.deb {
         Some(deb) => println!("{}", deb.display()),
         None => step("no .deb: dpkg-deb is not installed"),
     }
+    // The packages still serve machines like this one.
+    if let Err(failure) = SymbolVersions::of(&program)?.check_baseline() {
+        eprintln!("xtask: warning: {failure}");
+    }
     Ok(())
 }
 
-/// Packs `kontiki`, one of the programs that cargo has built.
-fn pack_program(built: &[Program]) -> Result<Packages, Failure> {
-    let program = built.iter().find(|program| program.name == "kontiki" && !program.is_test);
-    let program = program.ok_or_else(|| Failure::new("cargo named no program"))?;
-    let dist = target_dir()?.join("dist");
+/// Makes only the Debian package, in the new directory `dist`. Compression would cost an emulated machine minutes.
+pub fn deb_of(program: &Path, dist: &Path) -> Result<PathBuf, Failure> {
+    let tree = dist.join("tree");
+    stage(program, &tree)?;
+    debian_package(&tree, dist, "-Znone")
+}
+
+fn pack_program(program: &Path, dist: &Path) -> Result<Packages, Failure> {
     // Files of an earlier version must not slip into the packages.
-    let _ = fs::remove_dir_all(&dist);
+    let _ = fs::remove_dir_all(dist);
     let tree = dist.join(format!("kontiki-{VERSION}-{}-linux", std::env::consts::ARCH));
-    stage(&program.path, &tree)?;
+    stage(program, &tree)?;
     let tarball = pack(&tree)?;
     let deb = match on_path("dpkg-deb") {
-        Some(_) => Some(debian_package(&tree, &dist)?),
+        // Debian 11 cannot read the zstd that newer Ubuntus choose.
+        Some(_) => Some(debian_package(&tree, dist, "-Zxz")?),
         None => None,
     };
     Ok(Packages { tarball, deb })
@@ -110,7 +119,7 @@ fn pack(tree: &Path) -> Result<PathBuf, Failure> {
     Ok(tarball)
 }
 
-fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
+fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf, Failure> {
     let root = dist.join("deb");
     create_dir(&root.join("usr"))?;
     for (from, to) in [("bin", "usr/bin"), ("lib", "usr/lib"), ("share", "usr/share"), ("etc", "etc")] {
@@ -129,7 +138,7 @@ fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
     }
 
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    let depends = LIBRARIES.iter().map(|name| depend(name)).collect::<Result<Vec<String>, Failure>>()?.join(", ");
+    let depends = SymbolVersions::of(&tree.join("bin/kontiki"))?.depends();
     let control = format!(
         "Package: kontiki\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
          Depends: {depends}, ca-certificates\nDescription: Kubernetes cluster in one program\n \
@@ -148,32 +157,26 @@ fn debian_package(tree: &Path, dist: &Path) -> Result<PathBuf, Failure> {
         place(&root.join("DEBIAN").join(script.file_name().unwrap_or_default()), &read(&script)?, 0o755)?;
     }
     let package = dist.join(format!("kontiki_{VERSION}_{}.deb", architecture.trim()));
-    // Debian 11 cannot read the zstd that newer Ubuntus choose.
     run(Command::new("dpkg-deb")
-        .args(["--build", "--root-owner-group", "-Zxz", "-z1"])
+        .args(["--build", "--root-owner-group", compression, "-z1"])
         .arg(&root)
         .arg(&package)
         .stdout(Stdio::null()))?;
     Ok(package)
 }
 
-/// The program needs libraries at least as new as those it was linked with.
-fn depend(package: &str) -> Result<String, Failure> {
-    let version = output(Command::new("dpkg-query").args(["--show", "--showformat=${Version}", package]))?;
-    let upstream = version.split(['-', '+']).next().unwrap_or_default();
-    Ok(format!("{package} (>= {upstream})"))
-}
-
 /// Installs packages of the debug build that the tests use, each in its own Debian, and runs the program.
 ///
-/// Skips other distributions: the program needs at least the C library that it was linked with.
+/// Skips other distributions: a program that is linked there may need a newer C library.
 pub fn test() -> Result<Verdict, Failure> {
     if !fs::read_to_string("/etc/os-release").is_ok_and(|system| system.contains("VERSION_CODENAME=bookworm")) {
         return Ok(Verdict::Skipped("they can only be tested on Debian 12, the release of the test image".to_owned()));
     }
     step("packages");
     setup::ensure(setup::PACKAGES)?;
-    let packages = pack_program(&programs::build()?)?;
+    let program = programs::kontiki(programs::build()?)?;
+    SymbolVersions::of(&program)?.check_baseline()?;
+    let packages = pack_program(&program, &target_dir()?.join("dist"))?;
     let deb = packages.deb.ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
     let image = rootfs::debian()?;
     for unit in entries(&workspace().join("xtask/packaging/systemd"))? {

@@ -5,9 +5,11 @@
 #![allow(clippy::disallowed_methods, reason = "xtask only does I/O")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod aarch64;
 mod bench;
 mod ci;
 mod clients;
+mod containerd;
 mod dist;
 #[cfg(test)]
 mod documents;
@@ -35,10 +37,15 @@ const USAGE: &str = "\
 cargo xtask <command>
 
   demo     set up what is missing, build, and show a command's way through a three-server cluster
-  test     set up what is missing, and run the quick tests; with --all, also the slow ones, the packages and vm-test;
-           with other arguments, the tests of either tier whose names contain one of them
+  test     set up what is missing, and run the quick tests; with --all, also the slow ones, the packages, aarch64
+           and vm-test; with other arguments, the tests of either tier whose names contain one of them
   clients  test with Helm, client-go, controller-runtime and the JavaScript client (needs Go and Node.js)
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
+  systemd-test     install, upgrade and remove the Debian package on Debian 13 in a virtual machine, with pods and a
+                   reboot; takes a package or a program other than this tree's
+  containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
+                   this tree's
+  aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    run the criterion benchmarks and a short `kontiki bench`, and compare with the last run on this machine;
            with arguments, run only `cargo bench` with them
@@ -60,6 +67,9 @@ fn main() -> ExitCode {
         "test" => test::command(&rest),
         "clients" => test::command(&[tiers::CLIENTS.to_owned()]),
         "vm-test" => vm::test(&rest),
+        "systemd-test" => vm::systemd::test(&rest),
+        "containerd-test" => containerd::test(&rest),
+        "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
         "fixtures" => fixtures::record(&rest),

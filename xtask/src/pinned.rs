@@ -40,6 +40,16 @@ pub const DEBIAN_12: Release = Release {
     ],
 };
 
+/// containerd 1.6.
+pub const CONTAINERD: Release = Release {
+    suite: "bookworm",
+    programs: &[
+        Pinned { package: "containerd", file: "containerd", name: "containerd" },
+        Pinned { package: "containerd", file: "containerd-shim-runc-v2", name: "containerd-shim-runc-v2" },
+        Pinned { package: "containerd", file: "ctr", name: "ctr" },
+    ],
+};
+
 impl Release {
     /// Downloads the programs that are missing.
     pub fn ensure(&self) -> Result<(), Failure> {
@@ -47,7 +57,8 @@ impl Release {
         if missing.is_empty() {
             return Ok(());
         }
-        let packages = Vec::from_iter(missing.iter().map(|program| program.package));
+        let mut packages = Vec::from_iter(missing.iter().map(|program| program.package));
+        packages.dedup();
         step(&format!("downloading {} of Debian {} (once per machine)", packages.join(", "), self.suite));
         create_dir(&tools())?;
         let scratch = tools().with_extension(std::process::id().to_string());

@@ -61,7 +61,12 @@ pub fn timed(what: &str, command: &mut Command) -> Result<(), Failure> {
 /// The variables that describe xtask's own package are removed. They would make cargo rebuild `ring`, and everything with
 /// TLS, after each change between `cargo xtask` and plain `cargo`.
 pub fn cargo(subcommand: &str) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo_at(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()).into(), subcommand)
+}
+
+/// The same with the cargo of another toolchain.
+pub fn cargo_at(program: PathBuf, subcommand: &str) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(workspace()).arg(subcommand).env("PATH", path_with_tools());
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {

@@ -36,6 +36,12 @@ pub fn built(command: &mut Command) -> Result<Vec<Program>, Failure> {
     Ok(messages.lines().filter_map(program).collect())
 }
 
+/// The path of `kontiki` among the programs that cargo has built.
+pub fn kontiki(built: Vec<Program>) -> Result<PathBuf, Failure> {
+    let program = built.into_iter().find(|program| program.name == "kontiki" && !program.is_test);
+    program.map(|program| program.path).ok_or_else(|| Failure::new("cargo named no program"))
+}
+
 /// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names contain no escapes.
 fn program(line: &str) -> Option<Program> {
     let text = |line: &str, key: &str| {

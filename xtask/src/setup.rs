@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::pinned::{DEBIAN_12, DEBIAN_13, Release};
+use crate::pinned::{self, DEBIAN_12, DEBIAN_13, Release};
 use crate::process::{Failure, cache, create_dir, entries, on_path, run, step};
 
 /// What a command needs from the distribution, and which pinned programs.
@@ -28,6 +28,11 @@ pub const ETCD_CLIENT: Needs = Needs { packages: &[PROTOC], pinned: &[] };
 pub const PYTHON: Needs = Needs { packages: &[&[VENV]], pinned: &[] };
 /// Needed for `vm-test`.
 pub const VM: Needs = Needs { packages: &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]], pinned: &[] };
+/// Needed for `systemd-test`.
+pub const SYSTEMD: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, QEMU, MKE2FS]], pinned: &[DEBIAN_13] };
+/// Needed for `containerd-test`.
+pub const CONTAINERD: Needs =
+    Needs { packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, RUNC, VENV]], pinned: &[DEBIAN_13, pinned::CONTAINERD] };
 /// Needed for all tests but those in the virtual machine.
 pub const ALL: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS, PROTOC, &[VENV]], pinned: TESTS.pinned };
 
@@ -63,7 +68,7 @@ const TEST_TOOLS: &[Need] = &[
     MKE2FS,
     Need { what: "kill and ps", package: "procps", sign: Sign::Program("ps") },
     Need { what: "curl", package: "curl", sign: Sign::Program("curl") },
-    Need { what: "ip (separate networks for tests and machines)", package: "iproute2", sign: Sign::Program("ip") },
+    IP,
     Need { what: "nft (drops packets between machines)", package: "nftables", sign: Sign::File("/usr/sbin/nft") },
     Need {
         what: "iptables (Docker's and ufw's rules)",
@@ -71,8 +76,9 @@ const TEST_TOOLS: &[Need] = &[
         sign: Sign::File("/usr/sbin/iptables-nft"),
     },
     Need { what: "CNI plugins", package: "containernetworking-plugins", sign: Sign::File("/usr/lib/cni/ptp") },
-    Need { what: "runc", package: "runc", sign: Sign::Program("runc") },
+    RUNC,
     Need { what: "crun", package: "crun", sign: Sign::Program("crun") },
+    Need { what: "buildah (builds images)", package: "buildah", sign: Sign::Program("buildah") },
     Need { what: "skopeo (pushes images)", package: "skopeo", sign: Sign::Program("skopeo") },
     Need { what: "openssl (signs images)", package: "openssl", sign: Sign::Program("openssl") },
     // `redis-check-rdb` is the server under another name. The package `redis-server` would start a service.
@@ -91,13 +97,16 @@ const BUSYBOX: Need = Need {
     package: "busybox-static",
     sign: Sign::Check(|| fs::read("/bin/busybox").is_ok_and(|program| is_static(&program))),
 };
+const IP: Need =
+    Need { what: "ip (separate networks for tests and machines)", package: "iproute2", sign: Sign::Program("ip") };
+const RUNC: Need = Need { what: "runc", package: "runc", sign: Sign::Program("runc") };
 const MKE2FS: Need = Need {
     what: "mke2fs (disks of the virtual machine and of the benchmark)",
     package: "e2fsprogs",
     sign: Sign::File("/sbin/mke2fs"),
 };
 const QEMU: Need = Need {
-    what: "qemu (a virtual machine with Debian 12's kernel)",
+    what: "qemu (virtual machines with Debian's kernels)",
     package: "qemu-system-x86",
     sign: Sign::Program("qemu-system-x86_64"),
 };
@@ -172,7 +181,7 @@ fn apt_get() -> Command {
     command
 }
 
-fn is_root() -> bool {
+pub fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|meta| std::os::unix::fs::MetadataExt::uid(&meta) == 0)
 }
 

@@ -6,7 +6,7 @@ use crate::clients::{self, Clients};
 use crate::process::{Failure, step};
 use crate::runner::report::{Report, Verdict};
 use crate::runner::{self, Test};
-use crate::{dist, setup, suites, tiers, vm};
+use crate::{aarch64, dist, setup, suites, tiers, vm};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -34,9 +34,10 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     report.close()
 }
 
-/// Installs the packages in a fresh Debian, and runs the node agent's suites in the virtual machine.
+/// Installs the packages in a fresh Debian, checks the node agent for aarch64, and runs its suites in the virtual machine.
 pub fn on_other_systems(report: &mut Report) {
     report.run("packages", dist::test);
+    report.run("aarch64", aarch64::check);
     report.run(vm::TITLE, vm::test_where_possible);
 }
 

@@ -6,6 +6,7 @@
 mod guest;
 mod kernel;
 mod machine;
+pub mod systemd;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +16,7 @@ use crate::programs::{self, Program};
 use crate::runner::report::Verdict;
 use crate::setup;
 use kernel::Kernel;
+use machine::Machine;
 
 /// What the whole run is called in the report of the tests.
 pub const TITLE: &str = "vm-test";
@@ -54,7 +56,15 @@ fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
     let suites = build()?;
     step(&format!("virtual machine: Linux {}", kernel.version));
     let guest = guest::make(kernel, &suites, arguments)?;
-    machine::run(kernel, &guest)
+    machine::run(&Machine {
+        kernel: &kernel.image,
+        arguments: "",
+        initramfs: Some(&guest.initramfs),
+        controller: "virtio-blk-pci",
+        cpus: 2,
+        disk: &guest.disk,
+        minutes_max: 15,
+    })
 }
 
 /// Builds the agent's suites and the shim that they start.

@@ -32,12 +32,14 @@ const LATE_MODULES: &[&str] = &[
     "nft_numgen",
     "nft_reject_ipv4",
     "nft_reject_ipv6",
+    "nfsd",
+    "nfsv4",
     "sctp",
     "vxlan",
     "wireguard",
 ];
 
-const BUSYBOX: &str = "/bin/busybox";
+pub const BUSYBOX: &str = "/bin/busybox";
 const EARLY_INIT: &str = include_str!("early-init.sh");
 const INIT: &str = include_str!("init.sh");
 
@@ -56,8 +58,13 @@ pub fn make(kernel: &Kernel, suites: &[Program], arguments: &[String]) -> Result
     pack(&early, &initramfs)?;
     fill_system(&root, kernel)?;
     fill_suites(&root, suites, arguments)?;
-    quietly(Command::new("/sbin/mke2fs").args(["-q", "-F", "-t", "ext4", "-d"]).args([&root, &disk]).arg(DISK_SIZE))?;
+    make_disk(&root, &disk, DISK_SIZE)?;
     Ok(Guest { initramfs, disk, _scratch: scratch })
+}
+
+/// Creates a file system with the content of `root`.
+pub fn make_disk(root: &Path, disk: &Path, size: &str) -> Result<(), Failure> {
+    quietly(Command::new("/sbin/mke2fs").args(["-q", "-F", "-t", "ext4", "-d"]).args([root, disk]).arg(size))
 }
 
 fn fill_early(early: &Path, kernel: &Kernel) -> Result<(), Failure> {
@@ -128,13 +135,13 @@ fn make_directory(path: &Path) -> Result<(), Failure> {
 }
 
 /// Copies a file with its mode.
-fn install(from: &Path, to: &Path) -> Result<(), Failure> {
+pub fn install(from: &Path, to: &Path) -> Result<(), Failure> {
     make_parent(to)?;
     let copied = fs::copy(from, to);
     copied.map(drop).map_err(|e| Failure::new(format!("cannot copy {} to {}: {e}", from.display(), to.display())))
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     make_parent(path)?;
     let written = fs::write(path, text).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)));
     written.map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))

@@ -1,60 +1,63 @@
 //! Runs the virtual machine. Its console goes to the terminal, and the last line reports the result.
 
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::guest::Guest;
-use super::kernel::Kernel;
 use crate::process::{Failure, step};
 
-/// Time limit for the guest.
-const DEADLINE: Duration = Duration::from_secs(15 * 60);
 /// Some virtual machines have a `/dev/kvm` that hangs. A working one boots in two seconds.
 const KVM_PATIENCE: Duration = Duration::from_secs(8);
 
 const PASSED: &str = "vm: passed";
 
+pub struct Machine<'a> {
+    pub kernel: &'a Path,
+    /// For the kernel's command line.
+    pub arguments: &'a str,
+    pub initramfs: Option<&'a Path>,
+    pub disk: &'a Path,
+    /// qemu's name for the disk's controller.
+    pub controller: &'a str,
+    pub cpus: u32,
+    pub minutes_max: u64,
+}
+
 /// Boots with KVM if it works, and with emulation otherwise.
-pub fn run(kernel: &Kernel, guest: &Guest) -> Result<(), Failure> {
+pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
     let has_kvm = std::fs::OpenOptions::new().read(true).write(true).open("/dev/kvm").is_ok();
     if has_kvm {
-        if let Some(outcome) = boot(kernel, guest, &["-accel", "kvm", "-cpu", "host"], Some(KVM_PATIENCE)) {
+        if let Some(outcome) = boot(machine, &["-accel", "kvm", "-cpu", "host"], Some(KVM_PATIENCE)) {
             return outcome;
         }
         step("KVM does not work here: emulating");
     }
     // No AVX, which is slow to emulate.
     let emulated = ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"];
-    boot(kernel, guest, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
+    boot(machine, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
 }
 
 /// Returns `None` if the machine ended without a result, or had none after `patience`.
-fn boot(
-    kernel: &Kernel,
-    guest: &Guest,
-    accelerator: &[&str],
-    patience: Option<Duration>,
-) -> Option<Result<(), Failure>> {
+fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>) -> Option<Result<(), Failure>> {
     // Kill the machine if this process dies.
     let mut command = Command::new("setpriv");
     command
         .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
         .args(accelerator)
-        .args(["-smp", "2", "-m", "2048", "-nic", "none", "-display", "none", "-monitor", "none", "-no-reboot"])
-        .args([
-            "-serial",
-            "stdio",
-            "-append",
-            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests",
-            "-kernel",
-        ])
-        .arg(&kernel.image)
-        .arg("-initrd")
-        .arg(&guest.initramfs)
-        .args(["-drive", &format!("file={},format=raw,if=virtio,cache=unsafe", guest.disk.display())])
+        .args(["-smp", &machine.cpus.to_string(), "-m", "2048", "-nodefaults", "-nic", "none", "-display", "none"])
+        .args(["-no-reboot", "-serial", "stdio", "-append"])
+        .arg(format!(
+            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check {}",
+            machine.arguments
+        ))
+        .arg("-kernel")
+        .arg(machine.kernel)
+        .args(machine.initramfs.iter().flat_map(|initramfs| [Path::new("-initrd"), initramfs]))
+        .args(["-device", &format!("{},drive=disk,serial=disk", machine.controller)])
+        .args(["-drive", &format!("file={},format=raw,if=none,id=disk,cache=unsafe", machine.disk.display())])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     if patience.is_some() {
@@ -62,7 +65,7 @@ fn boot(
         command.stderr(Stdio::null());
     }
     match command.spawn() {
-        Ok(child) => Running(child).watch(patience),
+        Ok(child) => Running(child).watch(patience, machine.minutes_max),
         Err(error) => Some(Err(Failure::new(format!("cannot run qemu: {error}")))),
     }
 }
@@ -71,10 +74,11 @@ fn boot(
 struct Running(Child);
 
 impl Running {
-    fn watch(mut self, patience: Option<Duration>) -> Option<Result<(), Failure>> {
-        let deadline = Instant::now() + DEADLINE;
+    fn watch(mut self, patience: Option<Duration>, minutes: u64) -> Option<Result<(), Failure>> {
+        let limit = Duration::from_secs(minutes * 60);
+        let deadline = Instant::now() + limit;
         let lines = self.lines();
-        let first = lines.recv_timeout(patience.unwrap_or(DEADLINE)).ok()?;
+        let first = lines.recv_timeout(patience.unwrap_or(limit)).ok()?;
         println!("    {first}");
         let mut has_passed = false;
         loop {
@@ -85,10 +89,9 @@ impl Running {
                 }
                 Err(RecvTimeoutError::Disconnected) if has_passed => return Some(Ok(())),
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Some(Err(Failure::new("the suites failed on Debian 12's kernel")));
+                    return Some(Err(Failure::new("the test failed in the virtual machine")));
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    let minutes = DEADLINE.as_secs() / 60;
                     return Some(Err(Failure::new(format!(
                         "the virtual machine was still running after {minutes} minutes"
                     ))));

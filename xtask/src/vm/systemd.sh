@@ -1,0 +1,202 @@
+#!/bin/bash
+# Follows docs/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, and removes.
+cd /test || exit
+export KUBECONFIG= HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
+server=kontiki-server agent=kontiki-node-agent
+
+step() { echo "vm: $* ($(cut -d. -f1 /proc/uptime) s after boot)"; }
+
+fail() {
+    echo "vm: failed: $*"
+    journalctl --quiet --lines 60 --unit $server --unit $agent | cut -c -300
+    [ -z "$KUBECONFIG" ] || kubectl --request-timeout 20s get nodes,pods,events --output wide
+    systemctl poweroff --force
+    exit 1
+}
+
+must() { "$@" > /dev/null || fail "$*"; }
+
+# expect OUTPUT COMMAND... The test goes on after a difference, and fails at its end.
+expect() {
+    local got=$("${@:2}")
+    [ "$got" = "$1" ] || { echo "vm: ${*:2} printed '$got' instead of '$1'" | tee --append differences; false; }
+}
+
+# The same, within ten minutes: emulation is slow.
+await() {
+    local deadline=$((SECONDS + 600))
+    until [ "$("${@:2}" 2>/dev/null)" = "$1" ]; do
+        ((SECONDS < deadline)) || expect "$@" || fail "timed out"
+        sleep 3
+    done
+}
+
+ready() { kubectl get pods --output 'jsonpath={.items[*].status.containerStatuses[?(@.ready==true)].name}'; }
+
+# Through cluster DNS and the Service.
+page() { kubectl exec deployment/web -- wget -qO- http://web; }
+
+containers() {
+    kubectl get pods --output "jsonpath={.items[*].status.containerStatuses[*]['containerID','restartCount']}"
+}
+
+# The limits and the first process of each container, according to the kernel.
+cgroups() {
+    for cgroup in /sys/fs/cgroup/kontiki/kubepods/burstable/pod*/*/; do
+        echo $(cat "$cgroup"{cpu.max,memory.max}) "$(sort -n "$cgroup/cgroup.procs" | head -1)"
+    done
+}
+
+limits() { cgroups | cut -d' ' -f1-3 | xargs; }
+
+pods_work() {
+    await 'web web' ready
+    await hello page
+    await '90000 100000 67108864 90000 100000 67108864' limits
+}
+
+pods_are_untouched() {
+    pods_work
+    expect "$cgroups" cgroups
+    expect "$containers" containers
+}
+
+pid() { systemctl show --property MainPID --value "$1"; }
+
+units_are_sound() {
+    expect running systemctl is-system-running --wait
+    for unit in $server $agent; do
+        expect active systemctl is-active $unit
+        expect 0 systemctl show --property NRestarts --value $unit
+    done
+}
+
+install_and_start() {
+    step "installing on $(. /etc/os-release; echo "$PRETTY_NAME"), Linux $(uname -r), $(systemctl --version | head -1)"
+    must dpkg --install kontiki.deb
+    expect inactive systemctl is-active $server
+    kontiki check || fail "kontiki check"
+    # The default timers are too fast for an emulated machine.
+    timers='--node-grace 600 --heartbeat-interval 300 --election-timeout 2000'
+    echo "KONTIKI_SERVER_ARGS=\"$timers\"" >> /etc/default/$server
+    must systemctl enable --now $server
+    # It waits for the new server by itself, but an emulated one can take longer.
+    until begun=$SECONDS; join=$(kontiki token create); do
+        ((SECONDS - begun >= 30)) || fail "kontiki token create"
+    done
+    read -r _ _ _ url _ token <<< "$join"
+    printf 'KONTIKI_NODE_AGENT_ARGS="--join %s --lease-renew 30"\nKONTIKI_TOKEN=%s\n' "$url" "$token" \
+        >> /etc/default/$agent
+    must systemctl enable --now $agent
+    KUBECONFIG=/var/lib/kontiki/server/admin.kubeconfig
+    await True kubectl get node vm --output 'jsonpath={.status.conditions[?(@.type=="Ready")].status}'
+}
+
+deploy() {
+    step "running a Deployment"
+    mkdir -p image/bin image/www
+    cp busybox image/bin
+    for applet in sh httpd wget sleep; do ln -s busybox image/bin/$applet; done
+    echo hello > image/www/index.html
+    tar --create --file image.tar --directory image .
+    must kontiki image import --name web:1 image.tar
+    must kubectl create --validate=false --filename - <<'END'
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      volumes: [{name: test, hostPath: {path: /test}}]
+      containers:
+      - name: web
+        image: web:1
+        command: [sh, -c, 'trap exit TERM; httpd -h /www; sleep 1d & wait']
+        lifecycle: {preStop: {exec: {command: [sh, -c, 'echo stopped >> /test/stops']}}}
+        resources: {requests: {cpu: 100m}, limits: {cpu: 900m, memory: 64Mi}}
+        volumeMounts: [{name: test, mountPath: /test}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80}]}
+END
+    pods_work
+    cgroups=$(cgroups) containers=$(containers)
+}
+
+disturb() {
+    step "reloading systemd"
+    must systemctl daemon-reload
+    must systemctl daemon-reexec
+    must systemctl restart systemd-networkd systemd-resolved
+    expect "$cgroups" cgroups
+    step "stopping and starting the agent"
+    # systemd disables the controllers that none of its units needs.
+    must systemctl stop $agent
+    must systemd-run --quiet --wait --property CPUQuota=50% true
+    must systemctl daemon-reload
+    expect "$cgroups" cgroups
+    must systemctl start $agent
+    pods_are_untouched
+}
+
+upgrade() {
+    step "upgrading the package"
+    local old_server=$(pid $server) old_agent=$(pid $agent)
+    must dpkg --install kontiki.deb
+    must test "$(pid $server)" != "$old_server" -a "$(pid $agent)" != "$old_agent"
+    pods_are_untouched
+    expect '' find . -name stops
+}
+
+troubles_of_last_boot() { journalctl --quiet --boot -1 _PID=1 --grep 'Failed|Killing|timed out|remains running' 2>&1; }
+
+find_pods_back() {
+    step "looking for the pods"
+    KUBECONFIG=/var/lib/kontiki/server/admin.kubeconfig
+    # The agent has stopped them in order, and systemd had nothing to kill or to wait for.
+    expect 'stopped stopped' xargs --arg-file stops
+    expect '' troubles_of_last_boot
+    pods_work
+}
+
+leftovers() {
+    grep --files-with-matches kontiki /proc/[0-9]*/comm
+    grep kontiki /proc/self/mountinfo
+    ls -d /sys/fs/cgroup/kontiki /sys/class/net/k* /usr/bin/kontiki /etc/default/kontiki* /etc/systemd/system/*/kontiki*
+} 2>/dev/null
+
+remove() {
+    step "removing the package"
+    sed -i 's/^KONTIKI_NODE_AGENT_ARGS="/&--remove-pods-at-exit /' /etc/default/$agent
+    must systemctl restart $agent
+    # Only an agent that has started removes anything.
+    await hello page
+    must systemctl stop $agent
+    must dpkg --purge kontiki
+    expect '' leftovers
+    must test -s "$KUBECONFIG"
+}
+
+if [ ! -e rebooted ]; then
+    install_and_start
+    deploy
+    disturb
+    upgrade
+    units_are_sound
+    touch rebooted
+    # So far: the second boot reports the differences of both.
+    echo "vm: passed"
+    systemctl reboot
+else
+    find_pods_back
+    units_are_sound
+    remove
+    [ ! -e differences ] || fail "$(cat differences)"
+    echo "vm: passed"
+    systemctl poweroff
+fi
