@@ -1,5 +1,6 @@
 //! An exported image goes to a real registry with skopeo, and comes back through a mirror once it is signed. Another one
 //! needs a pull secret, and is removed when the disk fills up. A third needs all that the registries file offers.
+//! A fourth is built by buildah.
 
 use std::path::Path;
 
@@ -15,6 +16,16 @@ const PRIVATE_REGISTRY: &str = "127.0.0.1:5001";
 const TLS_REGISTRY: &str = "127.0.0.1:5002";
 /// The password is `sesame`.
 const HTPASSWD: &str = "ali:$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW";
+/// Its second layer deletes a file of the first.
+const CONTAINERFILE: &str = r#"FROM scratch
+COPY . /data
+RUN ["/data/busybox", "sh", "-c", "cd /data; ./busybox rm Containerfile; echo > added"]
+USER 7:8
+WORKDIR /data
+ENV GREETING=hello
+ENTRYPOINT ["./busybox", "sh", "-c"]
+CMD ["echo $(./busybox id -u):$(./busybox id -g) $PWD $GREETING *"]"#;
+const BUILDAH: &str = "buildah --root ~/buildah --runroot /run/buildah --storage-driver vfs";
 
 #[test]
 fn images_are_pulled_with_secrets_and_signatures_and_removed_when_unused() {
@@ -25,6 +36,7 @@ fn images_are_pulled_with_secrets_and_signatures_and_removed_when_unused() {
     a_node_with_a_proxy_pulls_from_a_registry_with_its_own_certificate(&node, dir.path());
     only_a_signed_image_is_pulled(&node);
     a_full_disk_loses_the_images_that_no_pod_needs(&node);
+    an_image_built_by_buildah_runs(&node);
 }
 
 fn a_private_image_needs_a_pull_secret(node: &Machine, dir: &Path) {
@@ -159,6 +171,22 @@ fn only_a_signed_image_is_pulled(node: &Machine) {
     sign(node, &digest, "ours", &digest);
     node.kubectl(&format!("run signed --image={image} --restart=Never -- sh -c 'echo hello; sleep 1000'"));
     await_log(node, "signed", "hello\n");
+}
+
+fn an_image_built_by_buildah_runs(node: &Machine) {
+    node.succeed(&format!("mkdir ~/context && cd ~/context && cat > Containerfile <<'END'\n{CONTAINERFILE}\nEND"));
+    node.succeed(&format!(
+        "cd ~/context && cp /bin/busybox . && {BUILDAH} build --isolation chroot --layers --tag built"
+    ));
+    node.succeed(&format!("cd && {BUILDAH} push built oci:built"));
+    push(node, "oci:built", "built");
+    let image = format!("{REGISTRY}/app:built");
+    let layers = format!("skopeo inspect --tls-verify=false --format '{{{{len .Layers}}}}' docker://{image}");
+    assert_eq!(node.succeed(&layers), "2\n");
+    node.stop("agent");
+    node.spawn_agent(AGENT);
+    node.kubectl(&format!("run built --image={image} --restart=Never"));
+    await_log(node, "built", "7:8 /data hello added busybox\n");
 }
 
 /// Returns the digest.
