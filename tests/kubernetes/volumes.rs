@@ -63,6 +63,41 @@ spec:
     volumeMounts: [{name: data, mountPath: /data}, {name: scratch, mountPath: /scratch}]
 "#;
 
+/// Pods that would rather be on different nodes, and share two claims.
+const SHARERS: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: uploads}
+spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: models}
+spec: {accessModes: [ReadOnlyMany], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: sharers}
+spec:
+  parallelism: 4
+  template:
+    spec:
+      restartPolicy: Never
+      volumes:
+      - {name: uploads, persistentVolumeClaim: {claimName: uploads}}
+      - {name: models, persistentVolumeClaim: {claimName: models, readOnly: true}}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - {weight: 100, podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {}}}
+      containers:
+      - name: c
+        image: busybox
+        imagePullPolicy: Never
+        command: [sh, -c, "touch /uploads/$HOSTNAME; until [ $(ls /uploads | wc -l) = 4 ]; do sleep 0.1; done"]
+        volumeMounts: [{name: uploads, mountPath: /uploads}, {name: models, mountPath: /models}]
+"#;
+
 #[test]
 fn a_database_keeps_its_data() {
     let mut dev = Dev::start(1, 2);
@@ -114,7 +149,18 @@ fn a_database_keeps_its_data() {
     kubectl.run(&["delete", "statefulset", "db"]);
     wait_for("all volumes to be deleted", TIMEOUT, || directories().is_empty().then_some(()));
     assert!(all.len() >= 2 && all.iter().all(|directory| !directory.exists()), "{all:?}");
+
+    pods_that_share_claims_share_a_node(&kubectl);
     dev.stop();
+}
+
+fn pods_that_share_claims_share_a_node(kubectl: &Kubectl<'_>) {
+    kubectl.file("apply", SHARERS);
+    kubectl.await_field("job/sharers", ".status.succeeded", "4");
+    let node = kubectl.field("pvc/uploads", r".metadata.annotations.volume\.kubernetes\.io/selected-node");
+    let events = ["get", "events", "--field-selector=reason=SharedOnOneNode", "-o", "jsonpath={..message}"];
+    let expected = format!("ReadWriteMany: the volume is a directory on node {node}, so all its pods run there");
+    wait_for("the claim's Event", TIMEOUT, || kubectl.run(&events).contains(&expected).then_some(()));
 }
 
 fn await_logs(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {

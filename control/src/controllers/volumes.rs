@@ -142,12 +142,7 @@ pub(crate) fn waits_for_consumer(class: &StorageClass) -> bool {
 #[must_use]
 pub(crate) fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
-    let is_shared = |mode: &String| mode != "ReadWriteOnce" && mode != "ReadWriteOncePod";
     let obstacles = [
-        (
-            access_modes(claim).iter().any(is_shared),
-            "only supports the access modes ReadWriteOnce and ReadWriteOncePod",
-        ),
         (is_block(spec.volume_mode.as_deref()), "cannot be a block device"),
         (spec.selector.is_some(), "cannot be selected by labels"),
         (spec.data_source.is_some() || spec.data_source_ref.is_some(), "cannot be created from a data source"),

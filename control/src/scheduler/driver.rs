@@ -223,9 +223,10 @@ impl Driver {
         if writes.is_empty() {
             return self.bind_when_complete(pod, node);
         }
+        self.view.storage.assume(&pod, &node);
         let client = self.client.clone();
         self.running.spawn(async move {
-            let result = futures::future::try_join_all(writes.into_iter().map(|write| execute(&client, write))).await;
+            let result = execute_in_order(&client, writes).await;
             Done::VolumesRequested { pod, node, result }
         });
     }
@@ -233,6 +234,7 @@ impl Driver {
     fn volumes_requested(&mut self, pod: Arc<Pod>, node: String, result: Result<Vec<(Resource, Value)>, Failure>) {
         let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current, &self.view.profiles);
         let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
+        self.view.storage.forget(&pod);
         match result {
             Ok(written) => {
                 written.into_iter().for_each(|(resource, object)| self.record_volume(&resource, object));
@@ -375,6 +377,15 @@ impl Driver {
         let about = object::reference(&Resource::POD, pod);
         self.events.record(EventRecord { about, component: NAME, warning, reason, message });
     }
+}
+
+/// A pod that loses its first claim to another pod must not go on to win the second.
+async fn execute_in_order(client: &Client, writes: Vec<Action>) -> Result<Vec<(Resource, Value)>, Failure> {
+    let mut written = Vec::new();
+    for write in writes {
+        written.push(execute(client, write).await?);
+    }
+    Ok(written)
 }
 
 async fn execute(client: &Client, write: Action) -> Result<(Resource, Value), Failure> {

@@ -5,7 +5,7 @@
 
 mod limits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -33,6 +33,8 @@ pub struct Storage {
     pub volumes: ObjectCache<PersistentVolume>,
     pub classes: ObjectCache<StorageClass>,
     pub csi_nodes: ObjectCache<CSINode>,
+    /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
+    assumed: BTreeMap<(Key, String), String>,
 }
 
 impl Default for Storage {
@@ -42,6 +44,7 @@ impl Default for Storage {
             volumes: ObjectCache::new(volumes::index),
             classes: ObjectCache::default(),
             csi_nodes: ObjectCache::default(),
+            assumed: BTreeMap::new(),
         }
     }
 }
@@ -125,7 +128,7 @@ impl Storage {
         if has_unbound {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
-        found.waiting.sort_by_key(|claim| volumes::requested_size(claim));
+        found.waiting.sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
         Ok(found)
     }
 
@@ -166,6 +169,23 @@ impl Storage {
         waiting.into_iter().zip(sources).filter_map(write).collect()
     }
 
+    /// Sends other pods with the same claims to this pod's node, until [`Self::forget`]. Otherwise pods that share
+    /// several claims could each win one for another node, and none would ever run.
+    pub(crate) fn assume(&mut self, pod: &Pod, node: &str) {
+        self.assumed.extend(volumes::claims_of(pod).map(|(_, key)| ((key, pod.uid().to_owned()), node.to_owned())));
+    }
+
+    pub(crate) fn forget(&mut self, pod: &Pod) {
+        for (_, key) in volumes::claims_of(pod) {
+            self.assumed.remove(&(key, pod.uid().to_owned()));
+        }
+    }
+
+    fn assumed_node(&self, claim: &Key) -> Option<&str> {
+        let ((key, _), node) = self.assumed.range((claim.clone(), String::new())..).next()?;
+        (key == claim).then_some(node.as_str())
+    }
+
     /// Whether the pod's claims have been bound to volumes on the node.
     #[must_use]
     pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
@@ -200,7 +220,7 @@ impl Storage {
         let mut sources = Vec::new();
         for claim in claims {
             let selected = claim.annotation(volumes::SELECTED_NODE);
-            if selected.is_some_and(|selected| selected != node.name()) {
+            if selected.or_else(|| self.assumed_node(&claim.key())).is_some_and(|selected| selected != node.name()) {
                 return None;
             }
             let reserved = volumes::reserved(claim, self.volumes.by(&Index::Claim(claim.key())));

@@ -82,6 +82,10 @@ fn local(cluster: &Cluster, claim: &PersistentVolumeClaim, class: &StorageClass)
     let directory = directory.ok_or_else(|| format!("node {selected:?} has no directory for volumes"))?;
     let mut plan = Plan::nothing();
     plan.then([create(claim, class, node, directory)].into_iter().chain(note(claim, volumes::LOCAL_PROVISIONER)));
+    if let Some(mode) = volumes::access_modes(claim).iter().find(|mode| mode.ends_with("Many")) {
+        let message = format!("{mode}: the volume is a directory on node {selected}, so all its pods run there");
+        plan.then([claim_event(claim, false, "SharedOnOneNode", message).into()]);
+    }
     Ok(plan)
 }
 

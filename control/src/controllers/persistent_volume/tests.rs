@@ -277,9 +277,9 @@ fn claims_report_why_they_are_pending() {
              running and correctly registered.",
         ),
         (
-            vec![claim("data", &json!({"storageClassName": "local-path", "accessModes": ["ReadWriteMany"]}))],
-            "ProvisioningFailed: Failed to provision volume with StorageClass \"local-path\": a local volume only supports \
-             the access modes ReadWriteOnce and ReadWriteOncePod",
+            vec![claim("data", &json!({"storageClassName": "local-path", "volumeMode": "Block"}))],
+            "ProvisioningFailed: Failed to provision volume with StorageClass \"local-path\": a local volume cannot be a \
+             block device",
         ),
         (vec![selected("local-path")], "ProvisioningFailed: Failed to get target node: node \"n1\" not found"),
     ];

@@ -113,6 +113,18 @@ fn a_pod_runs_where_its_volumes_are() {
 }
 
 #[test]
+fn a_pod_follows_another_whose_choice_for_their_claim_is_not_written_yet() {
+    let mut view = view([claim("later", "")]);
+    for name in ["first", "second"] {
+        view.storage.assume(&pod(name), "b");
+    }
+    view.storage.forget(&pod("second"));
+    assert_eq!(decided(&view), "b");
+    view.storage.forget(&pod("first"));
+    assert_eq!(decided(&view), "a");
+}
+
+#[test]
 fn an_exclusive_claim_has_one_pod() {
     let mut exclusive = claim("now", "disk");
     exclusive["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
