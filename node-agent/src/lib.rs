@@ -1,8 +1,8 @@
 //! The node agent: runs the pods of one Linux machine.
 //!
 //! [`agent`] starts the features. Read [`pod`] first (a state machine, and the driver that carries out its steps), then
-//! [`image`], [`volume`] and [`runtime`] (linux namespaces, cgroups, the shim). [`node`] reports the machine,
-//! [`network`] connects pods, and [`kubelet_api`] serves logs, exec and metrics. [`check`] says what a machine lacks.
+//! [`image`], [`volume`], [`device`] and [`runtime`] (linux namespaces, cgroups, the shim). [`node`] reports the
+//! machine, and [`check`] says what it lacks. [`network`] connects pods; [`kubelet_api`] serves logs, exec and metrics.
 //!
 //! Each feature keeps its decisions in pure modules, apart from those that do I/O. A module that reads the clock, spawns
 //! tasks or processes, or uses `std::fs` says so in an `allow` at its top.
@@ -13,6 +13,7 @@
 pub mod agent;
 pub mod check;
 mod client;
+pub mod device;
 #[cfg(test)]
 mod extremes;
 #[cfg(any(test, feature = "fuzz"))]

@@ -274,6 +274,24 @@ pub const CSI_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Drivers and volumes in use are announced again, in case the Node was recreated.
 pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Mounting an NFS share fails after this, and is retried. The pod's deletion waits for it.
+pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The server of a mounted share that takes longer is away: containers do not start, and unmounting goes on without it.
+pub const NFS_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A call to a device plugin fails after this. The API sets it for `PreStartContainer`.
+pub const DEVICE_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a start waits for devices, and a registration for the plugin's socket, before it fails.
+pub const DEVICE_PATIENCE: Duration = Duration::from_secs(10);
+/// Poll interval for the socket of a plugin that has registered.
+pub const DEVICE_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's capacity.
+pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(300);
+/// Connections to `kubelet.sock`. Further ones wait.
+pub const DEVICE_REGISTRATIONS_MAX: usize = 256;
+/// Size of a plugin's registration, which is also HTTP/2's default for frames. More closes the connection.
+pub const DEVICE_REQUEST_BYTES_MAX: usize = 16 << 10;
+
 /// Size of all `fileKeyRef` files of a container. With more, it does not start.
 pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;
 

@@ -8,6 +8,8 @@ mod support;
 
 #[path = "pods/files.rs"]
 mod files;
+#[path = "pods/nfs.rs"]
+mod nfs;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kontiki_node_agent::device::Devices;
 use kontiki_node_agent::image::{Credential, Image, ImageConfig, Images, PullError};
 use kontiki_node_agent::io::files::Files;
 use kontiki_node_agent::network::pod_rules::{OwnPod, PodRules};
@@ -58,12 +61,12 @@ impl PodApi for Api {
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))
     }
 
-    async fn claim(&self, _: &str, _: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
-        Ok(None)
+    async fn claim(&self, _: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure> {
+        Ok((name == "share").then(nfs::claim))
     }
 
-    async fn volume(&self, _: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
-        Ok(None)
+    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
+        Ok((name == "share").then(nfs::volume))
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
@@ -149,6 +152,7 @@ fn run(mut node: Node, spec: Value) -> Run {
     let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
     let context = Arc::new(Context {
         csi: Csi::open(kube::Client::new(no_server, "default"), api.clone(), "node", &files).unwrap(),
+        devices: Devices::open(&files).unwrap(),
         api: api.clone(),
         images: Arc::new(Busybox(node.directory.join("rootfs"))),
         containers: Arc::new(node.runtime.clone()),

@@ -5,6 +5,8 @@
 
 #[path = "runtime/attach.rs"]
 mod attach;
+#[path = "runtime/devices.rs"]
+mod devices;
 #[path = "runtime/exec.rs"]
 mod exec;
 #[path = "runtime/limits.rs"]

@@ -4,6 +4,7 @@ mod api_conformance;
 mod clients;
 mod control_on_etcd;
 mod dead_nodes;
+mod devices;
 mod failover;
 mod host_network;
 mod ingress;

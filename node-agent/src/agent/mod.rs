@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check;
 use crate::client::recorder::Recorder;
 use crate::client::{failover, recorder};
+use crate::device::Devices;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::io::machine;
@@ -55,6 +56,7 @@ use crate::pod::name_resolution::NodeNames;
 use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
+use crate::volume::nfs;
 
 pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
 
@@ -94,8 +96,10 @@ pub fn run(
         for warning in runtime.warnings() {
             tracing::warn!(warning, "this machine limits the runtime");
         }
+        let devices = Devices::open(&files)
+            .map_err(|source| AgentError::Io { what: files.device_record().display().to_string(), source })?;
         let restored = recover(&runtime, files).await?;
-        let agent = Agent { config: Arc::new(config), client, runtime, images };
+        let agent = Agent { config: Arc::new(config), client, runtime, images, devices };
         Box::pin(agent.serve(restored, shutdown)).await
     })
 }
@@ -122,6 +126,11 @@ pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
     for pod in runtime.recover().await? {
         runtime.remove_sandbox(&pod.plan.pod_uid).await?;
     }
+    let files = config.files();
+    for uid in files.pods_with_shares() {
+        let unmounted = nfs::unmount(&files, &uid).await;
+        unmounted.map_err(|source| AgentError::Io { what: format!("cannot unmount a share of pod {uid}"), source })?;
+    }
     runtime.tear_down().await?;
     Ok(())
 }
@@ -145,6 +154,7 @@ struct Agent {
     client: Client,
     runtime: Runtime,
     images: Arc<dyn Images>,
+    devices: Arc<Devices>,
 }
 
 impl Agent {
@@ -168,7 +178,7 @@ impl Agent {
             recorder.clone(),
             server.port(),
             &network,
-            pressures_now,
+            (pressures_now, self.devices.counts()),
         ));
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
         let evictor = Evictor {
@@ -209,7 +219,8 @@ impl Agent {
                 pods,
                 Box::pin(reporter.keep_reporting()),
                 evictor.run(),
-                Box::pin(context.csi.follow_drivers(&recorder)),
+                Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
+                Box::pin(self.devices.serve()),
                 self.static_pods(&pod_table, &shutdown)
             );
         };

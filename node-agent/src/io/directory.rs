@@ -219,7 +219,7 @@ impl AsFd for Directory {
 }
 
 /// Checks that `name` is a single component. `unlinkat` and its like would follow symlinks in a longer path.
-pub(super) fn component(name: &OsStr) -> io::Result<&OsStr> {
+pub(crate) fn component(name: &OsStr) -> io::Result<&OsStr> {
     let is_single = !name.is_empty() && name != "." && name != ".." && !name.as_bytes().contains(&b'/');
     if is_single {
         Ok(name)

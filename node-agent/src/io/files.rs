@@ -3,8 +3,9 @@
 //! - `<data>/pods/<uid>/`: volumes and other files with the lifetime of the pod.
 //! - `<data>/volumes/<name>/`: persistent volumes of the built-in provisioner.
 //! - `<run>/volumes/<uid>/`: volumes that must not reach a disk, such as Secrets.
+//! - `<run>/shares/<uid>/<volume>/`: mount points of NFS shares.
 //! - `<data>/logs/<namespace>_<name>_<uid>/<container>/<attempt>.log`: container logs, unless they are in `/var/log/pods`.
-//! - `<data>/kubelet/`: seccomp profiles, sockets and mounts of CSI drivers, unless they are in `/var/lib/kubelet`.
+//! - `<data>/kubelet/`: seccomp profiles, plugins' sockets and CSI mounts, unless they are in `/var/lib/kubelet`.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -52,6 +53,21 @@ impl Files {
     /// Lists the mounted CSI volumes.
     pub fn csi_records(&self) -> PathBuf {
         self.data_dir.join("csi-volumes.json")
+    }
+
+    /// Lists which pods hold which devices.
+    pub fn device_record(&self) -> PathBuf {
+        self.data_dir.join("devices.json")
+    }
+
+    /// Parent of the mount points of NFS shares.
+    pub fn shares_dir(&self) -> PathBuf {
+        self.run_dir.join("shares")
+    }
+
+    /// The uids of pods that may have NFS shares mounted.
+    pub fn pods_with_shares(&self) -> Vec<String> {
+        names_in(&self.shares_dir())
     }
 
     /// Reads a profile by its name in a pod. The error starts with the path.

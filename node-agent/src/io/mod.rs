@@ -1,8 +1,9 @@
-//! Thin edges that several features share: directories, files and facts about the machine.
+//! Thin edges that several features share: directories, files, calls to plugins and facts about the machine.
 
 pub(crate) mod confined;
 pub mod directory;
 pub mod files;
+pub(crate) mod grpc;
 mod log_links;
 pub(crate) mod machine;
 pub mod removal;

@@ -32,6 +32,7 @@ use super::eviction::threshold::Signal;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::client::recorder::Recorder;
+use crate::device::Count;
 use crate::image::Images;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
@@ -102,6 +103,7 @@ pub(crate) struct NodeReporter {
     network: watch::Receiver<Outcome>,
     firewall: watch::Receiver<Obstacle>,
     pressures: watch::Receiver<Vec<Pressure>>,
+    devices: watch::Receiver<BTreeMap<String, Count>>,
     is_shutting_down: AtomicBool,
     /// Name and labels of the Node, as last seen.
     seen: Mutex<Node>,
@@ -115,7 +117,7 @@ impl NodeReporter {
         recorder: Recorder,
         port: u16,
         network: &NetworkReports,
-        pressures: watch::Receiver<Vec<Pressure>>,
+        (pressures, devices): (watch::Receiver<Vec<Pressure>>, watch::Receiver<BTreeMap<String, Count>>),
     ) -> Self {
         let allocatable = allocatable(&config);
         Self {
@@ -128,6 +130,7 @@ impl NodeReporter {
             network: network.routes.subscribe(),
             firewall: network.firewall.subscribe(),
             pressures,
+            devices,
             is_shutting_down: false.into(),
             seen: Mutex::default(),
         }
@@ -244,6 +247,7 @@ impl NodeReporter {
                 Ok(()) = network.changed() => {}
                 Ok(()) = firewall.changed() => {}
                 Ok(()) = pressures.changed() => {}
+                Ok(()) = devices.changed() => {}
             }
             // Until it succeeds: nothing else would make the node ready again before the next interval.
             let report = || async {
@@ -270,8 +274,12 @@ impl NodeReporter {
         defaults.into_iter().chain(self.config.labels.clone()).collect()
     }
 
+    fn with_devices(&self, machine: &Allocatable, which: fn(&Count) -> usize) -> BTreeMap<String, Quantity> {
+        let amount = |(name, count): (&String, &Count)| (name.clone(), Quantity(which(count).to_string()));
+        amounts(machine).into_iter().chain(self.devices.borrow().iter().map(amount)).collect()
+    }
+
     async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
-        let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
         let mut images = self.images.list().await;
         images.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
         let image = |image: crate::image::Image| ContainerImage {
@@ -279,12 +287,9 @@ impl NodeReporter {
             size_bytes: i64::try_from(image.size_bytes).ok(),
         };
         NodeStatus {
-            addresses: Some(vec![
-                address("InternalIP", self.config.address.to_string()),
-                address("Hostname", self.config.node_name.clone()),
-            ]),
-            allocatable: Some(amounts(&self.allocatable)),
-            capacity: Some(amounts(&capacity(&self.config))),
+            addresses: Some(addresses(&self.config)),
+            allocatable: Some(self.with_devices(&self.allocatable, |count| count.healthy)),
+            capacity: Some(self.with_devices(&capacity(&self.config), |count| count.all)),
             conditions: Some(conditions(
                 existing,
                 &self.network.borrow(),
@@ -303,6 +308,16 @@ impl NodeReporter {
             ..NodeStatus::default()
         }
     }
+}
+
+fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
+    let address = |type_: &str, address: String| NodeAddress { type_: type_.to_owned(), address };
+    let mut addresses = vec![address("InternalIP", config.internal_address().to_string())];
+    if config.internal_address() != config.address {
+        addresses.push(address("ExternalIP", config.address.to_string()));
+    }
+    addresses.push(address("Hostname", config.node_name.clone()));
+    addresses
 }
 
 /// The Events that a new status causes.

@@ -186,6 +186,9 @@ pub struct ContainerPlan {
     /// Mounted after `/proc`, `/sys` and `/dev`, ordered by depth of their destination.
     #[serde(default)]
     pub mounts: Vec<Mount>,
+    /// Besides the standard ones. Ignored with `privileged`, whose `/dev` is the node's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<Device>,
     #[serde(default = "default_masked_paths")]
     pub masked_paths: Vec<PathBuf>,
     #[serde(default = "default_read_only_paths")]
@@ -244,6 +247,31 @@ pub enum Seccomp {
     Unconfined,
     /// JSON as in `linux.seccomp` of an OCI runtime configuration.
     Custom(String),
+}
+
+/// A device node that is created in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// Absolute path in the container.
+    pub path: PathBuf,
+    pub is_block: bool,
+    pub major: u32,
+    pub minor: u32,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// The cgroup enforces these two, also for root.
+    pub may_read: bool,
+    pub may_write: bool,
+}
+
+impl Device {
+    /// The type and the access, in the letters of cgroup v1 and OCI.
+    pub(super) fn letters(&self) -> (char, String) {
+        let access = [(self.may_read, 'r'), (self.may_write, 'w'), (true, 'm')];
+        let access = access.into_iter().filter_map(|(is_allowed, letter)| is_allowed.then_some(letter));
+        (if self.is_block { 'b' } else { 'c' }, access.collect())
+    }
 }
 
 /// The symlink to the current files in a volume of API objects.

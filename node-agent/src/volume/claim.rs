@@ -6,8 +6,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, V
 use kontiki_rules::annotations::VOLUME_USED;
 
 use super::csi::CsiVolume;
+use super::nfs::Share;
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// The predecessor of `spec.mountOptions`, which it overrides.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum ClaimError {
@@ -37,6 +40,7 @@ pub(crate) enum Source {
         type_: String,
     },
     Csi(Box<CsiVolume>),
+    Nfs(Share),
 }
 
 /// The name of the claim that backs a volume, and whether the volume is read-only.
@@ -99,6 +103,11 @@ pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
             (spec.access_modes.unwrap_or_default(), spec.mount_options.unwrap_or_default());
         return Ok(Source::Csi(Box::new(CsiVolume { name, source, access_modes, mount_options, is_inline: false })));
     }
+    if let Some(source) = spec.nfs {
+        let annotated = volume.metadata.annotations.as_ref().and_then(|all| all.get(MOUNT_OPTIONS));
+        let options = annotated.map(std::slice::from_ref).or(spec.mount_options.as_deref());
+        return Ok(Source::Nfs(Share::new(source, options.unwrap_or_default())));
+    }
     if spec.mount_options.iter().flatten().next().is_some() {
         return unsupported("mount options");
     }
@@ -109,7 +118,7 @@ pub(crate) fn source(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
             Ok(Source::Local { path: local.path.into(), is_new: is_provisioned && !is_used })
         }
         (None, Some(host)) => Ok(Source::HostPath { path: host.path.into(), type_: host.type_.unwrap_or_default() }),
-        (None, None) => unsupported("a source other than csi, local and hostPath"),
+        (None, None) => unsupported("a source other than csi, nfs, local and hostPath"),
     }
 }
 
@@ -165,7 +174,7 @@ mod tests {
         let host = json!({"hostPath": {"path": "/x", "type": "Directory"}});
         assert_eq!(found(host), Ok(Source::HostPath { path: "/x".into(), type_: "Directory".into() }));
         let table = [
-            (json!({"nfs": {"path": "/x", "server": "s"}}), "a source other than csi, local and hostPath"),
+            (json!({"fc": {"lun": 0}}), "a source other than csi, nfs, local and hostPath"),
             (json!({"local": {"path": "/x"}, "volumeMode": "Block"}), "volumeMode Block"),
             (json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}), "mount options"),
         ];

@@ -9,4 +9,5 @@ pub mod csi;
 pub mod disk;
 pub(crate) mod driver;
 pub(crate) mod mount_points;
+pub(crate) mod nfs;
 pub mod plan;

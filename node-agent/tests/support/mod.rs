@@ -143,6 +143,7 @@ impl Node {
             no_new_privileges: false,
             privileged: false,
             mounts: Vec::new(),
+            devices: Vec::new(),
             masked_paths: default_masked_paths(),
             read_only_paths: default_read_only_paths(),
             rlimits: Vec::new(),

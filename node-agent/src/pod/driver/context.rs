@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::pod_table::PodTable;
 use crate::agent::PodLimits;
+use crate::device::Devices;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::network::pod_rules::PodRules;
@@ -29,6 +30,7 @@ pub struct Context {
     pub images: Arc<dyn Images>,
     pub containers: Arc<dyn Containers>,
     pub csi: Csi,
+    pub devices: Arc<Devices>,
     pub files: Files,
     pub names: NodeNames,
     pub host_ips: Vec<String>,

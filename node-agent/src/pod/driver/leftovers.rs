@@ -10,10 +10,10 @@ use crate::io::blocking;
 use crate::pod::machine::containers_of;
 use crate::volume;
 
-/// The uids of pods with files on this node.
+/// The uids of pods with files or NFS shares on this node.
 pub(super) async fn pods(context: &Context) -> Vec<String> {
     let files = context.files.clone();
-    blocking(move || Ok(files.known_pods())).await.unwrap_or_default()
+    blocking(move || Ok([files.known_pods(), files.pods_with_shares()].concat())).await.unwrap_or_default()
 }
 
 /// The attempt of each container's newest log.
@@ -31,8 +31,9 @@ pub(super) async fn log_attempts(context: &Context, pod: &Arc<Pod>) -> BTreeMap<
 /// Removes a pod that the API no longer has.
 pub(super) async fn remove(context: &Context, uid: &str) {
     tracing::info!(pod = uid, "removing an orphaned pod");
-    if let Err(error) = context.containers.remove_sandbox(uid).await {
-        tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox");
+    match context.containers.remove_sandbox(uid).await {
+        Ok(()) => context.devices.release(uid).await,
+        Err(error) => tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox"),
     }
     let (files, name) = (context.files.clone(), uid.to_owned());
     if let Err(error) = blocking(move || files.remove_unknown(&name).map_err(|error| error.to_string())).await {

@@ -217,8 +217,9 @@ impl Pods {
         let refusal = self.node.refusal(pod).or_else(|| other_node(pod, node?));
         let is_live =
             |uid: &String| self.workers.get(uid).is_some_and(|handle| !handle.is_deleted && !handle.is_rejected);
-        let holds_ports = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
-        let conflict = port_conflict(pod, || self.context.pod_table.all().into_iter().filter(holds_ports).collect());
+        let is_active = |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
+        let others = || Vec::from_iter(self.context.pod_table.all().into_iter().filter(is_active));
+        let conflict = port_conflict(pod, others).or_else(|| self.context.devices.rejection(pod, others));
         let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
         other_os(pod).or(refusal).or(conflict).or_else(shortage)
     }
@@ -299,6 +300,7 @@ impl Pods {
             .map(|(uid, _)| uid)
             .chain(on_disk)
             .chain(self.context.csi.pods())
+            .chain(self.context.devices.pods())
             .filter(|uid| !self.listed.contains(uid))
             .collect();
         for uid in orphans {

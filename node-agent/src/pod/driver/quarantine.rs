@@ -92,4 +92,5 @@ async fn stop(context: &Context, pod: &Pod, grace_s: i64) {
     // Fails for those that are not running. Removing the sandbox kills what is left.
     futures::future::join_all(stops).await;
     sandbox::remove(context, &uid).await;
+    context.devices.release(&uid).await;
 }

@@ -14,6 +14,7 @@ use kube::ResourceExt as _;
 use rand::RngCore as _;
 
 use super::context::Context;
+use crate::device::Additions;
 use crate::image::Image;
 use crate::io::blocking;
 use crate::io::directory::Directory;
@@ -29,7 +30,7 @@ use crate::runtime::plan::{
     ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
 };
 use crate::runtime::raw_bytes;
-use crate::volume::driver::{make_missing_host_paths, place};
+use crate::volume::driver::{make_missing_host_paths, place, probe_shares};
 use crate::volume::mount_points::{self, container_path};
 use crate::volume::plan;
 
@@ -80,6 +81,8 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let config = StartFailure::Config;
     let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
     let spec = spec_of(pod);
+    let Additions { env: of_devices, mut mounts, nodes } = context.devices.prepare(pod, &container.name).await?;
+    let defaults = [image.config.env.as_slice(), &of_devices].concat();
     let mut objects = context.fetch(pod, &environment::references(container)).await.map_err(config)?;
     objects.files = env_files(context, pod, container).await.map_err(config)?;
     let services = context.api.services().await;
@@ -98,7 +101,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let inputs = Inputs {
         pod,
         container,
-        image: &image.config.env,
+        image: &defaults,
         services: &services,
         objects: &objects,
         facts: &facts,
@@ -115,7 +118,8 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     );
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
     let place = |name: &str| place(&context.files, pod, name);
-    let mut mounts = plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?;
+    mounts.extend(plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?);
+    probe_shares(&context.files, pod, container).await.map_err(config)?;
     make_missing_host_paths(pod, container).await.map_err(StartFailure::Create)?;
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
     let (resolv_conf, warning) = name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
@@ -128,7 +132,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         (mount_points::HOSTNAME, context.files.hostname(uid_of(pod)), format!("{short}\n")),
     ];
     mounts.extend(managed_files(texts, &mounts).await.map_err(StartFailure::Create)?);
-    Ok(assemble(context, start, &privileges, argv, env, mounts))
+    Ok(ContainerPlan { devices: nodes, ..assemble(context, start, &privileges, argv, env, mounts) })
 }
 
 /// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
@@ -243,6 +247,7 @@ fn assemble(
         no_new_privileges: privileges.no_new_privileges,
         privileged: privileges.privileged,
         mounts,
+        devices: Vec::new(),
         masked_paths: if privileges.unmasked_proc { Vec::new() } else { default_masked_paths() },
         read_only_paths: if privileges.unmasked_proc { Vec::new() } else { default_read_only_paths() },
         writable_paths: image

@@ -281,6 +281,7 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
     let no_server = tower::service_fn(async |_| Err::<http::Response<kube::client::Body>, _>("no CSI volumes here"));
     let context = Arc::new(Context {
         csi: crate::volume::csi::Csi::open(kube::Client::new(no_server, "ns"), fakes.clone(), "node", &files).unwrap(),
+        devices: crate::device::Devices::open(&files).unwrap(),
         api: fakes.clone(),
         images: fakes.clone(),
         containers: fakes.clone(),

@@ -335,6 +335,7 @@ impl Worker {
                 Input::SandboxRemoved
             }),
             Step::RemoveVolumes => input(async move {
+                context.devices.release(&uid).await;
                 volume::driver::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let name = uid.clone();
@@ -345,6 +346,7 @@ impl Worker {
                 Input::VolumesRemoved
             }),
             Step::TearDown => input(async move {
+                context.devices.release(&uid).await;
                 volume::driver::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let removed = blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string())).await;

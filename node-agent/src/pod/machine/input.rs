@@ -170,6 +170,9 @@ impl Machine {
                 record.is_image_ready = false;
                 ("CreateContainerError", message)
             }
+            // Another container may have been first.
+            StartFailure::Rejected { .. } if self.finished.is_some() => return,
+            StartFailure::Rejected { reason, message } => return self.handle(Input::Rejected { reason, message }, now),
             StartFailure::Command { container_id, message } => {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();

@@ -115,6 +115,8 @@ pub enum StartFailure {
     Create(String),
     /// The command could not be executed. Counts as an exit with code 128.
     Command { container_id: String, message: String },
+    /// The pod cannot have its devices. It fails.
+    Rejected { reason: &'static str, message: String },
 }
 
 /// The result of a container's probes, after applying thresholds.

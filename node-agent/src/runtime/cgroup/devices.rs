@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 
 use super::hierarchy::Mounts;
+use crate::runtime::plan::Device;
 use crate::runtime::sys::{self, BpfInstruction};
 
 /// Character devices that may be opened, by major and minor number. `None` is any minor.
@@ -46,7 +47,7 @@ impl DeviceRules {
     pub(super) fn detect(mounts: &Mounts) -> Self {
         match (mounts.controllers.get("devices"), &mounts.unified) {
             (Some(root), _) => Self::Controller(root.clone()),
-            (None, Some(unified)) => match sys::load_device_program(&program()) {
+            (None, Some(unified)) => match sys::load_device_program(&program(&[])) {
                 Ok(program) => Self::Program { unified: unified.clone(), program },
                 Err(error) => Self::Missing(format!("cannot load a device program: {error}")),
             },
@@ -55,18 +56,19 @@ impl DeviceRules {
     }
 
     /// Must be called before a process enters the cgroup.
-    pub(super) fn apply(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn apply(&self, path: &Path, more: &[Device]) -> io::Result<()> {
         match self {
             Self::Controller(root) => {
                 let directory = root.join(path);
                 std::fs::write(directory.join("devices.deny"), "a")?;
                 let mut allow = std::fs::File::create(directory.join("devices.allow"))?;
-                rules().try_for_each(|rule| allow.write_all(rule.as_bytes()))
+                rules(more).try_for_each(|rule| allow.write_all(rule.as_bytes()))
             }
-            Self::Program { unified, program } => {
+            Self::Program { unified, program: standard } => {
+                let own = (!more.is_empty()).then(|| sys::load_device_program(&program(more))).transpose()?;
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let cgroup = rustix::fs::open(unified.join(path), flags, Mode::empty())?;
-                sys::attach_device_program(cgroup.as_fd(), program.as_fd())
+                sys::attach_device_program(cgroup.as_fd(), own.as_ref().unwrap_or(standard).as_fd())
             }
             Self::Missing(_) => Ok(()),
         }
@@ -79,12 +81,16 @@ impl DeviceRules {
 }
 
 /// Entries for `devices.allow`, which takes one per write.
-fn rules() -> impl Iterator<Item = String> {
+fn rules(more: &[Device]) -> impl Iterator<Item = String> {
     let allowed = ALLOWED.into_iter().map(|(major, minor)| match minor {
         Some(minor) => format!("c {major}:{minor} rwm"),
         None => format!("c {major}:* rwm"),
     });
-    ["c *:* m".to_owned(), "b *:* m".to_owned()].into_iter().chain(allowed)
+    let more = more.iter().map(|device| {
+        let (kind, access) = device.letters();
+        format!("{kind} {}:{} {access}", device.major, device.minor)
+    });
+    ["c *:* m".to_owned(), "b *:* m".to_owned()].into_iter().chain(allowed).chain(more)
 }
 
 // Registers. The kernel passes a `struct bpf_cgroup_dev_ctx` in register 1 and reads the result from register 0.
@@ -95,9 +101,12 @@ const KIND: u8 = 3;
 const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 
-/// `BPF_DEVCG_ACC_MKNOD`.
+// `BPF_DEVCG_ACC_…`
 const MAKE: i32 = 1;
-/// `BPF_DEVCG_DEV_CHAR`.
+const READ: i32 = 2;
+const WRITE: i32 = 4;
+// `BPF_DEVCG_DEV_…`
+const BLOCK: i32 = 1;
 const CHARACTER: i32 = 2;
 
 fn instruction(code: u32, destination: u8, source: u8, offset: i16, immediate: i32) -> BpfInstruction {
@@ -106,7 +115,7 @@ fn instruction(code: u32, destination: u8, source: u8, offset: i16, immediate: i
 }
 
 /// The same rules as an eBPF program, which returns 1 to allow an access.
-fn program() -> Vec<BpfInstruction> {
+fn program(more: &[Device]) -> Vec<BpfInstruction> {
     const CLASS_ALU64: u32 = 0x07;
     const MOVE: u32 = 0xb0;
     const EXIT: u32 = 0x95;
@@ -130,6 +139,16 @@ fn program() -> Vec<BpfInstruction> {
         unless_equal(ACCESS, MAKE, 2),
     ];
     program.extend(return_with(1));
+    for device in more {
+        let denied = if device.may_read { 0 } else { READ } | if device.may_write { 0 } else { WRITE };
+        program.extend([
+            unless_equal(KIND, if device.is_block { BLOCK } else { CHARACTER }, 5),
+            unless_equal(MAJOR, device.major.cast_signed(), 4),
+            unless_equal(MINOR, device.minor.cast_signed(), 3),
+            instruction(libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K, ACCESS, 0, 2, denied),
+        ]);
+        program.extend(return_with(1));
+    }
     program.extend([instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, KIND, 0, 2, CHARACTER)]);
     program.extend(return_with(0));
     for (major, minor) in ALLOWED {
@@ -151,7 +170,7 @@ mod tests {
 
     #[test]
     fn rules_have_the_controllers_format() {
-        let rules: Vec<String> = rules().collect();
+        let rules: Vec<String> = rules(&[]).collect();
         assert_eq!(rules[..3], ["c *:* m", "b *:* m", "c 1:3 rwm"]);
         assert_eq!(rules.last().unwrap(), "c 136:* rwm");
     }
@@ -168,7 +187,7 @@ mod tests {
         assert_eq!(rules.warning(), None);
         let name = format!("kontiki-devices-{}", std::process::id());
         std::fs::create_dir(unified.join(&name)).unwrap();
-        rules.apply(Path::new(&name)).unwrap();
+        rules.apply(Path::new(&name), &[]).unwrap();
         let nodes = tempfile::tempdir().unwrap();
         let script = format!(
             "echo $$ > {}/{name}/cgroup.procs && cd {} && mknod block b 7 0 && mknod memory c 1 1 && mknod zero c 1 5

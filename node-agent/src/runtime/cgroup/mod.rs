@@ -21,7 +21,7 @@ use kontiki_rules::backoff::Backoff;
 use rustix::fs::{Mode, OFlags};
 
 use super::limits::FREEZE_TIMEOUT;
-use super::plan::{CgroupLimits, QosClass};
+use super::plan::{CgroupLimits, Device, QosClass};
 use hierarchy::Mounts;
 pub use usage::Usage;
 
@@ -37,8 +37,8 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String>;
     /// Stops all processes in `path`, or lets them continue. Blocks until they have stopped.
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()>;
-    /// Denies processes in `path` all devices except the standard ones, such as `/dev/null`, and terminals.
-    fn restrict_devices(&self, path: &Path) -> io::Result<()>;
+    /// Denies processes in `path` all devices except terminals, the standard ones such as `/dev/null`, and `more`.
+    fn restrict_devices(&self, path: &Path, more: &[Device]) -> io::Result<()>;
     /// The v1 directories in which a container finds its limits, by controller.
     fn visible_directories(&self, _path: &Path) -> Vec<(&'static str, PathBuf)> {
         Vec::new()

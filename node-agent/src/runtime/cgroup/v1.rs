@@ -14,7 +14,7 @@ use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
 use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set};
-use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits};
+use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 use crate::runtime::sys;
 
 #[derive(Debug)]
@@ -110,8 +110,8 @@ impl CgroupDriver for V1 {
         }
     }
 
-    fn restrict_devices(&self, path: &Path) -> io::Result<()> {
-        self.devices.apply(path)
+    fn restrict_devices(&self, path: &Path, more: &[Device]) -> io::Result<()> {
+        self.devices.apply(path, more)
     }
 
     fn visible_directories(&self, path: &Path) -> Vec<(&'static str, PathBuf)> {

@@ -19,7 +19,7 @@ use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
 use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set, weight_from_shares};
-use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits};
+use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
@@ -166,8 +166,8 @@ impl CgroupDriver for V2 {
         freeze(&self.root.join(path), is_frozen)
     }
 
-    fn restrict_devices(&self, path: &Path) -> io::Result<()> {
-        self.devices.apply(path)
+    fn restrict_devices(&self, path: &Path, more: &[Device]) -> io::Result<()> {
+        self.devices.apply(path, more)
     }
 
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {

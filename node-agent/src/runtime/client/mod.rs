@@ -25,7 +25,7 @@ use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
-use super::protocol::{Answer, Call, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS};
+use super::protocol::{Answer, Call, HAS_DEVICES, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS};
 use super::raw_bytes;
 use crate::io::removal::remove_tree;
 use crate::network::routes::Networks;
@@ -203,6 +203,10 @@ impl Runtime {
         }
         if matches!(plan.seccomp, Seccomp::Custom(_)) && pod.shim_version < HAS_PROFILES {
             let reason = "the pod was started by an older version of the agent, which supports no Localhost profiles";
+            return Err(StartError::new(Stage::Plan, reason));
+        }
+        if !plan.devices.is_empty() && pod.shim_version < HAS_DEVICES {
+            let reason = "the pod was started by an older version of the agent, which supports no devices";
             return Err(StartError::new(Stage::Plan, reason));
         }
         if pod.shim_version < HAS_RAW_BYTES {

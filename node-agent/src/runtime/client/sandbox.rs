@@ -96,7 +96,8 @@ impl Runtime {
         let task = move || {
             let parent = &inner.config.cgroup_parent;
             cgroup::kill_and_remove(inner.driver.as_ref(), parent, CGROUP_EMPTY_TIMEOUT)?;
-            std::fs::remove_dir_all(&inner.config.run_dir)
+            // Stops at mount points, such as those of NFS shares.
+            crate::io::removal::remove_tree(&inner.config.run_dir)
         };
         blocking(task).await.map_err(RuntimeError::io("cannot remove cgroups and run directory"))
     }

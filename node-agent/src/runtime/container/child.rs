@@ -15,7 +15,8 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::filesystems::{
-    attach, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev, mount_proc, mount_sys,
+    attach, attach_device, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev, mount_proc,
+    mount_sys,
 };
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
@@ -161,6 +162,10 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     let null = at(Step::Dev, 0, mount_dev(root, prepared))?;
     for (index, mount) in prepared.mounts.iter().enumerate() {
         at(Step::Volume, index, attach_volume(root, mount))?;
+    }
+    // After the volumes, which may include a directory of the same devices, but are `nodev`.
+    for (name, target) in &prepared.device_targets {
+        at(Step::Dev, 0, attach_device(root, name, target))?;
     }
     for (index, target) in prepared.masked.iter().enumerate() {
         at(Step::Mask, index, mask(root, target))?;

@@ -3,12 +3,13 @@
 //! Runs in the child. Every mount point is resolved to a descriptor inside the root and mounted on with `move_mount`,
 //! because a hostile image or volume may contain symlinks to the node's files.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, ResolveFlags, chmodat, mkdirat, mknodat, openat, openat2, symlinkat,
+    AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chmodat, chownat, mkdirat, mknodat, openat, openat2,
+    symlinkat,
 };
 use rustix::io::Errno;
 use rustix::mount::{
@@ -20,6 +21,7 @@ use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
 use super::prepare::{Devices, Prepared};
 use super::volumes::PreparedMount;
+use crate::runtime::plan::Device;
 use crate::runtime::sys::{MountAttributes, set_mount_attributes};
 
 const MOVE: MoveMountFlags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH.union(MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH);
@@ -117,7 +119,7 @@ fn fill_dev(dev: BorrowedFd<'_>, prepared: &Prepared) -> Result<OwnedFd, Errno> 
 /// Creates the container's device nodes instead of bind-mounting the node's, whose mode and owner the container could
 /// change. They are on a tmpfs that is not reachable from the container. Runs in the shim, because root in a user
 /// namespace cannot create devices.
-pub(super) fn make_nodes() -> Result<OwnedFd, Errno> {
+pub(super) fn make_nodes(more: &[Device]) -> Result<OwnedFd, Errno> {
     let nodes = new_mount(c"tmpfs", &[(c"mode", c"700"), (c"size", c"4k")], NO_SUID_EXEC)?;
     let mode = Mode::from_raw_mode(0o666);
     for (name, major, minor) in NODES {
@@ -125,7 +127,26 @@ pub(super) fn make_nodes() -> Result<OwnedFd, Errno> {
         // Overrides the umask.
         chmodat(&nodes, name, mode, AtFlags::empty())?;
     }
+    for (index, device) in more.iter().enumerate() {
+        let kind = if device.is_block { FileType::BlockDevice } else { FileType::CharacterDevice };
+        let (name, mode) = (node_name(index), Mode::from_raw_mode(device.mode));
+        mknodat(&nodes, &name, kind, mode, rustix::fs::makedev(device.major, device.minor))?;
+        chownat(&nodes, &name, Some(Uid::from_raw(device.uid)), Some(Gid::from_raw(device.gid)), AtFlags::empty())?;
+        chmodat(&nodes, &name, mode, AtFlags::empty())?;
+    }
     Ok(nodes)
+}
+
+/// The name that [`make_nodes`] gives to one of the plan's devices.
+pub(super) fn node_name(index: usize) -> CString {
+    CString::new(index.to_string()).expect("invariant: a number has no NUL")
+}
+
+/// Bind-mounts one of the plan's devices.
+pub(super) fn attach_device(root: BorrowedFd<'_>, name: &CStr, target: &Target) -> Result<(), Errno> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let node = openat(open_directory(PodMounts::DEVICES)?, name, flags, Mode::empty())?;
+    attach_outside_proc(&clone_of(node.as_fd())?, paths::make_file(root, target)?)
 }
 
 /// Bind-mounts each device node to a file in `/dev`, which itself is `nodev`. So a container cannot create a device where
@@ -150,13 +171,16 @@ fn clone_of(fd: BorrowedFd<'_>) -> Result<OwnedFd, Errno> {
 const PROC_SUPER_MAGIC: i64 = 0x9fa0;
 
 pub(super) fn attach_volume(root: BorrowedFd<'_>, mount: &PreparedMount) -> Result<(), Errno> {
-    let target = mount.make_mount_point(root, &mount.target)?;
+    attach_outside_proc(&mount.tree, mount.make_mount_point(root, &mount.target)?)
+}
+
+fn attach_outside_proc(tree: &OwnedFd, target: OwnedFd) -> Result<(), Errno> {
     // A volume over /proc could fake files that the runtime writes to, such as /proc/self/attr/exec (CVE-2019-16884,
     // CVE-2025-52881). Checked on the descriptor, because a symlink in the image may lead there.
     if rustix::fs::fstatfs(&target)?.f_type == PROC_SUPER_MAGIC {
         return Err(Errno::PERM);
     }
-    attach(&mount.tree, target)
+    attach(tree, target)
 }
 
 /// Covers `target` with an empty directory or a null device. The device is the one from [`make_nodes`], not the

@@ -95,7 +95,7 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
     let Launch { plan, mounts: pod_mounts, driver, cgroup, pids, .. } = *launch;
     if !plan.privileged {
         driver
-            .restrict_devices(cgroup)
+            .restrict_devices(cgroup, &plan.devices)
             .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))?;
     }
     let prepared = prepare(plan, pod_mounts, &driver.visible_directories(cgroup))?;

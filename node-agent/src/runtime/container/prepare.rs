@@ -12,7 +12,7 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use rustix::process::{Resource, Rlimit};
 use rustix::thread::Gid;
 
-use super::filesystems::{NO_SUID_EXEC, TTY_GROUP, make_nodes, new_mount};
+use super::filesystems::{NO_SUID_EXEC, TTY_GROUP, make_nodes, new_mount, node_name};
 use super::paths::Target;
 use super::pod_mounts::PodMounts;
 use super::users::UserNamespace;
@@ -30,7 +30,7 @@ const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/b
 pub(super) enum Devices {
     /// The node's, for a privileged container.
     Node(OwnedFd),
-    /// The standard ones.
+    /// The standard ones, and those of the plan.
     Own(OwnedFd),
 }
 
@@ -43,6 +43,8 @@ pub(super) struct Prepared {
     /// A new devpts instance, so that the container cannot open terminals of the node.
     pub(super) pts: OwnedFd,
     pub(super) devices: Devices,
+    /// The name of each of the plan's devices in [`Devices::Own`], and its place in the container.
+    pub(super) device_targets: Vec<(CString, Target)>,
     /// Whether the node has cgroup v2 only.
     pub(super) is_unified: bool,
     pub(super) mounts: Vec<PreparedMount>,
@@ -85,7 +87,10 @@ pub(super) fn prepare(
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
         pts: terminals(users).map_err(cannot_mount("/dev/pts"))?,
-        devices: devices(plan.privileged, users).map_err(cannot_mount("/dev"))?,
+        devices: devices(plan, users).map_err(cannot_mount("/dev"))?,
+        device_targets: (plan.devices.iter().filter(|_| !plan.privileged).enumerate())
+            .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
+            .collect::<Result<_, StartError>>()?,
         is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
         mounts: cgroups.into_iter().chain(mounts(plan, pod_mounts)?).collect(),
         masked: if plan.privileged { Vec::new() } else { targets(&plan.masked_paths)? },
@@ -142,8 +147,8 @@ fn groups(plan: &ContainerPlan) -> Vec<Gid> {
     others.chain([&plan.user.gid]).map(|group| Gid::from_raw(*group)).collect()
 }
 
-fn devices(privileged: bool, users: Option<&UserNamespace>) -> io::Result<Devices> {
-    if privileged {
+fn devices(plan: &ContainerPlan, users: Option<&UserNamespace>) -> io::Result<Devices> {
+    if plan.privileged {
         // Not recursive.
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
         let devices = open_tree(CWD, c"/dev", flags)?;
@@ -151,7 +156,7 @@ fn devices(privileged: bool, users: Option<&UserNamespace>) -> io::Result<Device
         set_mount_attributes(devices.as_fd(), MountAttributes::PRIVATE)?;
         return Ok(Devices::Node(devices));
     }
-    Ok(Devices::Own(mapped(make_nodes()?, users)?))
+    Ok(Devices::Own(mapped(make_nodes(&plan.devices)?, users)?))
 }
 
 fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {

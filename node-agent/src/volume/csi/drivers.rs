@@ -1,10 +1,11 @@
 //! Finds the CSI drivers of this node, calls them, and announces them to the cluster.
 //!
-//! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and its own socket.
+//! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and its own socket. Some
+//! device plugins register this way too.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,11 +16,12 @@ use kube::{Api, ResourceExt as _};
 use prost::Message;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
-use tonic::transport::Endpoint;
 
 use super::Csi;
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
 use crate::client::recorder::Recorder;
+use crate::device::Devices;
+use crate::io::grpc;
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, CSI_REGISTRATION_TIMEOUT,
 };
@@ -40,13 +42,12 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    async fn connect(registrar: &Path, plugin: PluginInfo) -> Result<Self, String> {
+    async fn connect(socket: PathBuf, plugin: PluginInfo) -> Result<Self, String> {
         let is_version_1 =
             plugin.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
         if plugin.kind != "CSIPlugin" || !is_version_1 {
             return Err(format!("{} {:?} is not supported", plugin.kind, plugin.supported_versions));
         }
-        let socket = if plugin.endpoint.is_empty() { registrar.to_owned() } else { plugin.endpoint.into() };
         let node = call(&socket, NODE, "NodeGetInfo", ()).await?;
         let Capabilities { capabilities } = call(&socket, NODE, "NodeGetCapabilities", ()).await?;
         let features = capabilities.into_iter().filter_map(|each| Some(each.rpc?.value)).collect();
@@ -73,7 +74,7 @@ impl Csi {
     }
 
     /// Follows the drivers that come and go. Never returns.
-    pub(crate) async fn follow_drivers(&self, recorder: &Recorder) {
+    pub(crate) async fn follow_drivers(&self, recorder: &Recorder, devices: &Arc<Devices>) {
         // The manifests of drivers mount these.
         for dir in ["plugins_registry", "plugins", "pods"].map(|name| self.kubelet_dir.join(name)) {
             if let Err(error) = super::create_private(&dir) {
@@ -81,20 +82,21 @@ impl Csi {
             }
         }
         let mut announce_at = Some(Instant::now());
-        let mut errors = BTreeMap::new();
+        let (mut registered, mut errors) = (BTreeSet::new(), BTreeMap::new());
         loop {
             let present = registrars(&self.kubelet_dir.join("plugins_registry"));
             let gone = self.drivers.lock().extract_if(.., |registrar, _| !present.contains(registrar)).count();
             errors.retain(|registrar, _| present.contains(registrar));
+            registered.retain(|registrar| present.contains(registrar));
             let mut is_changed = gone > 0;
-            for registrar in present.iter().filter(|registrar| !self.drivers.lock().contains_key(*registrar)) {
-                let registered =
-                    timeout(CSI_REGISTRATION_TIMEOUT, self.contained(recorder, self.register(registrar))).await;
-                match registered.unwrap_or_else(|_| Err("timed out".to_owned())) {
-                    Ok(()) => is_changed = true,
+            for registrar in Vec::from_iter(present.iter().filter(|registrar| !registered.contains(*registrar))) {
+                let registering = self.contained(recorder, self.register(registrar, devices));
+                let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
+                match result.unwrap_or_else(|_| Err("timed out".to_owned())) {
+                    Ok(()) => is_changed |= registered.insert(registrar.clone()),
                     Err(error) if errors.get(registrar) == Some(&error) => {}
                     Err(error) => {
-                        tracing::warn!(socket = %registrar.0.display(), error, "cannot register a CSI driver, retrying");
+                        tracing::warn!(socket = %registrar.0.display(), error, "cannot register a plugin, retrying");
                         errors.insert(registrar.clone(), error);
                     }
                 }
@@ -126,15 +128,22 @@ impl Csi {
         })
     }
 
-    async fn register(&self, registrar: &Registrar) -> Result<(), String> {
+    async fn register(&self, registrar: &Registrar, devices: &Arc<Devices>) -> Result<(), String> {
         let socket = &registrar.0;
-        let driver = Driver::connect(socket, call(socket, REGISTRATION, "GetInfo", ()).await?).await;
+        let plugin: PluginInfo = call(socket, REGISTRATION, "GetInfo", ()).await?;
+        let endpoint = if plugin.endpoint.is_empty() { socket.clone() } else { plugin.endpoint.clone().into() };
+        let driver = if plugin.kind == "DevicePlugin" {
+            devices.add_plugin(&plugin.name, endpoint, &plugin.supported_versions).await.map(|()| None)
+        } else {
+            Driver::connect(endpoint, plugin).await.map(Some)
+        };
         let error = driver.as_ref().err().cloned().unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: driver.is_ok(), error };
         let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
-        let driver = driver.and_then(|driver| notified.map(|()| driver))?;
-        tracing::info!(driver = driver.name, "registered a CSI driver");
-        self.drivers.lock().insert(registrar.clone(), Arc::new(driver));
+        if let Some(driver) = driver.and_then(|driver| notified.map(|()| driver))? {
+            tracing::info!(driver = driver.name, "registered a CSI driver");
+            self.drivers.lock().insert(registrar.clone(), Arc::new(driver));
+        }
         Ok(())
     }
 
@@ -181,22 +190,11 @@ fn registrars(dir: &Path) -> Vec<Registrar> {
     sockets.collect()
 }
 
-/// Connects for each call, because drivers restart.
 async fn call<T: Message + Default + 'static>(
     socket: &Path,
     service: &str,
     method: &str,
     request: impl Message + 'static,
 ) -> Result<T, String> {
-    let unreachable = |_| format!("cannot connect to {}", socket.display());
-    let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
-    let mut client = tonic::client::Grpc::new(endpoint.connect().await.map_err(unreachable)?);
-    client.ready().await.map_err(unreachable)?;
-    let mut request = tonic::Request::new(request);
-    request.set_timeout(CSI_CALL_TIMEOUT);
-    let path = format!("{service}/{method}").parse().expect("invariant: method names are valid paths");
-    let response = client.unary(request, path, tonic_prost::ProstCodec::default()).await;
-    let failed =
-        |status: tonic::Status| format!("{method}: rpc error: code = {:?} desc = {}", status.code(), status.message());
-    response.map(tonic::Response::into_inner).map_err(failed)
+    grpc::call(socket, service, method, request, CSI_CALL_TIMEOUT).await
 }

@@ -16,8 +16,8 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::disk;
 use super::plan::{self, Place};
+use super::{disk, nfs};
 use crate::client::api_backoff::retry;
 use crate::io::blocking;
 use crate::io::files::Files;
@@ -26,7 +26,7 @@ use crate::pod::driver::context::Context;
 pub(crate) use persistent::has_local;
 use persistent::linked;
 
-/// The directory of links to persistent and CSI volumes.
+/// The directory of links to persistent, NFS and CSI volumes.
 const CLAIMS: &str = "kontiki~claim";
 /// The directory of files that list the layers of image volumes.
 const IMAGES: &str = "kontiki~image";
@@ -106,8 +106,21 @@ pub(crate) async fn make_missing_host_paths(pod: &Pod, container: &Container) ->
     Ok(())
 }
 
-/// Waits until the drivers have unmounted the pod's CSI volumes.
+/// Fails if the container mounts an NFS share whose server is away.
+pub(crate) async fn probe_shares(files: &Files, pod: &Pod, container: &Container) -> Result<(), String> {
+    for name in BTreeSet::from_iter(container.volume_mounts.iter().flatten().map(|mount| &mount.name)) {
+        if let Some(Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, name)
+            && path.starts_with(files.shares_dir())
+        {
+            Box::pin(nfs::probe(&path)).await.map_err(|error| format!("NFS volume \"{name}\": {error}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the pod's NFS and CSI volumes are unmounted.
 pub(crate) async fn unmount(context: &Context, uid: &str) {
+    retry("unmount an NFS share", || Box::pin(nfs::unmount(&context.files, uid))).await;
     retry("unmount a CSI volume", || Box::pin(context.csi.unmount(uid))).await;
 }
 

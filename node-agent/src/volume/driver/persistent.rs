@@ -1,4 +1,4 @@
-//! Volumes outside the pod's directory: those of claims, and those of CSI drivers.
+//! Volumes outside the pod's directory: those of claims, NFS shares, and those of CSI drivers.
 
 use std::io::ErrorKind;
 
@@ -11,6 +11,7 @@ use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, Source};
 use crate::volume::csi::{CsiVolume, Mounted};
 use crate::volume::disk;
+use crate::volume::nfs::{self, Share};
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
 pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
@@ -38,17 +39,21 @@ async fn claim_source(context: &Context, pod: &Pod, volume: &Volume, name: &str)
 
 /// For a volume that lies outside the pod's directory: whether it is read-only.
 pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
-    let inline = volume.csi.as_ref().map(|source| source.read_only == Some(true));
-    inline.or_else(|| Some(claim::claim_of(pod, volume)?.1))
+    let inline = volume.csi.as_ref().map(|csi| csi.read_only).or(volume.nfs.as_ref().map(|nfs| nfs.read_only));
+    inline.map(|read_only| read_only == Some(true)).or_else(|| Some(claim::claim_of(pod, volume)?.1))
 }
 
-/// Prepares a persistent or CSI volume, and a link by which [`super::place`] finds it, even without the API.
+/// Prepares such a volume, and a link by which [`super::place`] finds it, even without the API.
 pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_read_only: bool) -> Result<(), String> {
-    let source = match claim::claim_of(pod, volume) {
-        Some((name, _)) => claim_source(context, pod, volume, &name).await.map_err(|error| {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let source = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
+        (Some((name, _)), _) => claim_source(context, pod, volume, &name).await.map_err(|error| {
             format!("error processing PVC {}/{name}: {error}", pod.metadata.namespace.as_deref().unwrap_or_default())
         })?,
-        None => Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default()))),
+        (None, Some(source)) => Source::Nfs(Share::new(source, &[])),
+        (None, None) => {
+            Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default())))
+        }
     };
     let (path, group) = match source {
         Source::HostPath { path, type_ } => {
@@ -71,6 +76,11 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
             };
             (blocking(make).await?, fs_group(pod).filter(|_| !is_read_only))
         }
+        Source::Nfs(mut share) => {
+            share.is_read_only |= is_read_only;
+            // As with a kubelet, `fsGroup` changes nothing on a share.
+            (nfs::mount(&context.files, uid, &volume.name, &share).await?, None)
+        }
         Source::Csi(mut csi) => {
             csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
             let Mounted { path, group } = context.csi.mount(pod, &csi, fs_group(pod)).await?;
@@ -79,7 +89,7 @@ pub(super) async fn prepare(context: &Context, pod: &Pod, volume: &Volume, is_re
     };
     let security = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
-    let link = context.files.volume_dir(pod.metadata.uid.as_deref().unwrap_or_default(), CLAIMS, &volume.name);
+    let link = context.files.volume_dir(uid, CLAIMS, &volume.name);
     blocking(move || {
         // Only once: the pod may have chosen stricter modes since.
         if let Some(group) = group.filter(|_| !link.is_symlink()) {

@@ -16,7 +16,7 @@ use crate::runtime::container::filesystems::attach;
 use crate::runtime::container::prepare::{Devices, Prepared};
 use crate::runtime::container::volumes::tmpfs;
 use crate::runtime::container::{Launch, PidNamespace, seccomp};
-use crate::runtime::plan::{ContainerPlan, Propagation, TmpfsPlan};
+use crate::runtime::plan::{ContainerPlan, Device, Propagation, TmpfsPlan};
 use crate::runtime::raw_bytes;
 
 pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
@@ -24,6 +24,8 @@ pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> 
     mount(&tmpfs(&TmpfsPlan { size: None, mode: 0o711, group: None }, false)?, bundle, true)?;
     mount(&prepared.root, &bundle.join("rootfs"), true)?;
     let is_shared = plan.mounts.iter().any(|mount| mount.propagation == Propagation::Bidirectional);
+    let (nodes, rules): (Vec<_>, Vec<_>) = plan.devices.iter().filter(|_| !plan.privileged).map(device).unzip();
+    let rules = [vec![json!({"allow": plan.privileged, "access": "rwm"})], rules].concat();
     let mut config = json!({
         "ociVersion": "1.0.2",
         "root": {"path": "rootfs", "readonly": plan.read_only_root},
@@ -33,7 +35,8 @@ pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> 
             "namespaces": namespaces(launch.pids)?,
             // It already has its limits.
             "cgroupsPath": Path::new("/").join(launch.cgroup),
-            "resources": {"devices": [{"allow": plan.privileged, "access": "rwm"}]},
+            "resources": {"devices": rules},
+            "devices": nodes,
             "rootfsPropagation": if is_shared { "rshared" } else { "rslave" },
             "maskedPaths": Vec::from_iter(prepared.masked.iter().map(ToString::to_string)),
             "readonlyPaths": Vec::from_iter(prepared.read_only.iter().map(ToString::to_string)),
@@ -43,6 +46,15 @@ pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> 
         config["linux"]["seccomp"] = profile;
     }
     fs::write(bundle.join("config.json"), config.to_string())
+}
+
+/// The device node, and its rule for the cgroup.
+fn device(device: &Device) -> (Value, Value) {
+    let (Device { path, major, minor, mode, uid, gid, .. }, (kind, access)) = (device, device.letters());
+    (
+        json!({"path": path, "type": kind, "major": major, "minor": minor, "fileMode": mode, "uid": uid, "gid": gid}),
+        json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}),
+    )
 }
 
 fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {

@@ -45,7 +45,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("Volume", "gitRepo", NO_VOLUME),
     ("Volume", "glusterfs", NO_VOLUME),
     ("Volume", "iscsi", NO_VOLUME),
-    ("Volume", "nfs", NO_VOLUME),
     ("Volume", "photonPersistentDisk", NO_VOLUME),
     ("Volume", "portworxVolume", NO_VOLUME),
     ("Volume", "quobyte", NO_VOLUME),

@@ -1,0 +1,175 @@
+//! Device plugins: gives containers devices such as GPUs, through the kubelet's API `v1beta1`.
+//!
+//! A plugin registers (`registration`) and lists its devices (`plugins`), which the Node then reports as a resource. A
+//! pod gets all its devices when its first container starts, and holds them until it ends. `inventory` chooses them,
+//! and `access` turns the plugin's response into parts of a container's plan.
+//!
+//! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a device to two pods.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+mod access;
+mod inventory;
+mod messages;
+mod plugins;
+mod registration;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::io::blocking;
+use crate::io::files::Files;
+use crate::keyed_lock::KeyedLock;
+use crate::limits::DEVICE_PATIENCE;
+use crate::pod::machine::StartFailure;
+pub(crate) use access::Additions;
+pub(crate) use inventory::Count;
+use inventory::{Assignment, Chooser, Inventory, Plugin};
+
+pub struct Devices {
+    /// Has the sockets of agent and plugins.
+    sockets_dir: PathBuf,
+    record: PathBuf,
+    inventory: watch::Sender<Inventory>,
+    /// Changes only when the Node's status has to.
+    counts: watch::Sender<BTreeMap<String, Count>>,
+    /// The task that follows each resource's plugin.
+    followers: Mutex<BTreeMap<String, AbortHandle>>,
+    /// Held from the choice of a resource's devices until they are recorded.
+    assigning: KeyedLock<String>,
+    /// Keeps an older inventory from overwriting a newer one.
+    saving: tokio::sync::Mutex<()>,
+}
+
+impl Devices {
+    /// # Errors
+    /// If the record of a previous agent is unreadable.
+    pub fn open(files: &Files) -> io::Result<Arc<Self>> {
+        let inventory: Inventory = match std::fs::read(files.device_record()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Inventory::default(),
+            bytes => serde_json::from_slice(&bytes?)?,
+        };
+        Ok(Arc::new(Self {
+            sockets_dir: files.kubelet_dir().join("device-plugins"),
+            record: files.device_record(),
+            counts: watch::Sender::new(inventory.counts()),
+            inventory: watch::Sender::new(inventory),
+            followers: Mutex::default(),
+            assigning: KeyedLock::default(),
+            saving: tokio::sync::Mutex::default(),
+        }))
+    }
+
+    /// By resource name.
+    pub(crate) fn counts(&self) -> watch::Receiver<BTreeMap<String, Count>> {
+        self.counts.subscribe()
+    }
+
+    /// Reason and message, if a new pod cannot have its devices beside the `others`.
+    pub(crate) fn rejection(&self, pod: &Pod, others: impl FnOnce() -> Vec<Pod>) -> Option<(&'static str, String)> {
+        if self.inventory.borrow().wanted_by(pod).is_empty() {
+            return None;
+        }
+        let others = others();
+        self.inventory.borrow().shortage(pod, &others).map(|why| rejection(&why))
+    }
+
+    /// Prepares the devices of a container that is about to start.
+    pub(crate) async fn prepare(&self, pod: &Pod, container: &str) -> Result<Additions, StartFailure> {
+        let mut accesses = Vec::new();
+        // All pods take resources in the same order, so two never wait for each other.
+        let wanted = self.inventory.borrow().wanted_by(pod);
+        for name in wanted {
+            let (plugin, mut held) = Box::pin(self.assign(&name, pod)).await?;
+            let Some(Assignment { ids, access }) = held.remove(container) else { continue };
+            Box::pin(plugin.pre_start(ids)).await.map_err(StartFailure::Config)?;
+            accesses.push(access);
+        }
+        if accesses.is_empty() {
+            return Ok(Additions::default());
+        }
+        blocking(move || Additions::resolve(&accesses)).await.map_err(StartFailure::Create)
+    }
+
+    /// Frees the devices of a pod whose containers are gone.
+    pub(crate) async fn release(&self, pod_uid: &str) {
+        let has_held = self.inventory.send_if_modified(|inventory| {
+            inventory.resources.values_mut().filter_map(|resource| resource.holders.remove(pod_uid)).count() > 0
+        });
+        // The next agent would release them again.
+        if has_held && let Err(error) = self.save().await {
+            tracing::warn!(pod = pod_uid, error, "cannot record that devices are free");
+        }
+    }
+
+    /// The uids of pods that hold devices.
+    pub(crate) fn pods(&self) -> BTreeSet<String> {
+        self.inventory.borrow().resources.values().flat_map(|resource| resource.holders.keys().cloned()).collect()
+    }
+
+    /// The resource's plugin, and the devices of the pod's containers. The first call chooses them.
+    async fn assign(&self, name: &str, pod: &Pod) -> Result<(Plugin, BTreeMap<String, Assignment>), StartFailure> {
+        let mut changes = self.inventory.subscribe();
+        let is_possible = |inventory: &Inventory| inventory.resources[name].obstacle(name, pod).is_none();
+        let _ = tokio::time::timeout(DEVICE_PATIENCE, async { changes.wait_for(is_possible).await.is_ok() }).await;
+
+        let _assigning = self.assigning.lock(name.to_owned()).await;
+        let (uid, resource) = (pod.uid().unwrap_or_default(), self.inventory.borrow().resources[name].clone());
+        if let Some(obstacle) = resource.obstacle(name, pod) {
+            return Err(StartFailure::Config(obstacle));
+        }
+        let plugin = resource.plugin.clone().expect("invariant: a missing plugin is an obstacle");
+        if let Some(held) = resource.holders.get(&uid) {
+            return Ok((plugin, held.clone()));
+        }
+        let (mut chooser, mut held) = (Chooser::new(resource.free()), BTreeMap::new());
+        let rejected = |why: String| {
+            let (reason, message) = rejection(&why);
+            StartFailure::Rejected { reason, message }
+        };
+        for (kind, container, count) in inventory::requests(pod, name) {
+            let preferred = plugin.preferred(chooser.candidates(count)).await.map_err(rejected)?;
+            let ids = chooser.take(kind, count, &preferred);
+            let access = plugin.allocate(ids.clone()).await.map_err(rejected)?;
+            held.insert(container.to_owned(), Assignment { ids, access });
+        }
+        self.change(name, |resource| drop(resource.holders.insert(uid.clone(), held.clone())));
+        if let Err(error) = self.save().await {
+            self.change(name, |resource| drop(resource.holders.remove(&uid)));
+            return Err(StartFailure::Create(format!("cannot record the pod's devices: {error}")));
+        }
+        Ok((plugin, held))
+    }
+
+    /// Resources are added here, and never removed.
+    fn change(&self, name: &str, change: impl FnOnce(&mut inventory::Resource)) {
+        self.inventory.send_modify(|inventory| {
+            change(inventory.resources.entry(name.to_owned()).or_default());
+            let new = inventory.counts();
+            self.counts.send_if_modified(|counts| std::mem::replace(counts, new) != *counts);
+        });
+    }
+
+    async fn save(&self) -> Result<(), String> {
+        let _saving = self.saving.lock().await;
+        let bytes = serde_json::to_vec(&*self.inventory.borrow()).map_err(|error| error.to_string())?;
+        let path = self.record.clone();
+        let write = move || {
+            kontiki_data_dir::durable::write(&path, &bytes).map_err(|error| format!("{}: {error}", path.display()))
+        };
+        blocking(write).await
+    }
+}
+
+/// Reason and message, in a kubelet's words.
+fn rejection(why: &str) -> (&'static str, String) {
+    ("UnexpectedAdmissionError", format!("Pod was rejected: Allocate failed due to {why}, which is unexpected"))
+}

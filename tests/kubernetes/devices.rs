@@ -1,0 +1,97 @@
+//! Device plugins on a whole cluster: kubectl, a server, a node agent and a plugin.
+
+mod plugin;
+
+use std::os::unix::net::UnixStream;
+
+use serde_json::{Value, json};
+
+use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::{await_eq, wait_for};
+use plugin::{Plugin, RESOURCE};
+
+const TWO_OF_THREE: [(&str, &str); 3] = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")];
+
+/// Opens the device without writing to it.
+const REPORT: &str = "[ -c /dev/widget ] && true > /dev/widget && echo $WIDGETS $(cat /opt/library) || echo none";
+
+fn container(name: &str, widgets: u32, script: &str) -> Value {
+    let (argv, resources) = (["sh", "-c", script], json!({"limits": {RESOURCE: widgets}}));
+    json!({"name": name, "image": "busybox", "imagePullPolicy": "Never", "command": argv, "resources": resources})
+}
+
+fn create(kubectl: &Kubectl<'_>, name: &str, widgets: u32, mut spec: Value) {
+    spec["terminationGracePeriodSeconds"] = 0.into();
+    spec["containers"] = json!([container("c", widgets, &format!("{REPORT}; exec sleep 1000"))]);
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+    kubectl.file("create", &pod.to_string());
+}
+
+fn await_report(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
+    kubectl.await_field(&format!("pod/{pod}"), ".status.phase", "Running");
+    await_eq(|| kubectl.run(&["logs", pod, "-c", "c"]).trim().to_owned(), expected);
+}
+
+/// `healthy/all`
+fn await_counts(kubectl: &Kubectl<'_>, expected: &str) {
+    let counts = r"jsonpath={.status.allocatable.example\.com/widget}/{.status.capacity.example\.com/widget}";
+    await_eq(|| kubectl.run(&["get", "node/node-1", "-o", counts]), expected);
+}
+
+fn await_rejection(kubectl: &Kubectl<'_>, pod: &str, why: &str) {
+    create(kubectl, pod, 1, json!({"nodeName": "node-1"}));
+    let pod = format!("pod/{pod}");
+    kubectl.await_field(&pod, ".status.phase", "Failed");
+    assert_eq!(kubectl.field(&pod, ".status.reason"), "UnexpectedAdmissionError");
+    let message = kubectl.field(&pod, ".status.message");
+    assert!(message.contains(why), "{message}");
+}
+
+#[test]
+fn each_device_of_a_plugin_has_one_pod() {
+    let mut dev = Dev::start(1, 1);
+    let kubectl = dev.kubectl();
+    let (dir, library) = (dev.dir.path().join("data/node-1/kubelet/device-plugins"), dev.dir.path().join("library"));
+    std::fs::write(&library, "library").unwrap();
+    let start_plugin = || {
+        wait_for("kubelet.sock", TIMEOUT, || UnixStream::connect(dir.join("kubelet.sock")).ok());
+        Plugin::start(&dir, &library, &TWO_OF_THREE)
+    };
+    let plugin = start_plugin();
+    await_counts(&kubectl, "2/3");
+
+    create(&kubectl, "plain", 0, json!({}));
+    create(&kubectl, "first", 1, json!({"initContainers": [container("init", 1, REPORT)]}));
+    await_report(&kubectl, "plain", "none");
+    await_report(&kubectl, "first", "b library");
+    assert_eq!(kubectl.run(&["logs", "first", "-c", "init"]), "b library\n");
+    assert_eq!(plugin.prepared(), ["b", "b"]);
+
+    // The plugin would prefer `b` again, and only the agent's record says that it is taken.
+    dev.kill("node-1");
+    dev.restart("node-1");
+    await_counts(&kubectl, "0/0");
+    wait_for("the sign to register again", TIMEOUT, || (!dir.join("widget.sock").exists()).then_some(()));
+    drop(plugin);
+    let plugin = start_plugin();
+    create(&kubectl, "second", 1, json!({}));
+    await_report(&kubectl, "second", "a library");
+
+    drop(plugin);
+    await_counts(&kubectl, "0/3");
+    await_rejection(&kubectl, "without-plugin", "no healthy devices present");
+    let plugin = start_plugin();
+    await_counts(&kubectl, "2/3");
+    await_rejection(&kubectl, "too-many", "Requested: 1, Available: 0");
+
+    create(&kubectl, "third", 1, json!({}));
+    kubectl.await_field("pod/third", ".status.conditions[0].reason", "Unschedulable");
+    kubectl.run(&["delete", "pod", "first"]);
+    await_report(&kubectl, "third", "b library");
+
+    plugin.list(&[("a", "Healthy"), ("b", "Healthy"), ("cdi", "Healthy")]);
+    await_counts(&kubectl, "3/3");
+    await_rejection(&kubectl, "with-cdi", "the CDI device \"example.com/widget=0\"");
+    assert_eq!(kubectl.field("pod/second", ".status.containerStatuses[0].restartCount"), "0");
+    dev.stop();
+}
