@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Action, Attempt, Plan, Step};
-use crate::informers::cache::Change;
 use crate::informers::object::{self, Object};
 use crate::informers::ownership::Vertex;
 use crate::informers::resource::{Key, Resource};
@@ -29,9 +28,14 @@ impl Controller for Namespaces {
         if let Changed::Namespace(change) = changed {
             keys.push(change.object().key());
         }
-        // A terminating namespace only has to be reconciled when something in it is gone.
-        let Changed::Vertex(Change { old: Some(deleted), new: None }) = changed else { return };
-        let key = Key::cluster(&deleted.key.namespace);
+        // The plan and the conditions depend only on what exists, what is terminating, and what holds it.
+        let Changed::Vertex(change) = changed else { return };
+        if let (Some(old), Some(new)) = (&change.old, &change.new)
+            && (old.terminating, &old.finalizers) == (new.terminating, &new.finalizers)
+        {
+            return;
+        }
+        let key = Key::cluster(&change.object().key.namespace);
         if cluster.namespaces.get(&key).is_some_and(|namespace| namespace.is_terminating()) {
             keys.push(key);
         }

@@ -2,6 +2,7 @@ use serde_json::json;
 
 use super::*;
 use crate::controllers::cluster::fixture::{NOW, now};
+use crate::informers::cache::Change;
 
 fn terminating() -> Value {
     json!({
@@ -80,4 +81,20 @@ fn a_deleted_object_triggers_its_terminating_namespace() {
     let mut keys = Vec::new();
     changed.iter().for_each(|c| Namespaces.affected(&cluster, c, &mut keys));
     assert_eq!(keys, [Key::cluster("a")]);
+}
+
+#[test]
+fn an_object_that_begins_to_terminate_updates_the_conditions() {
+    let cluster = Cluster::default().with([terminating(), object("Pod", "p", false)]);
+    let old = cluster.graph.iter().find(|vertex| vertex.key.name == "p").unwrap();
+    for is_terminating in [false, true] {
+        let new = Vertex { terminating: is_terminating, ..Vertex::clone(old) };
+        let mut keys = Vec::new();
+        Namespaces.affected(
+            &cluster,
+            &Changed::Vertex(Change { old: Some(old.clone()), new: Some(new.into()) }),
+            &mut keys,
+        );
+        assert_eq!(keys.len(), usize::from(is_terminating));
+    }
 }
