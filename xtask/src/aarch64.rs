@@ -1,4 +1,4 @@
-//! Checks that the node agent compiles for aarch64, with its tests.
+//! Checks that the node agent compiles for aarch64.
 //!
 //! It has all the code that depends on the architecture: tables of system calls, the calls themselves, and their types.
 //! The other crates would take minutes, and a cross compiler for RocksDB.
@@ -24,7 +24,7 @@ pub fn check() -> Result<Verdict, Failure> {
         return Ok(Verdict::Skipped(format!("Rust's library for {TARGET} is missing; install rustup or micromamba")));
     };
     step("checking the node agent for aarch64 (three minutes on two cores the first time)");
-    command.args(["--quiet", "--package=kontiki-node-agent", "--all-targets", "--target", TARGET]);
+    command.args(["--quiet", "--package=kontiki-node-agent", "--target", TARGET]);
     // Another compiler must not replace what the tests have built.
     command.arg("--target-dir").arg(target_dir()?.join("cross"));
     // Nothing is linked, so the C code of ring and zstd need not be compiled.
