@@ -261,7 +261,11 @@ fn issue_client(ca: &CertificateAuthority, name: &str) -> Result<Identity, PkiEr
     ca.issue(&Subject { name, groups: &[MASTERS], usages, ..Subject::default() })
 }
 
-fn as_agent<T>(node_name: &str, addresses: &[IpAddr], sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>) -> Result<T, PkiError> {
+fn as_agent<T>(
+    node_name: &str,
+    addresses: &[IpAddr],
+    sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>,
+) -> Result<T, PkiError> {
     let usages = &[ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     let (name, dns_names) = (user::of_node(node_name), [agent_server_name(node_name)]);
     sign(&Subject { name: &name, groups: &[NODES], dns_names: &dns_names, addresses, usages })

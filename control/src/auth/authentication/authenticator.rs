@@ -215,7 +215,8 @@ mod tests {
             objects.iter().find(|(k, _)| *k == key).map(|(_, metadata)| json!({"metadata": metadata}))
         });
         let extra = |user: &User, key| user.extra[&format!("authentication.kubernetes.io/{key}")].concat();
-        user.inspect(|user| assert_eq!([extra(user, "credential-id"), extra(user, "node-uid")], ["JTI=7", "node-1"])).is_some()
+        user.inspect(|user| assert_eq!([extra(user, "credential-id"), extra(user, "node-uid")], ["JTI=7", "node-1"]))
+            .is_some()
     }
 
     #[test]

@@ -160,7 +160,8 @@ impl SigningKey {
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
     pub fn mint(&self, request: &TokenRequest, now_s: u64, id: &str) -> Result<(String, u64), ApiError> {
-        let TokenRequest { namespace, service_account, service_account_uid, audiences, expiration_s, bound, node } = request;
+        let TokenRequest { namespace, service_account, service_account_uid, audiences, expiration_s, bound, node } =
+            request;
         let mut kubernetes = json!({
             "namespace": namespace,
             "serviceaccount": {"name": service_account, "uid": service_account_uid},

@@ -50,7 +50,11 @@ pub(crate) fn respond(
         audiences: audiences.clone(),
         expiration_s,
         bound,
-        node: subject.node.map(|(name, uid)| BoundObject { kind: "node".to_owned(), name: name.to_owned(), uid: uid.to_owned() }),
+        node: subject.node.map(|(name, uid)| BoundObject {
+            kind: "node".to_owned(),
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        }),
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
     let rfc3339 = |unix_s: u64| {
