@@ -37,7 +37,7 @@ def main(kontiki):
         sys.exit("run this with `cargo xtask containerd-test`")
     seed = int(os.environ.get("KONTIKI_SEED", random.getrandbits(32)))
     print(f"KONTIKI_SEED={seed}", flush=True)
-    count = int(os.environ.get("KONTIKI_IMAGES", 60))
+    count = int(os.environ.get("KONTIKI_IMAGES", "60"))
     if not 0 < count <= IMAGES_MAX:
         sys.exit(f"KONTIKI_IMAGES must be between 1 and {IMAGES_MAX}")
     subprocess.run(["sh", "-ec", ISOLATE], check=True)
@@ -64,13 +64,13 @@ def under_containerd(scratch, names):
     places = ["--config", scratch / "containerd.toml", "--root", scratch / "root", "--state", "/run/state"]
     printed = {}
     with running(["containerd", *address, *places], scratch / "containerd.log"):
-        wait_for("containerd to start", lambda: subprocess.run([*ctr, "version"], capture_output=True).returncode == 0)
+        wait_for("containerd to start", lambda: succeeds(*ctr, "version"))
         for name in names:
             output(*ctr, "images", "import", scratch / f"{name}.tar")
             # ctr itself sometimes loses what a short-lived container prints.
             log = scratch / f"{name}.log"
             output(*ctr, "run", "--rm", "--cgroup", "", "--log-uri", f"file://{log}", reference(name), name)
-            wait_for(f"the output of {name}", lambda: log.read_text().endswith("end\n"))
+            wait_for(f"the output of {name}", lambda log=log: log.read_text().endswith("end\n"))
             printed[name] = log.read_text().splitlines()
     return printed
 
@@ -117,6 +117,10 @@ def running(command, log):
 
 def output(*command, input=""):
     return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
+
+
+def succeeds(*command):
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
 def wait_for(what, condition):

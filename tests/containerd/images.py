@@ -95,7 +95,7 @@ def entries(random, modes, others, lists_late):
 def base():
     with open("/bin/busybox", "rb") as busybox:
         yield entry("bin/busybox", data=busybox.read(), mode=0o755)
-    for applet in "sh find stat sort id tr xargs".split():
+    for applet in ["sh", "find", "stat", "sort", "id", "tr", "xargs"]:
         yield entry(f"bin/{applet}", tarfile.SYMTYPE, linkname="busybox")
     for name, text in [("bin/report", REPORT), ("etc/passwd", PASSWD), ("etc/group", GROUP)]:
         yield entry(name, data=text.encode())

@@ -3,15 +3,20 @@
 use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
-use crate::setup;
 use crate::test::{self, Selection};
+use crate::{setup, suites};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
+const RUFF: &str = "ruff==0.17.8";
+/// Add new scripts to these lists.
+const PYTHON_SCRIPTS: [&str; 1] = ["tests/containerd"];
+const SHELL_SCRIPTS: [&str; 1] = ["xtask/src/vm/systemd.sh"];
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
+    lint_scripts()?;
     timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;
     timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;
@@ -22,6 +27,19 @@ pub fn run_all() -> Result<(), Failure> {
     });
     test::on_other_systems(&mut report);
     report.close().and(documented)
+}
+
+fn lint_scripts() -> Result<(), Failure> {
+    let mut ruff = Command::new(suites::virtual_environment("ruff", &[RUFF])?);
+    timed(
+        "Python lints",
+        ruff.current_dir(workspace()).args(["-m", "ruff", "check", "--no-cache"]).args(PYTHON_SCRIPTS),
+    )?;
+    setup::ensure(setup::SHELL_LINTS)?;
+    timed(
+        "shell lints",
+        Command::new("shellcheck").current_dir(workspace()).arg("--severity=warning").args(SHELL_SCRIPTS),
+    )
 }
 
 /// Runs while the tests wait.

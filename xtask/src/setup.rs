@@ -26,6 +26,11 @@ pub const TESTS: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS], 
 pub const ETCD_CLIENT: Needs = Needs { packages: &[PROTOC], pinned: &[] };
 /// Needed for the Python clients.
 pub const PYTHON: Needs = Needs { packages: &[&[VENV]], pinned: &[] };
+/// Needed to lint shell scripts.
+pub const SHELL_LINTS: Needs = Needs {
+    packages: &[&[Need { what: "shellcheck", package: "shellcheck", sign: Sign::Program("shellcheck") }]],
+    pinned: &[],
+};
 /// Needed for `vm-test`.
 pub const VM: Needs = Needs { packages: &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]], pinned: &[] };
 /// Needed for `systemd-test`.

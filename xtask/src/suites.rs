@@ -78,18 +78,23 @@ fn built(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 /// Installs the clients unless they exist; returns the variable for the tests.
 pub fn python() -> Result<(&'static str, PathBuf), Failure> {
-    let home = cache().join("suites/python");
-    let (python, done) = (home.join("bin/python"), home.join(PYTHON_CLIENTS.join("+")));
+    Ok((PYTHON, virtual_environment("suites/python", &PYTHON_CLIENTS)?))
+}
+
+/// The interpreter of an environment with these packages, in a folder of the cache.
+pub fn virtual_environment(folder: &str, packages: &[&str]) -> Result<PathBuf, Failure> {
+    let home = cache().join(folder);
+    let (python, done) = (home.join("bin/python"), home.join(packages.join("+")));
     if !done.is_file() {
         setup::ensure(setup::PYTHON)?;
-        step("installing Python clients (once per machine)");
+        step(&format!("installing {} (once per machine)", packages.join(", ")));
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&home))?;
         run(Command::new(&python)
             .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
-            .args(PYTHON_CLIENTS))?;
+            .args(packages))?;
         write(&done, "")?;
     }
-    Ok((PYTHON, python))
+    Ok(python)
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Follows docs/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, and removes.
 cd /test || exit
-export KUBECONFIG= HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
+export KUBECONFIG='' HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
 server=kontiki-server agent=kontiki-node-agent
 
 step() { echo "vm: $* ($(cut -d. -f1 /proc/uptime) s after boot)"; }
@@ -18,7 +18,8 @@ must() { "$@" > /dev/null || fail "$*"; }
 
 # expect OUTPUT COMMAND... The test goes on after a difference, and fails at its end.
 expect() {
-    local got=$("${@:2}")
+    local got
+    got=$("${@:2}")
     [ "$got" = "$1" ] || { echo "vm: ${*:2} printed '$got' instead of '$1'" | tee --append differences; false; }
 }
 
@@ -43,7 +44,7 @@ containers() {
 # The limits and the first process of each container, according to the kernel.
 cgroups() {
     for cgroup in /sys/fs/cgroup/kontiki/kubepods/burstable/pod*/*/; do
-        echo $(cat "$cgroup"{cpu.max,memory.max}) "$(sort -n "$cgroup/cgroup.procs" | head -1)"
+        echo "$(cat "$cgroup"{cpu.max,memory.max} | xargs)" "$(sort -n "$cgroup/cgroup.procs" | head -1)"
     done
 }
 
@@ -146,7 +147,8 @@ disturb() {
 
 upgrade() {
     step "upgrading the package"
-    local old_server=$(pid $server) old_agent=$(pid $agent)
+    local old_server old_agent
+    old_server=$(pid $server) old_agent=$(pid $agent)
     must dpkg --install kontiki.deb
     must test "$(pid $server)" != "$old_server" -a "$(pid $agent)" != "$old_agent"
     pods_are_untouched
