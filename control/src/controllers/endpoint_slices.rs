@@ -105,7 +105,7 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
             continue;
         }
         pending.has_slice = true;
-        writes.extend(update(slice, endpoints, &labels));
+        writes.extend(update(slice, endpoints, None, &labels));
     }
     let suffixes = Suffixes::new(service.name(), service.uid());
     let all = || cluster.endpoint_slices.in_namespace(service.namespace());
@@ -117,6 +117,12 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
             new.push((group, &[]));
         }
     }
+    // A surplus slice takes the place of a new one, so that clients never see the empty one beside its successor.
+    new.retain(|(group, chunk)| {
+        let Some(at) = surplus.iter().position(|slice| slice.address_type == group.0) else { return true };
+        writes.extend(update(surplus.swap_remove(at), chunk.to_vec(), Some(ports(service, group)), &labels));
+        false
+    });
     let is_taken = |name: &str| all().any(|slice| slice.name() == name);
     let names = suffixes.fresh(all().map(|slice| slice.name()), new.len(), is_taken);
     writes.extend(new.iter().zip(&names).map(|((group, chunk), name)| create(service, group, chunk, name, &labels)));
@@ -224,28 +230,30 @@ fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
     labels
 }
 
-fn update(slice: &EndpointSlice, mut kept: Vec<Endpoint>, labels: &BTreeMap<String, String>) -> Option<Step> {
+fn update(
+    slice: &EndpointSlice,
+    mut kept: Vec<Endpoint>,
+    ports: Option<Vec<EndpointPort>>,
+    labels: &BTreeMap<String, String>,
+) -> Option<Step> {
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let mut old = slice.endpoints.clone().unwrap_or_default();
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    if old == kept && slice.metadata.labels.as_ref() == Some(labels) {
+    if old == kept && ports.is_none() && slice.metadata.labels.as_ref() == Some(labels) {
         return None;
     }
     let removed = slice.metadata.labels.iter().flatten().filter(|(name, _)| !labels.contains_key(*name));
     let mut patched = json!(labels);
     removed.for_each(|(name, _)| patched[name.as_str()] = serde_json::Value::Null);
-    let patch = object::guarded(slice, json!({"metadata": {"labels": patched}, "endpoints": kept}));
+    let mut patch = object::guarded(slice, json!({"metadata": {"labels": patched}, "endpoints": kept}));
+    if let Some(ports) = ports {
+        patch["ports"] = json!(ports);
+    }
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);
     Some(Action::Patch { target, subresource: None, patch }.into())
 }
 
-fn create(
-    service: &Service,
-    (family, ports): &Group,
-    endpoints: &[Endpoint],
-    name: &str,
-    labels: &BTreeMap<String, String>,
-) -> Step {
+fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
     let declared = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let app_protocols = BTreeMap::from_iter(declared.map(|port| (&port.name, &port.app_protocol)));
     let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
@@ -254,6 +262,16 @@ fn create(
         protocol: Some(protocol.clone()),
         app_protocol: app_protocols.get(name).copied().cloned().flatten(),
     };
+    ports.iter().map(port).collect()
+}
+
+fn create(
+    service: &Service,
+    group: &Group,
+    endpoints: &[Endpoint],
+    name: &str,
+    labels: &BTreeMap<String, String>,
+) -> Step {
     let object = json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -264,9 +282,9 @@ fn create(
             "labels": labels,
             "ownerReferences": [object::controller_reference(&Resource::SERVICE, service)],
         },
-        "addressType": family,
+        "addressType": group.0,
         "endpoints": endpoints,
-        "ports": ports.iter().map(port).collect::<Vec<_>>(),
+        "ports": ports(service, group),
     });
     Action::Create { resource: Resource::ENDPOINT_SLICE, namespace: service.namespace().to_owned(), object }.into()
 }

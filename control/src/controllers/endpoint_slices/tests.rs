@@ -98,6 +98,15 @@ fn the_last_slice_becomes_empty_and_a_service_without_selector_has_none() {
 }
 
 #[test]
+fn the_empty_slice_gets_the_first_endpoint_in_one_write() {
+    let mut simulation = settled([pod(1, true), service(&json!({"selector": {"app": "other"}}))]);
+    let key = Key::new("a", "web");
+    simulation.edit(&Resource::SERVICE, &key, &json!({"spec": {"selector": {"app": "web"}}}));
+    assert_eq!(simulation.settle(&Slices, &key).len(), 1);
+    assert_eq!(slices(&simulation), [(1, vec![8080])]);
+}
+
+#[test]
 fn endpoints_are_mirrored_while_the_service_has_no_selector() {
     let subsets = json!([{"addresses": [{"ip": "10.9.9.9"}], "ports": [{"port": 5432}]}]);
     let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
