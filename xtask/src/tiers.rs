@@ -20,6 +20,7 @@ const SLOW: &[&str] = &[
     // Whole clusters, except the one of `kubernetes::services`.
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
+    "e2e kubernetes::devices::",
     "e2e kubernetes::host_network::",
     "e2e kubernetes::ingress::",
     "e2e kubernetes::join::",
