@@ -42,6 +42,8 @@ fn cargo_check() -> Result<Option<Command>, Failure> {
     if let Some(toolchain) = toolchain_with_sources() {
         let mut command = cargo_at(toolchain.join("bin/cargo"), "check");
         command.env("RUSTC", toolchain.join("bin/rustc")).env("RUSTC_BOOTSTRAP", "1").arg("-Zbuild-std");
+        // Through rustup's path, the compiler would load rustup's driver, and look for the sources beside that.
+        command.env_remove("LD_LIBRARY_PATH");
         return Ok(Some(command));
     }
     if on_path("rustup").is_none() {
