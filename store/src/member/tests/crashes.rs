@@ -220,12 +220,18 @@ fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
             cluster.start_member(*id).await;
         }
         within(cluster.members[&old].propose(put("k", "new"))).await.unwrap();
-        cluster.stop_member(old).await;
+        // In such a crash, the member has not acknowledged those entries. So no leader may remember that it has here.
+        for id in others.iter().chain([&old]) {
+            cluster.stop_member(*id).await;
+        }
         std::fs::remove_dir_all(&log).unwrap();
         std::fs::rename(saved, log).unwrap();
 
         cluster.start_member(old).await;
         assert_eq!(get(&cluster.members[&old], "k").as_deref(), Some("new"));
+        for id in &others {
+            cluster.start_member(*id).await;
+        }
         within(cluster.members[&old].propose(put("k", "newer"))).await.unwrap();
     });
 }
