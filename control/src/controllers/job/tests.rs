@@ -382,20 +382,3 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
     );
     assert_eq!(released["ownerReferences"], json!([]));
 }
-
-#[test]
-fn a_replacement_does_not_get_the_name_of_the_removed_pod() {
-    for mode in ["NonIndexed", "Indexed"] {
-        let created = |cluster: &Cluster| {
-            let jobs = Jobs::new(&ControllersConfig::default());
-            let plan = jobs.reconcile(cluster, &Key::new("a", "sum"), &Attempt::default(), now());
-            let Some(Action::Create { object, .. }) = plan.actions().last() else { panic!("no pod: {plan:?}") };
-            object["metadata"]["name"].as_str().unwrap().to_owned()
-        };
-        let job = job(json!({"completionMode": mode}));
-        let first = created(&Cluster::default().with([job.clone()]));
-        let mut cluster = Cluster::default().with([job, pod(&first, "Running")]);
-        cluster.record_removal(&Resource::POD, &Key::new("a", &first), &format!("uid-{first}"), now());
-        assert_ne!(created(&cluster), first, "{mode}");
-    }
-}

@@ -151,7 +151,7 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
 fn create(view: &View<'_>, count: usize) -> Vec<Step> {
     let namespace = view.job.namespace();
     let suffixes = Suffixes::new(view.job.name(), view.job.uid());
-    let seen = view.cluster.pods.recent_names(namespace);
+    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(view.cluster, namespace, name));
     names.iter().map(|name| pods::create(&new_pod(view, name), outcome_events(view.job))).collect()
 }
@@ -182,7 +182,7 @@ fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
     let job = view.job;
     let suffixes = Suffixes::new(&format!("{}-{index}", job.name()), job.uid());
     let namespace = job.namespace();
-    let seen = view.cluster.pods.recent_names(namespace);
+    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
     let names = suffixes.fresh(seen, 1, |name| pods::is_taken(view.cluster, namespace, name));
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
     pod.metadata.annotations.get_or_insert_default().insert(ANNOTATION.into(), index.to_string());

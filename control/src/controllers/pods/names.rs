@@ -4,8 +4,8 @@
 //! the highest counter among the cached pods, so two leaders with the same or a stale cache choose the same names, and
 //! the API rejects the duplicates. With random suffixes, they would create twice as many pods as wanted.
 //!
-//! Pods that have just been removed count too, since clients may still wait for their names to be gone. A new leader does
-//! not know those. If its predecessor's replacement is still in flight, it creates a surplus pod, and then deletes that.
+//! Replicas and daemons also avoid the names of pods that have just been removed, for which clients may still wait. A new
+//! leader does not know those, and may create a surplus pod that it then deletes. Jobs do not take that risk.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sha2::{Digest, Sha256};
