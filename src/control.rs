@@ -1,6 +1,7 @@
 //! `kontiki control`: the control plane alone, on any etcd v3 cluster.
 
 mod audit;
+mod token_webhook;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::pki;
 use kontiki_control::scheduler::profile::Profiles;
 use kontiki_control::server::PodNetwork;
-use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_control::server::{AdmissionConfiguration, ControlConfig, ControlPlane, Running};
 use kontiki_rules::network::{Network, Networks};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -47,10 +48,15 @@ pub struct Settings {
     /// kube-apiserver.
     #[arg(long, value_name = "FILE", value_parser = file(provider::read))]
     pub authentication_config: Option<List<Provider>>,
+    #[command(flatten)]
+    token_webhook: token_webhook::Settings,
     /// File with webhooks that authorize requests before or after RBAC: an AuthorizationConfiguration, as for
     /// kube-apiserver.
     #[arg(long, value_name = "FILE", value_parser = file(chain::read))]
     pub authorization_config: Option<List<Authorizer>>,
+    /// File with the defaults and exemptions of PodSecurity: an AdmissionConfiguration, as for kube-apiserver.
+    #[arg(long, value_name = "FILE", value_parser = admission_configuration)]
+    pub admission_control_config_file: Option<AdmissionConfiguration>,
     #[command(flatten)]
     audit: audit::Settings,
     /// File with scheduler profiles: a KubeSchedulerConfiguration. Give all servers the same.
@@ -93,9 +99,17 @@ fn ipv4_network(text: &str) -> Result<Network, &'static str> {
 
 /// Parses the file that a flag names.
 fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
-    move |path| {
-        parse(&std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())?)
-    }
+    move |path| parse(&read_text(Path::new(path))?)
+}
+
+fn read_text(path: &Path) -> Result<String, String> {
+    std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())
+}
+
+/// Paths in the file are relative to its directory.
+fn admission_configuration(path: &str) -> Result<AdmissionConfiguration, String> {
+    let directory = Path::new(path).parent().unwrap_or(Path::new(""));
+    AdmissionConfiguration::read(&read_text(Path::new(path))?, |other| read_text(&directory.join(other)))
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -138,6 +152,8 @@ impl Settings {
         config.ranges.load_balancers.clone_from(&self.load_balancer_pool);
         config.controllers.load_balancer_pool.clone_from(&self.load_balancer_pool);
         config.providers = self.authentication_config.clone().unwrap_or_default();
+        config.token_webhook = self.token_webhook.webhook();
+        config.admission = self.admission_control_config_file.clone().unwrap_or_default();
         config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();

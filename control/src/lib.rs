@@ -14,6 +14,7 @@ pub mod controllers;
 mod http_client;
 mod informers;
 pub mod join;
+mod json_request;
 pub mod limits;
 pub mod pki;
 mod pulse;

@@ -109,8 +109,20 @@ pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
 
 /// Longest timeout that an authorization webhook may be given. Upstream's value.
 pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Cached verdicts per authorization webhook. When the cache is full, it is emptied.
+/// Cached verdicts per authentication or authorization webhook. A full cache is emptied, of refused tokens first.
 pub const CACHED_VERDICTS_MAX: usize = 8192;
+/// Size of such a webhook's answer. A larger one counts as a failure.
+pub const REVIEW_ANSWER_SIZE_MAX: usize = 1 << 20;
+/// Calls of such a webhook for one review while it fails transiently, and the delays between them.
+pub const REVIEW_ATTEMPTS_MAX: usize = 5;
+pub const REVIEW_RETRY_FIRST: Duration = Duration::from_millis(500);
+pub const REVIEW_RETRY_MAX: Duration = Duration::from_secs(1);
+/// Time for the authentication webhook's verdict, with waiting and retries. Then the token is refused.
+pub const TOKEN_REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
+/// Calls of it in flight; further ones wait.
+pub const TOKEN_REVIEWS_AT_ONCE_MAX: usize = 64;
+/// Characters that are kept of the error message of such a webhook, or of a metrics adapter.
+pub const FOREIGN_MESSAGE_LENGTH_MAX: usize = 512;
 
 /// How long an aggregated API server may take to list its resources. Then it is unavailable.
 pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);

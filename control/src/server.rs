@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+pub use kontiki_kinds::admission::configuration::Configuration as AdmissionConfiguration;
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
 use tokio::net::TcpListener;
@@ -18,9 +19,11 @@ use crate::apiserver::api::Api;
 use crate::apiserver::audit::AuditLog;
 use crate::apiserver::etcd::Storage;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
+use crate::apiserver::token_webhook::TokenWebhookClient;
 use crate::apiserver::{authorizers, bootstrap, definitions};
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
+use crate::auth::authentication::webhook::TokenWebhook;
 use crate::auth::authorization::chain::{self, Authorizer};
 use crate::controllers::{ClientFactory, ControllersConfig};
 use crate::pki::{ClusterPki, PkiError};
@@ -47,7 +50,10 @@ pub struct ControlConfig {
     pub admits_servers: bool,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
+    /// Is asked about all other tokens.
+    pub token_webhook: Option<TokenWebhook>,
     pub authorizers: Vec<Authorizer>,
+    pub admission: AdmissionConfiguration,
     pub audit: Option<AuditLog>,
     /// Lifetime of issued certificates.
     pub certificate_lifetime: Duration,
@@ -69,7 +75,9 @@ impl ControlConfig {
             data_dir: data_dir.into(),
             admits_servers: false,
             providers: Vec::new(),
+            token_webhook: None,
             authorizers: chain::built_in(),
+            admission: AdmissionConfiguration::default(),
             audit: None,
             certificate_lifetime: crate::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
@@ -86,6 +94,8 @@ pub enum StartError {
     Listen { address: SocketAddr, source: std::io::Error },
     #[error("kubeconfig of an authorization webhook: {0}")]
     Authorizer(String),
+    #[error("kubeconfig of the authentication webhook: {0}")]
+    TokenWebhook(String),
     #[error(transparent)]
     Pki(#[from] PkiError),
 }
@@ -132,6 +142,11 @@ impl ControlPlane {
         let listener_for_pods = OptionFuture::from(config.listen_for_pods.map(bind)).await.transpose()?;
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
         let authorizers = authorizers::connect(&config.authorizers).await.map_err(StartError::Authorizer)?;
+        let token_webhook = OptionFuture::from(config.token_webhook.as_ref().map(TokenWebhookClient::open)).await;
+        let token_webhook = token_webhook.transpose().map_err(StartError::TokenWebhook)?;
+        for warning in &config.admission.warnings {
+            tracing::warn!("admission configuration: {warning}");
+        }
         let advertised = advertised(&config, address);
         let (tasks, pulse) = (Tasks::default(), Pulse::default());
         let shutdown = &tasks.shutdown;
@@ -142,10 +157,11 @@ impl ControlPlane {
         let shared_addresses = addresses.iter().copied().filter(|address| *address != config.address).collect();
         let tls = Arc::new(pki.api_tls(hostnames, addresses)?);
 
-        let api = Api::new(storage.clone(), config.ranges.clone(), tasks.clone());
+        let pod_security = config.admission.pod_security.clone();
+        let api = Api::new(storage.clone(), config.ranges.clone(), pod_security, tasks.clone());
         let join =
             JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder), shared_addresses };
-        let access = Access::new(join, &config.providers, authorizers, config.audit.clone())?;
+        let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
         let http = HttpServer::new(api.clone(), access, pulse.clone(), shutdown.clone());
         let server = http.clone();
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));

@@ -1,12 +1,14 @@
-//! The configuration files that a server shares with Kubernetes: audit policy, authorizers and scheduler profiles.
+//! The configuration files that a server shares with Kubernetes: audit policy, webhooks, admission settings and scheduler
+//! profiles.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
+use std::thread::JoinHandle;
 
-use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::dev::{Dev, Kubectl, TIMEOUT};
 use crate::support::{KONTIKI, wait_for};
 use serde_json::{Value, json};
 
@@ -86,20 +88,24 @@ authorizers:
 ";
 
 #[test]
-fn an_authorization_webhook_allows_denies_or_leaves_it_to_rbac() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let kubeconfig = tempfile::NamedTempFile::new().unwrap();
-    let cluster = json!({"server": format!("http://{}/authorize", listener.local_addr().unwrap())});
-    let config = json!({
-        "clusters": [{"name": "c", "cluster": cluster}],
-        "contexts": [{"name": "c", "context": {"cluster": "c"}}],
-        "current-context": "c",
+fn webhooks_authenticate_and_authorize_under_default_pod_security() {
+    let (tokens, authenticator) = webhook(3, authenticate);
+    let admission = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&admission, ADMISSION).unwrap();
+    let [tokens, admission] = [&tokens, &admission].map(|file| file.path().to_str().unwrap());
+    let flags = ["--authentication-token-webhook-config-file", tokens, "--admission-control-config-file", admission];
+    let (kubeconfig, webhook) = webhook(3, |spec| {
+        let resource = &spec["resourceAttributes"]["resource"];
+        json!({"allowed": resource == "nodes", "denied": resource == "secrets", "reason": "not on Fridays"})
     });
-    fs::write(&kubeconfig, config.to_string()).unwrap();
-    let webhook = std::thread::spawn(move || (0..3).for_each(|_| answer_review(&listener)));
     let authorizers = AUTHORIZERS.replace("KUBECONFIG", kubeconfig.path().to_str().unwrap());
-    let mut dev = server("--authorization-config", &authorizers, &[]);
-    let kubectl = dev.kubectl();
+    let mut dev = server("--authorization-config", &authorizers, &flags);
+    an_authorization_webhook_allows_denies_or_leaves_it_to_rbac(&dev.kubectl(), webhook);
+    a_user_of_the_authentication_webhook_is_exempt_from_pod_security(&dev.kubectl(), authenticator);
+    dev.stop();
+}
+
+fn an_authorization_webhook_allows_denies_or_leaves_it_to_rbac(kubectl: &Kubectl, webhook: JoinHandle<()>) {
     kubectl.run(&["create", "role", "reader", "--verb=get,list", "--resource=secrets,pods,namespaces"]);
     kubectl.run(&["create", "rolebinding", "ann", "--role=reader", "--user=ann"]);
 
@@ -110,17 +116,69 @@ fn an_authorization_webhook_allows_denies_or_leaves_it_to_rbac() {
     // The webhook is gone. Cached verdicts still hold, and other requests fail closed.
     kubectl.run(&["get", "nodes", "--as=ann", "-o", "name"]);
     assert!(kubectl.refused(&["get", "pods", "--as=ann"]).contains("authorization webhook \"guard\" failed"));
-    dev.stop();
 }
 
-fn answer_review(listener: &TcpListener) {
+/// A webhook that ends after `count` reviews, and its kubeconfig. `status` answers the spec of a review.
+fn webhook(count: usize, status: fn(&Value) -> Value) -> (tempfile::NamedTempFile, JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let kubeconfig = tempfile::NamedTempFile::new().unwrap();
+    let cluster = json!({"server": format!("http://{}/review", listener.local_addr().unwrap())});
+    let config = json!({
+        "clusters": [{"name": "c", "cluster": cluster}],
+        "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+        "current-context": "c",
+    });
+    fs::write(&kubeconfig, config.to_string()).unwrap();
+    (kubeconfig, std::thread::spawn(move || (0..count).for_each(|_| answer_review(&listener, status))))
+}
+
+fn answer_review(listener: &TcpListener, status: fn(&Value) -> Value) {
     let mut stream = BufReader::new(listener.accept().unwrap().0);
     let head: Vec<String> = (&mut stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
-    assert_eq!(head[0], "POST /authorize HTTP/1.1");
+    assert_eq!(head[0], "POST /review HTTP/1.1");
     let review: Value = serde_json::Deserializer::from_reader(&mut stream).into_iter().next().unwrap().unwrap();
-    let resource = &review["spec"]["resourceAttributes"]["resource"];
-    let status = json!({"allowed": resource == "nodes", "denied": resource == "secrets", "reason": "not on Fridays"});
-    write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}", json!({"status": status})).unwrap();
+    let answer = json!({"status": status(&review["spec"])});
+    write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{answer}").unwrap();
+}
+
+const ADMISSION: &str = "
+apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+- name: PodSecurity
+  configuration:
+    apiVersion: pod-security.admission.config.k8s.io/v1
+    kind: PodSecurityConfiguration
+    defaults: {enforce: restricted}
+    exemptions: {usernames: [ada]}
+";
+
+fn authenticate(spec: &Value) -> Value {
+    let user = json!({"username": "ada", "groups": ["system:masters"]});
+    json!({"authenticated": spec["token"] == "of-ada", "user": user, "audiences": spec["audiences"]})
+}
+
+fn a_user_of_the_authentication_webhook_is_exempt_from_pod_security(kubectl: &Kubectl, webhook: JoinHandle<()>) {
+    // A user that the kubeconfig has no certificate for.
+    kubectl.run(&["config", "set-credentials", "bearer"]);
+    let run = ["run", "web", "--image=busybox", "--user=bearer", "--token=of-ada"];
+    assert!(kubectl.refused(&run[..3]).contains("violates PodSecurity \"restricted:latest\""));
+    kubectl.run(&run);
+    let is_refused = |token| kubectl.refused(&["get", "--raw=/api", run[3], token]).contains("must be logged in");
+    assert!(is_refused("--token=of-eve"));
+    let spec = json!({"token": "of-ada", "audiences": ["vault"]});
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec});
+    let review = kubectl.manifest(&review.to_string());
+    let fields = "jsonpath={.status.user.username} {.status.audiences[*]}";
+    assert_eq!(kubectl.run(&["create", "-f", review.path().to_str().unwrap(), "-o", fields]).trim(), "ada vault");
+
+    webhook.join().unwrap();
+    // The webhook is gone. Only its users without a cached verdict are locked out.
+    assert!(is_refused("--token=another"));
+    kubectl.run(&["create", "serviceaccount", "robot"]);
+    for token in ["of-ada", kubectl.run(&["create", "token", "robot"]).trim()] {
+        kubectl.run(&["get", "--raw=/api", run[3], "--token", token]);
+    }
 }
 
 const PROFILES: &str = "

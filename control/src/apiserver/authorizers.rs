@@ -5,16 +5,13 @@
 use std::collections::HashMap;
 use std::error::Error;
 
-use http::header::CONTENT_TYPE;
-use http::uri::PathAndQuery;
-use http::{Request, Uri};
 use kontiki_kinds::catalog::User;
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use super::review_webhook::ReviewWebhook;
 use crate::auth::authorization::chain::{self, Authorizer, Webhook};
 use crate::auth::authorization::{Attributes, Decision};
 use crate::limits;
@@ -23,8 +20,7 @@ pub(crate) type Chain = Vec<Authorizer<WebhookClient>>;
 
 pub(crate) struct WebhookClient {
     settings: Webhook,
-    client: kube::Client,
-    path: PathAndQuery,
+    webhook: ReviewWebhook,
     /// By the hash of the review, whose size the caller controls.
     cache: Mutex<HashMap<[u8; 32], Cached>>,
 }
@@ -45,8 +41,8 @@ pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String>
             Authorizer::Node => Authorizer::Node,
             Authorizer::Rbac => Authorizer::Rbac,
             Authorizer::Webhook(settings) => {
-                let file = settings.connection_info.kube_config_file.display();
-                let client = WebhookClient::new(settings).await.map_err(|error| format!("{file}: {error}"))?;
+                let webhook = ReviewWebhook::open(&settings.connection_info.kube_config_file).await?;
+                let client = WebhookClient { settings: Webhook::clone(settings), webhook, cache: Mutex::default() };
                 Authorizer::Webhook(Box::new(client))
             }
         });
@@ -55,16 +51,6 @@ pub(crate) async fn connect(authorizers: &[Authorizer]) -> Result<Chain, String>
 }
 
 impl WebhookClient {
-    async fn new(settings: &Webhook) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let file = Kubeconfig::read_from(&settings.connection_info.kube_config_file)?;
-        let mut config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await?;
-        // The client would append a slash to a path in the server's URL.
-        let (mut url, root) = (config.cluster_url.into_parts(), PathAndQuery::from_static("/"));
-        let path = url.path_and_query.replace(root.clone()).unwrap_or(root);
-        config.cluster_url = Uri::from_parts(url)?;
-        Ok(Self { settings: settings.clone(), client: config.try_into()?, path, cache: Mutex::default() })
-    }
-
     /// `None` if the webhook has no opinion.
     pub(crate) async fn ask(&self, user: &User, request: &Attributes<'_>) -> Option<Decision> {
         self.verdict(&chain::review(user, request)).await.unwrap_or_else(|error| {
@@ -84,8 +70,7 @@ impl WebhookClient {
         {
             return Ok(verdict.clone());
         }
-        let request = Request::post(self.path.clone()).header(CONTENT_TYPE, "application/json").body(body)?;
-        let response = tokio::time::timeout(self.settings.timeout.0, self.client.request(request)).await??;
+        let response = self.webhook.post(&body, self.settings.timeout.0).await?;
         let verdict = chain::verdict(&response);
         let mut cache = self.cache.lock();
         if cache.len() >= limits::CACHED_VERDICTS_MAX {

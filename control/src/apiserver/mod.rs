@@ -15,4 +15,6 @@ pub mod etcd;
 mod fairness;
 pub(crate) mod http;
 mod openapi;
+mod review_webhook;
+pub(crate) mod token_webhook;
 mod watch_cache;

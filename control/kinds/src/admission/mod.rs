@@ -4,6 +4,7 @@
 //! creates, updates, patches, applies and deletes. Only webhooks wait for the network.
 
 pub mod certificate_subject_restriction;
+pub mod configuration;
 pub mod default_ingress_class;
 pub mod default_storage_class;
 pub mod default_toleration_seconds;
@@ -103,6 +104,10 @@ pub trait View: Sync {
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
         let found = catalog::kinds().iter().find(|known| known.group == group && known.kind == kind)?;
         Some((found.resource.clone(), found.namespaced))
+    }
+    /// The cluster's defaults and exemptions, if it has any.
+    fn pod_security(&self) -> Option<&pod_security::Settings> {
+        None
     }
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::{Attributes, Operation, Plugin, View, Warnings};
+use super::{Attributes, Operation, Plugin, View, Warnings, pod_security};
 use crate::catalog::json_fields::text;
 use crate::catalog::testing::{object, yaml};
 use crate::catalog::{Kind, User, kinds};
 
-/// Objects by resource.
+/// Objects by resource, and the settings of PodSecurity.
 #[derive(Debug, Default)]
-pub(crate) struct Cluster(Vec<(&'static str, Value)>);
+pub(crate) struct Cluster(Vec<(&'static str, Value)>, Option<pod_security::Settings>);
 
 impl Cluster {
     pub(crate) fn with(resource: &'static str, source: &str) -> Self {
@@ -22,9 +22,17 @@ impl Cluster {
         self.0.push((resource, object(source)));
         self
     }
+
+    pub(crate) fn securing(self, settings: pod_security::Settings) -> Self {
+        Self(self.0, Some(settings))
+    }
 }
 
 impl View for Cluster {
+    fn pod_security(&self) -> Option<&pod_security::Settings> {
+        self.1.as_ref()
+    }
+
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
         self.list(group, resource, namespace).into_iter().find(|object| text(object, "/metadata/name") == name)
     }

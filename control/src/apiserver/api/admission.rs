@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, pod_security};
 use kontiki_kinds::catalog::{self, Kind, User};
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
@@ -173,6 +173,10 @@ impl Api {
 }
 
 impl View for Api {
+    fn pod_security(&self) -> Option<&pod_security::Settings> {
+        Some(&self.inner.pod_security)
+    }
+
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
         let key = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
         self.viewed(group, resource)?.get(&key).map(|entry| entry.object())

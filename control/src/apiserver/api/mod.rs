@@ -32,6 +32,7 @@ use super::watch_cache::WatchCache;
 use crate::auth::authorization::rbac::Policy;
 use crate::tasks::Tasks;
 use defaults::WithDefaults;
+use kontiki_kinds::admission::pod_security;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
@@ -52,6 +53,7 @@ struct Inner {
     /// Feed the watch caches.
     tasks: Tasks,
     ranges: Ranges,
+    pod_security: pod_security::Settings,
     converter: Converter,
     /// The policy of the stored roles, and the versions of their caches that it is made from.
     policy: Mutex<Option<(PolicyVersion, Arc<Policy>)>>,
@@ -120,7 +122,7 @@ const RBAC: [(&str, &str); 4] = [
 impl Api {
     /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
-    pub(crate) fn new(storage: Storage, ranges: Ranges, tasks: Tasks) -> Self {
+    pub(crate) fn new(storage: Storage, ranges: Ranges, pod_security: pod_security::Settings, tasks: Tasks) -> Self {
         let api = Self {
             inner: Arc::new(Inner {
                 storage,
@@ -129,6 +131,7 @@ impl Api {
                 caches: RwLock::default(),
                 tasks,
                 ranges,
+                pod_security,
                 converter: Converter::default(),
                 policy: Mutex::default(),
                 has_default_roles: AtomicBool::new(false),

@@ -12,10 +12,11 @@ use kontiki_schema::status::ApiError;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
-use super::HttpServer;
 use super::ingress_secrets::secret_of;
+use super::{Access, HttpServer};
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
+use crate::auth::authentication::token::ISSUER;
 use crate::auth::authentication::{Credentials, bearer_token, user};
 use crate::auth::authorization::chain::Authorizer;
 use crate::auth::authorization::node::BoundPods;
@@ -30,14 +31,30 @@ impl HttpServer {
         headers: &HeaderMap,
         certificates: &[CertificateDer<'_>],
     ) -> Result<(User, Credentials), ApiError> {
-        let foreign = match certificates {
-            [] => self.foreign_credentials(bearer_token(headers)?.unwrap_or_default()).await?,
-            _ => None,
+        let token = match certificates {
+            [] => bearer_token(headers)?.unwrap_or_default(),
+            _ => "",
         };
         let authenticate = || self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s());
-        let credentials = foreign.map_or_else(authenticate, Ok)?;
+        let credentials = match self.foreign_credentials(token).await.transpose().unwrap_or_else(authenticate) {
+            Ok(credentials) => credentials,
+            Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
+        };
         let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
         Ok((user, credentials))
+    }
+
+    /// The webhook comes last, so its failure affects no other credentials.
+    async fn authenticate_by_webhook(&self, token: &str) -> Option<(User, Credentials)> {
+        let Access { token_webhook, authenticator, .. } = &self.inner.access;
+        let webhook = token_webhook.as_ref()?;
+        // It could use a valid token that this cluster has issued for another audience.
+        if token.is_empty() || authenticator.read_token(token, clock::unix_s()).is_ok() {
+            return None;
+        }
+        let user = webhook.ask(token, &[ISSUER]).await.ok()??.user;
+        let credentials = Credentials { name: user.name.clone(), groups: user.groups.clone(), token: None };
+        Some((user, credentials))
     }
 
     /// The user that the caller asks to act as, if any.

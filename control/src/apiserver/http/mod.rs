@@ -58,6 +58,7 @@ use super::audit::AuditLog;
 use super::authorizers::Chain;
 use super::bound_pods::BoundPodsView;
 use super::openapi::OpenApi;
+use super::token_webhook::TokenWebhookClient;
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::token::SigningKey;
 use crate::auth::authentication::{Authenticator, Credentials};
@@ -92,6 +93,7 @@ pub(crate) struct Access {
     signing_key: Arc<SigningKey>,
     /// Whose tokens are accepted too.
     providers: Vec<KnownProvider>,
+    token_webhook: Option<TokenWebhookClient>,
     /// For connections to node agents.
     agent_tls: Arc<rustls::ClientConfig>,
     join: JoinConfig,
@@ -105,6 +107,7 @@ impl Access {
     pub(crate) fn new(
         join: JoinConfig,
         providers: &[Provider],
+        token_webhook: Option<TokenWebhookClient>,
         authorizers: Chain,
         audit: Option<AuditLog>,
     ) -> Result<Self, PkiError> {
@@ -115,6 +118,7 @@ impl Access {
             authenticator: pki.authenticator(),
             signing_key: pki.signing_key(),
             providers,
+            token_webhook,
             agent_tls,
             join,
             authorizers,

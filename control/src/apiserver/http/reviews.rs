@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::route::ResourcePath;
 use super::{Call, HandlerResult, HttpServer, body, negotiate, respond};
 use crate::auth::authentication::token_review;
+use crate::auth::authentication::webhook::Accepted;
 use crate::auth::authorization::Decision;
 use crate::auth::authorization::review::{self, AccessReview};
 use crate::clock;
@@ -71,14 +72,24 @@ impl HttpServer {
         if token.is_empty() {
             return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
         }
-        let foreign = match self.foreign_credentials(token).await {
-            Ok(credentials) => credentials,
-            Err(error) => return Ok(json!({"user": {}, "error": error.message})),
+        let ours = || {
+            let credentials = self.inner.access.authenticator.read_token(token, clock::unix_s());
+            credentials.map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
         };
-        let ours = || self.inner.access.authenticator.read_token(token, clock::unix_s());
-        match foreign.map_or_else(ours, Ok) {
-            Ok(credentials) => Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?)),
-            Err(_) => Ok(json!({"user": {}, "error": "the token is malformed, expired or not of this cluster"})),
-        }
+        let foreign = self.foreign_credentials(token).await.map_err(|error| error.message);
+        let error = match (foreign.transpose().unwrap_or_else(ours), &self.inner.access.token_webhook) {
+            (Ok(credentials), _) => {
+                return Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?));
+            }
+            (Err(error), None) => error,
+            (Err(_), Some(webhook)) => match webhook.ask(token, &token_review::audiences(spec)).await {
+                Ok(Some(Accepted { user, audiences })) => {
+                    return Ok(json!({"authenticated": true, "user": user.info(), "audiences": audiences}));
+                }
+                Ok(None) => "invalid bearer token".to_owned(),
+                Err(error) => format!("the authentication webhook failed: {error}"),
+            },
+        };
+        Ok(json!({"user": {}, "error": error}))
     }
 }

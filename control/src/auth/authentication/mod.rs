@@ -10,5 +10,6 @@ pub(crate) mod token;
 pub(crate) mod token_request;
 pub(crate) mod token_review;
 pub(crate) mod user;
+pub mod webhook;
 
 pub use authenticator::{Authenticator, Credentials, bearer_token};

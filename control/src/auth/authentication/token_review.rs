@@ -17,13 +17,18 @@ pub(crate) fn status(spec: &Value, credentials: &Credentials, user: Option<User>
     // Tokens of other providers are for the API server.
     let claims = credentials.token.as_ref();
     let own = claims.map_or_else(|| vec![ISSUER.to_owned()], |claims| claims.audiences.clone());
-    let requested: Vec<&str> = items(spec, "/audiences").iter().filter_map(Value::as_str).collect();
-    let requested = if requested.is_empty() { vec![ISSUER] } else { requested };
-    let audiences: Vec<&str> = requested.into_iter().filter(|a| own.iter().any(|own| own == a)).collect();
+    let audiences: Vec<&str> = audiences(spec).into_iter().filter(|a| own.iter().any(|own| own == a)).collect();
     if audiences.is_empty() {
         return error("the token is not valid for the requested audiences");
     }
     json!({"authenticated": true, "user": user.info(), "audiences": audiences})
+}
+
+/// The audiences that a TokenReview asks about; by default the API server's.
+#[must_use]
+pub(crate) fn audiences(spec: &Value) -> Vec<&str> {
+    let requested: Vec<&str> = items(spec, "/audiences").iter().filter_map(Value::as_str).collect();
+    if requested.is_empty() { vec![ISSUER] } else { requested }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! PodSecurity: the Pod Security Standards, chosen by labels of the namespace.
+//! PodSecurity: the Pod Security Standards, chosen by labels of the namespace, or else by the cluster's [`Settings`].
 //!
 //! `enforce` rejects pods, `warn` adds warnings, also for workloads that would create such pods. `audit` annotates audit
 //! events. [`checks`] has the standards themselves.
@@ -15,8 +15,13 @@ use crate::catalog::json_fields::{items, text};
 mod baseline;
 mod checks;
 mod restricted;
+mod settings;
+
+pub use settings::Settings;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
+const LEVELS: &str = "must be one of privileged, baseline, restricted";
+const VERSIONS: &str = "must be \"latest\" or \"v1.x\"";
 /// Subresources that do not change what a pod may do.
 const HARMLESS: [&str; 8] = ["exec", "attach", "binding", "eviction", "log", "portforward", "proxy", "status"];
 /// Kinds with a pod template, and where it is.
@@ -68,8 +73,10 @@ impl Plugin for PodSecurity {
         if write.operation == Operation::Delete {
             return Ok(());
         }
+        let unconfigured = Settings::default();
+        let settings = view.pod_security().unwrap_or(&unconfigured);
         if write.is("", "namespaces") {
-            return validate_namespace(write, object, view);
+            return validate_namespace(write, object, settings, view);
         }
         let is_pod = write.kind.group.is_empty() && write.kind.resource == "pods";
         let template = WORKLOADS.into_iter().find(|(group, resource, _)| write.is(group, resource));
@@ -78,11 +85,15 @@ impl Plugin for PodSecurity {
             None => Some(object).filter(|_| is_pod && !HARMLESS.contains(&write.subresource)),
         };
         let Some(pod) = pod else { return Ok(()) };
+        if let Some(reason) = exemption(write, pod, settings) {
+            write.audit.set(format!("{PREFIX}exempt"), reason);
+            return Ok(());
+        }
         if is_pod && write.old.is_some_and(|old| !is_significant(pod, old)) {
             return Ok(());
         }
         let namespace = view.get("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
-        let (policy, _) = Policy::of(&namespace);
+        let (policy, _) = Policy::of(&namespace, settings.defaults);
         if is_pod {
             write.audit.set(format!("{PREFIX}enforce-policy"), policy.enforce.to_string());
         }
@@ -99,6 +110,17 @@ impl Plugin for PodSecurity {
     }
 }
 
+/// By what a write is exempt, in the words of the audit annotation.
+fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option<&'static str> {
+    if settings.exempts_namespace(write.namespace.unwrap_or_default()) {
+        Some("namespace")
+    } else if settings.usernames.contains(&write.user.name) {
+        Some("user")
+    } else {
+        settings.exempts_runtime_class_of(pod).then_some("runtimeClass")
+    }
+}
+
 fn would_violate(standard: Standard, pod: &Value) -> Option<String> {
     let violations = checks::evaluate(standard, pod);
     (!violations.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", details(&violations)))
@@ -106,19 +128,41 @@ fn would_violate(standard: Standard, pod: &Value) -> Option<String> {
 
 /// Labels must be valid; those of an existing namespace may have been invalid before. A stricter standard does not affect
 /// running pods, so that violations are only reported.
-fn validate_namespace(write: &Attributes<'_>, namespace: &Value, view: &dyn View) -> Result<(), ApiError> {
-    let (policy, errors) = Policy::of(namespace);
-    let (old_policy, old_errors) = write.old.map(Policy::of).unwrap_or_default();
+fn validate_namespace(
+    write: &Attributes<'_>,
+    namespace: &Value,
+    settings: &Settings,
+    view: &dyn View,
+) -> Result<(), ApiError> {
+    let (policy, errors) = Policy::of(namespace, settings.defaults);
+    let (old_policy, old_errors) = write.old.map(|old| Policy::of(old, settings.defaults)).unwrap_or_default();
     if !errors.is_empty() && errors != old_errors {
         return Err(ApiError::invalid("", "Namespace", write.name, &errors));
     }
     let (new, old) = (policy.enforce, old_policy.enforce);
     let is_laxer = new.minor == old.minor && new.level <= old.level;
-    if write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer {
-        let pods = view.list("", "pods", Some(write.name));
+    let is_tightened = write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer;
+    if settings.exempts_namespace(write.name) {
+        if (is_tightened || write.operation == Operation::Create) && policy != settings.defaults {
+            write.warnings.extend(ignored_labels(write.name, namespace, policy));
+        }
+    } else if is_tightened {
+        let mut pods = view.list("", "pods", Some(write.name));
+        pods.retain(|pod| !settings.exempts_runtime_class_of(pod));
         write.warnings.extend(existing_pods(write.name, new, &pods));
     }
     Ok(())
+}
+
+/// The warning for an exempt namespace whose labels ask for a standard.
+fn ignored_labels(name: &str, namespace: &Value, policy: Policy) -> Option<String> {
+    let has = |label: String| !namespace["metadata"]["labels"][label].is_null();
+    let is_labelled = |mode: &str| has(format!("{PREFIX}{mode}")) || has(format!("{PREFIX}{mode}-version"));
+    let modes = [("enforce", policy.enforce), ("audit", policy.audit), ("warn", policy.warn)].into_iter();
+    let asked = modes.filter(|(mode, standard)| standard.level != Level::Privileged && is_labelled(mode));
+    let asked = asked.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ");
+    (!asked.is_empty())
+        .then(|| format!("namespace {name:?} is exempt from Pod Security, and the policy ({asked}) will be ignored"))
 }
 
 fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<String> {
@@ -178,10 +222,10 @@ impl Default for Policy {
 
 impl Policy {
     /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`, and as none for `warn`.
-    fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
+    fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
         let label = |name: &str| labels.get(format!("{PREFIX}{name}")).and_then(Value::as_str);
-        let (mut policy, mut errors) = (Self::default(), Vec::new());
+        let (mut policy, mut errors) = (defaults, Vec::new());
         let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
             let mut invalid = |name: &str, value: &str, detail: &str| {
                 errors.push(FieldError::invalid(format!("metadata.labels[{PREFIX}{name}]"), &json!(value), detail));
@@ -191,7 +235,7 @@ impl Policy {
                 Some((_, Some(level))) => standard.level = level,
                 Some((value, None)) => {
                     standard.level = fallback;
-                    invalid(mode, value, "must be one of privileged, baseline, restricted");
+                    invalid(mode, value, LEVELS);
                 }
                 None => {}
             }
@@ -199,7 +243,7 @@ impl Policy {
             if let Some(value) = label(&name) {
                 match parse_version(value) {
                     Some(minor) => standard.minor = minor,
-                    None => invalid(&name, value, "must be \"latest\" or \"v1.x\""),
+                    None => invalid(&name, value, VERSIONS),
                 }
             }
             matches!(level, Some((_, Some(_))))

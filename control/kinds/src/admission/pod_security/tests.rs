@@ -1,7 +1,8 @@
 use expect_test::expect;
 
-use super::PodSecurity;
+use super::{PodSecurity, Settings};
 use crate::admission::test_cluster::{Cluster, admitted, updated, warnings};
+use crate::catalog::testing::object;
 
 fn namespace(labels: &str) -> String {
     format!("{{metadata: {{name: team, labels: {{{labels}}}}}}}")
@@ -129,4 +130,42 @@ fn pods_that_run_may_be_updated() {
     let pod = "{metadata: {name: p}, spec: {hostPID: true, containers: [{name: a, image: i}]}}";
     assert!(updated(&PodSecurity, &cluster, "pods", pod, pod).starts_with("metadata:"));
     assert!(updated(&PodSecurity, &cluster, "pods", pod, &pod.replace(": i", ": j")).starts_with("403"));
+}
+
+/// A cluster that enforces the baseline by default.
+fn configured(labels: &str, exemptions: &str) -> Cluster {
+    let file = format!(
+        "{{apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration,
+          defaults: {{enforce: baseline, enforce-version: v1.30}}, exemptions: {{{exemptions}}}}}"
+    );
+    Cluster::with("namespaces", &namespace(labels)).securing(Settings::read(&object(&file)).unwrap())
+}
+
+const SANDBOXED: &str = "{metadata: {name: p, namespace: team}, spec: {hostPID: true, runtimeClassName: kata}}";
+
+#[test]
+fn defaults_hold_unless_a_label_or_an_exemption_says_otherwise() {
+    let restricted = "pod-security.kubernetes.io/enforce: restricted";
+    for (labels, exemptions, expected) in [
+        ("", "", "baseline:v1.30"),
+        ("", "namespaces: [other], runtimeClasses: [other], usernames: [other]", "baseline:v1.30"),
+        (restricted, "", "restricted:v1.30"),
+        ("pod-security.kubernetes.io/enforce: privileged", "", "metadata:"),
+        (restricted, "namespaces: [team]", "metadata:"),
+        (restricted, "runtimeClasses: [kata]", "metadata:"),
+    ] {
+        let result = admitted(&PodSecurity, &configured(labels, exemptions), "pods", SANDBOXED);
+        assert!(result.contains(expected), "{labels} {exemptions}: {result}");
+    }
+}
+
+#[test]
+fn labelling_a_namespace_respects_exemptions() {
+    let strict = namespace("pod-security.kubernetes.io/enforce: restricted");
+    expect![[
+        r#"namespace "team" is exempt from Pod Security, and the policy (enforce=restricted:v1.30) will be ignored"#
+    ]]
+    .assert_eq(&warnings(&PodSecurity, &configured("", "namespaces: [team]"), "namespaces", &strict));
+    let cluster = configured("", "runtimeClasses: [kata]").and("pods", SANDBOXED);
+    assert!(updated(&PodSecurity, &cluster, "namespaces", &namespace(""), &strict).starts_with("metadata:"));
 }
