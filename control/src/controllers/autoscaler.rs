@@ -1,267 +1,274 @@
-//! The HorizontalPodAutoscaler controller: scales workloads until their pods use as much as wanted.
+//! The HorizontalPodAutoscaler controller: scales workloads until their metrics meet their targets.
 //!
-//! Every sync computes a replica count from the usage that the metrics API last reported ([`metrics`]), and then limits how
-//! fast the count may change ([`behavior`]).
+//! Metrics come from other servers, so `io::measure` reads them outside of any plan, for each autoscaler on its own. Each
+//! [`measurement`] causes one sync, which computes a replica count ([`metrics`]), and then limits how fast the count may
+//! change ([`behavior`]).
 
 mod behavior;
+pub(crate) mod measurement;
 mod metrics;
+mod per_pod;
+mod report;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as Selector;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_kinds::verbs::selector::LabelSelector;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::behavior::History;
+use self::measurement::{Measurement, Scale};
+use self::metrics::{Proposal, Workload};
+use self::report::Report;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::limits::AUTOSCALING_PERIOD;
-use super::plan::{Action, Attempt, EventRecord, Plan, Step};
+use super::plan::{Action, Attempt, Failure, Plan};
 use crate::informers::object::{self, Object};
-use crate::informers::resource::{Key, Resource, Target};
+use crate::informers::resource::{Key, Resource};
 
+pub(crate) const NAME: &str = "horizontal-pod-autoscaler";
 const KIND: Resource = Resource::HORIZONTAL_POD_AUTOSCALER;
+/// The condition that tells the autoscaler's zero replicas from a user's, which turn it off.
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 #[derive(Debug, Default)]
 pub(crate) struct Autoscalers {
-    /// Earlier decisions, on which the speed of scaling depends. A new leader starts without them.
-    histories: Mutex<BTreeMap<Key, History>>,
+    /// A new leader starts without them.
+    memories: Mutex<BTreeMap<Key, Memory>>,
+}
+
+#[derive(Debug, Default)]
+struct Memory {
+    /// Earlier decisions, on which the speed of scaling depends.
+    history: History,
+    /// The last measurement that was acted on.
+    used: Option<Arc<Measurement>>,
 }
 
 impl Controller for Autoscalers {
     fn name(&self) -> &'static str {
-        "horizontal-pod-autoscaler"
+        NAME
     }
 
     fn affected(&self, _cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        // Not for our own changes of the status: usage is measured anew only after a while.
-        if let Changed::HorizontalPodAutoscaler(change) = changed
-            && change.old.as_ref().map(|old| old.metadata.generation)
-                != change.new.as_ref().map(|new| new.metadata.generation)
-        {
-            keys.push(change.object().key());
+        match changed {
+            Changed::HorizontalPodAutoscaler(change) => keys.push(change.object().key()),
+            Changed::Measured(key) => keys.push(key.clone()),
+            _ => {}
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let mut histories = self.histories.lock();
+    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
+        let mut memories = self.memories.lock();
         let Some(autoscaler) = cluster.autoscalers.get(key) else {
-            histories.remove(key);
+            memories.remove(key);
             return Plan::nothing();
         };
-        let mut plan = sync(cluster, autoscaler, histories.entry(key.clone()).or_default(), now);
-        plan.wake(now + AUTOSCALING_PERIOD);
-        plan
+        let measurement = cluster.measurements.get(key).filter(|it| is_same(&it.autoscaler, autoscaler));
+        let Some(measurement) = measurement else { return Plan::nothing() };
+        let memory = memories.entry(key.clone()).or_default();
+        if memory.used.as_ref().is_some_and(|used| used.autoscaler.uid() != autoscaler.uid()) {
+            *memory = Memory::default();
+        }
+        let is_used = memory.used.as_ref().is_some_and(|used| Arc::ptr_eq(used, measurement));
+        let refusal = match &attempt.last {
+            None if is_used => return Plan::nothing(),
+            // Only the write of the status is conditional.
+            None | Some(Failure::Conflict(_)) => None,
+            Some(failure) => is_used.then_some(failure),
+        };
+        Decision { cluster, autoscaler, measurement, report: Report::new(autoscaler, now), now }.plan(memory, refusal)
     }
 }
 
-/// The scaled workload.
-struct Workload {
-    target: Target,
-    /// Wanted and existing replicas.
-    wanted: i32,
-    existing: i32,
-    selector: Option<LabelSelector>,
+/// Whether a measurement for one of two versions of an object holds for the other.
+pub(crate) fn is_same(a: &HorizontalPodAutoscaler, b: &HorizontalPodAutoscaler) -> bool {
+    a.uid() == b.uid() && a.spec == b.spec
 }
 
-fn workload(cluster: &Cluster, autoscaler: &HorizontalPodAutoscaler) -> Result<Workload, String> {
-    let reference = &autoscaler.spec.scale_target_ref;
-    let key = Key::new(autoscaler.namespace(), &reference.name);
-    let found = |resource: Resource, wanted: Option<i32>, existing: Option<i32>, selector: Option<LabelSelector>| {
-        let target = Target { resource, key: key.clone() };
-        Workload { target, wanted: wanted.unwrap_or(1), existing: existing.unwrap_or(0), selector }
-    };
-    let selector = |selector: &Selector| LabelSelector::of_object(selector);
-    let workload = match reference.kind.as_str() {
-        "Deployment" => cluster.deployments.get(&key).map(|it| {
-            let existing = it.status.as_ref().and_then(|status| status.replicas);
-            found(Resource::DEPLOYMENT, it.spec.replicas, existing, selector(&it.spec.selector))
-        }),
-        "ReplicaSet" => cluster.replica_sets.get(&key).map(|it| {
-            let existing = it.status.as_ref().map(|status| status.replicas);
-            found(Resource::REPLICA_SET, it.spec.replicas, existing, selector(&it.spec.selector))
-        }),
-        "StatefulSet" => cluster.stateful_sets.get(&key).map(|it| {
-            let existing = it.status.as_ref().map(|status| status.replicas);
-            found(Resource::STATEFUL_SET, it.spec.replicas, existing, selector(&it.spec.selector))
-        }),
-        "ReplicationController" => cluster.replication_controllers.get(&key).map(|it| {
-            let spec = it.spec.clone().unwrap_or_default();
-            let selector = Selector { match_labels: spec.selector, match_expressions: None };
-            let existing = it.status.as_ref().map(|status| status.replicas);
-            found(Resource::REPLICATION_CONTROLLER, spec.replicas, existing, LabelSelector::of_object(&selector))
-        }),
-        other => return Err(format!("objects of kind {other} cannot be scaled automatically yet")),
-    };
-    workload.ok_or_else(|| format!("{} {:?} not found", reference.kind, reference.name))
+/// The replicas, if they do not depend on metrics, and why.
+pub(crate) fn forced(autoscaler: &HorizontalPodAutoscaler, current: i32) -> Option<(i32, &'static str)> {
+    let (least, most) = (autoscaler.spec.min_replicas.unwrap_or(1), autoscaler.spec.max_replicas);
+    match current {
+        0 if !is_scaled_to_zero(autoscaler) => {
+            Some((0, "scaling is disabled since the replica count of the target is zero"))
+        }
+        _ if current > most => Some((most, "Current number of replicas above Spec.MaxReplicas")),
+        _ if current < least => Some((least, "Current number of replicas below Spec.MinReplicas")),
+        _ => None,
+    }
 }
 
-/// The conditions of an autoscaler, in upstream's order.
-struct Conditions<'a> {
+fn is_scaled_to_zero(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    report::conditions(autoscaler).iter().any(|it| it.type_ == SCALED_TO_ZERO && it.status == "True")
+}
+
+/// One sync.
+struct Decision<'a> {
+    cluster: &'a Cluster,
     autoscaler: &'a HorizontalPodAutoscaler,
+    measurement: &'a Arc<Measurement>,
+    report: Report<'a>,
     now: Timestamp,
-    all: Vec<Value>,
 }
 
-impl Conditions<'_> {
-    fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: impl Into<String>) {
-        let status = if is_true { "True" } else { "False" };
-        let old = self.autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let old = old.into_iter().find(|old| old.type_ == kind && old.status == status);
-        let since = old.and_then(|old| old.last_transition_time.clone()).unwrap_or_else(|| object::time(self.now));
-        self.all.retain(|condition| condition["type"] != kind);
-        self.all.push(json!({
-            "type": kind, "status": status, "reason": reason, "message": message.into(), "lastTransitionTime": since,
-        }));
-    }
-}
-
-fn sync(cluster: &Cluster, autoscaler: &HorizontalPodAutoscaler, history: &mut History, now: Timestamp) -> Plan {
-    let mut conditions = Conditions { autoscaler, now, all: Vec::new() };
-    let mut events = Vec::new();
-    let workload = match workload(cluster, autoscaler) {
-        Ok(workload) => workload,
-        Err(why) => {
-            let message = format!("the HPA controller was unable to get the target's current scale: {why}");
-            conditions.set("AbleToScale", false, "FailedGetScale", message);
-            events.push(event(autoscaler, true, "FailedGetScale", why));
-            let old = autoscaler.status.clone().unwrap_or_default();
-            let counts = json!({"currentReplicas": old.current_replicas, "desiredReplicas": old.desired_replicas});
-            return report(autoscaler, counts, conditions.all, events, Vec::new());
-        }
-    };
-    let message = "the HPA controller was able to get the target's current scale";
-    conditions.set("AbleToScale", true, "SucceededGetScale", message);
-    let spec = &autoscaler.spec;
-    let least = spec.min_replicas.unwrap_or(1);
-    let current = workload.wanted;
-    history.observe(current, now);
-    let mut seen = Vec::new();
-    let (desired, reason) = if current == 0 && least != 0 {
-        let message = "scaling is disabled since the replica count of the target is zero";
-        conditions.set("ScalingActive", false, "ScalingDisabled", message);
-        (0, String::new())
-    } else if current > spec.max_replicas {
-        (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
-    } else if current < least {
-        (least, "Current number of replicas below Spec.MinReplicas".to_owned())
-    } else {
-        let wanted = metrics::replicas(cluster, autoscaler, &workload, now);
-        seen = wanted.seen;
-        match wanted.result {
-            Ok((replicas, metric)) => {
-                let message = format!("the HPA was able to successfully calculate a replica count from {metric}");
-                conditions.set("ScalingActive", true, "ValidMetricFound", message);
-                let reason = match replicas {
-                    more if more > current => format!("{metric} above target"),
-                    _ => "All metrics below target".to_owned(),
-                };
-                (limited(spec, history, current, replicas, &mut conditions, now), reason)
+impl<'a> Decision<'a> {
+    /// `refusal` is how the last plan for the same measurement failed.
+    fn plan(mut self, memory: &mut Memory, refusal: Option<&Failure>) -> Plan {
+        let measurement = self.measurement;
+        memory.used = Some(measurement.clone());
+        let scale = match &measurement.scale {
+            Ok(scale) => scale,
+            Err(why) => {
+                let message = format!("the HPA controller was unable to get the target's current scale: {why}");
+                self.report.set("AbleToScale", false, "FailedGetScale", message);
+                self.report.event(true, "FailedGetScale", why);
+                return self.report.after(Plan::nothing());
             }
-            Err((reason, why)) => {
-                let message = format!("the HPA was unable to compute the replica count: {why}");
-                conditions.set("ScalingActive", false, reason, message);
-                events.push(event(autoscaler, true, reason, why));
-                (current, String::new())
+        };
+        let Some((desired, reason)) = self.desired(scale, &mut memory.history) else {
+            return self.report.after(Plan::nothing());
+        };
+        let current = scale.wanted;
+        if desired != current {
+            memory.history.record_attempt(current, desired, self.now);
+            if let Some(error) = refusal {
+                let message = format!("the HPA controller was unable to update the target scale: {error}");
+                self.report.set("AbleToScale", false, "FailedUpdateScale", message);
+                let message = format!("New size: {desired}; reason: {reason}; error: {error}");
+                self.report.event(true, "FailedRescale", message);
+                return self.report.after(Plan::nothing());
             }
         }
-    };
-    let mut writes = Vec::new();
-    let mut status = json!({"currentReplicas": workload.existing, "desiredReplicas": desired, "currentMetrics": seen});
-    if desired != current {
-        history.record_attempt(current, desired, now);
-        let patch = json!({"spec": {"replicas": desired}});
-        writes.push(Action::Patch { target: workload.target, subresource: Some("scale"), patch }.into());
-        events.push(event(autoscaler, false, "SuccessfulRescale", format!("New size: {desired}; reason: {reason}")));
+        if desired > 0 && (desired != current || is_scaled_to_zero(self.autoscaler)) {
+            let message = "the HPA controller did not scale the workload to zero";
+            self.report.set(SCALED_TO_ZERO, false, "NotScaledToZero", message);
+        }
+        self.report.status["desiredReplicas"] = desired.into();
+        if desired == current {
+            return self.report.after(Plan::nothing());
+        }
+        if desired == 0 && !is_scaled_to_zero(self.autoscaler) {
+            // The condition comes first, and its write causes the next sync. If a leader died between scaling and
+            // writing it, the workload would never wake up.
+            memory.used = None;
+            self.report.set(SCALED_TO_ZERO, true, SCALED_TO_ZERO, "the HPA controller scaled the workload to zero");
+            return self.report.after(Plan::nothing());
+        }
+        self.report.event(false, "SuccessfulRescale", format!("New size: {desired}; reason: {reason}"));
         let message = format!("the HPA controller was able to update the target scale to {desired}");
-        conditions.set("AbleToScale", true, "SucceededRescale", message);
-        status["lastScaleTime"] = json!(object::time(now));
+        self.report.set("AbleToScale", true, "SucceededRescale", message);
+        self.report.status["lastScaleTime"] = json!(object::time(self.now));
+        let patch = json!({"spec": {"replicas": desired}});
+        self.report.after(Plan::one(Action::Patch { target: scale.target.clone(), subresource: Some("scale"), patch }))
     }
-    report(autoscaler, status, conditions.all, events, writes)
-}
 
-/// Applies the autoscaler's bounds and its rules for the speed of scaling.
-fn limited(
-    spec: &HorizontalPodAutoscalerSpec,
-    history: &mut History,
-    current: i32,
-    wanted: i32,
-    conditions: &mut Conditions<'_>,
-    now: Timestamp,
-) -> i32 {
-    let stable = history.stabilized(spec, current, wanted, now);
-    let (reason, message) = match stable {
-        _ if stable == wanted => ("ReadyForNewScale", "recommended size matches current size"),
-        lower if lower < wanted => (
-            "ScaleUpStabilized",
-            "recent recommendations were lower than current one, applying the lowest recent recommendation",
-        ),
-        _ => (
-            "ScaleDownStabilized",
-            "recent recommendations were higher than current one, applying the highest recent recommendation",
-        ),
-    };
-    conditions.set("AbleToScale", true, reason, message);
-    let allowed = history.allowed(spec, current, now);
-    let least = spec.min_replicas.unwrap_or(1);
-    let (replicas, reason, message) = if stable > current && stable > allowed.most.min(spec.max_replicas) {
-        match allowed.most < spec.max_replicas {
-            true => (
-                allowed.most,
-                "ScaleUpLimit",
-                "the desired replica count is increasing faster than the maximum scale rate",
-            ),
-            false => (
-                spec.max_replicas,
-                "TooManyReplicas",
-                "the desired replica count is more than the maximum replica count",
-            ),
+    /// The replicas that the workload should have now, and why. `None` if the metrics do not tell.
+    fn desired(&mut self, scale: &'a Scale, history: &mut History) -> Option<(i32, String)> {
+        let message = "the HPA controller was able to get the target's current scale";
+        self.report.set("AbleToScale", true, "SucceededGetScale", message);
+        let current = scale.wanted;
+        history.observe(current, self.now);
+        self.report.status["currentReplicas"] = current.into();
+        self.report.status["currentMetrics"] = json!([]);
+        if let Some((replicas, why)) = forced(self.autoscaler, current) {
+            if replicas == 0 {
+                self.report.set("ScalingActive", false, "ScalingDisabled", why);
+            }
+            return Some((replicas, why.to_owned()));
         }
-    } else if stable < current && stable < allowed.least.max(least) {
-        match allowed.least > least {
-            true => (
-                allowed.least,
-                "ScaleDownLimit",
-                "the desired replica count is decreasing faster than the maximum scale rate",
-            ),
-            false => (least, "TooFewReplicas", "the desired replica count is less than the minimum replica count"),
-        }
-    } else {
-        (stable, "DesiredWithinRange", "the desired count is within the acceptable range")
-    };
-    conditions.set("ScalingLimited", reason != "DesiredWithinRange", reason, message);
-    replicas
-}
-
-fn event(autoscaler: &HorizontalPodAutoscaler, warning: bool, reason: &'static str, message: String) -> Step {
-    let about = object::reference(&KIND, autoscaler);
-    EventRecord { about, component: "horizontal-pod-autoscaler", warning, reason, message }.into()
-}
-
-/// Scales the workload, and then updates the status. Events only accompany a write, so that a sync without news is silent.
-fn report(
-    autoscaler: &HorizontalPodAutoscaler,
-    mut status: Value,
-    conditions: Vec<Value>,
-    events: Vec<Step>,
-    writes: Vec<Step>,
-) -> Plan {
-    status["conditions"] = conditions.into();
-    status["observedGeneration"] = json!(autoscaler.metadata.generation);
-    let mut plan = Plan::nothing();
-    plan.then(writes);
-    let stored = json!(autoscaler.status);
-    if let Some(patch) = object::status_patch(&stored, status) {
-        plan.then(events);
-        let patch = object::guarded(autoscaler, json!({"status": patch}));
-        let target = object::target(&KIND, autoscaler);
-        plan.then([Action::Patch { target, subresource: Some("status"), patch }.into()]);
+        let proposal = self.pods(scale).and_then(|pods| self.largest_proposal(scale, pods));
+        let Proposal { replicas, name, .. } =
+            proposal.map_err(|why| self.report.event(true, "FailedComputeMetricsReplicas", why)).ok()?;
+        let message = format!("the HPA was able to successfully calculate a replica count from {name}");
+        self.report.set("ScalingActive", true, "ValidMetricFound", message);
+        let limited = history.limited(&self.autoscaler.spec, (current, replicas), &mut self.report, self.now);
+        Some((
+            limited,
+            if limited > current { format!("{name} above target") } else { "All metrics below target".into() },
+        ))
     }
-    plan
+
+    /// The pods of the workload, unless another autoscaler has one of them too.
+    fn pods(&mut self, scale: &Scale) -> Result<Vec<&'a Pod>, String> {
+        let (cluster, key) = (self.cluster, self.autoscaler.key());
+        let (reason, why) = match &scale.selector {
+            Ok(selector) if selector.is_empty() => {
+                let message = "the HPA target's scale is missing a selector";
+                self.report.set("ScalingActive", false, "InvalidSelector", message);
+                self.report.event(true, "SelectorRequired", "selector is required");
+                return Err("selector is required".to_owned());
+            }
+            Ok(selector) => {
+                let all = cluster.pods.in_namespace(self.autoscaler.namespace()).map(Arc::as_ref);
+                let pods: Vec<&Pod> = all.filter(|pod| selector.matches(|label| pod.label(label))).collect();
+                let Some(rival) = rival(cluster, &key, &pods) else { return Ok(pods) };
+                let text = &scale.selector_text;
+                (
+                    "AmbiguousSelector",
+                    format!("pods by selector {text} are controlled by more than one HPA (e.g. {rival})"),
+                )
+            }
+            Err(why) => (
+                "InvalidSelector",
+                format!("couldn't convert selector into a corresponding internal selector object: {why}"),
+            ),
+        };
+        self.report.set("ScalingActive", false, reason, &why);
+        self.report.event(true, reason, &why);
+        Err(why)
+    }
+
+    /// The largest count that any metric asks for. Without all metrics, the workload only grows.
+    fn largest_proposal(&mut self, scale: &'a Scale, pods: Vec<&'a Pod>) -> Result<Proposal, String> {
+        let workload = Workload { spec: &self.autoscaler.spec, scale, pods, now: self.now };
+        let (mut statuses, mut failures) = (Vec::new(), Vec::new());
+        let mut largest: Option<Proposal> = None;
+        for (index, metric) in workload.spec.metrics.iter().flatten().enumerate() {
+            let samples = self.measurement.metrics.get(index);
+            let samples = samples.map_or(Err("not measured yet"), |it| it.as_deref().map_err(String::as_str));
+            match workload.proposal(metric, samples) {
+                Ok(mut proposal) => {
+                    statuses.push(proposal.status.take());
+                    largest = largest.filter(|it| it.replicas >= proposal.replicas).or(Some(proposal));
+                }
+                Err(why) => {
+                    // Clients match statuses to metrics by position.
+                    statuses.push(json!({"type": ""}));
+                    self.report.event(true, metrics::failure_reason(metric), &why);
+                    failures.push((metrics::failure_reason(metric), why));
+                }
+            }
+        }
+        let counts = format!("{} invalid out of {}", failures.len(), statuses.len());
+        self.report.status["currentMetrics"] = statuses.into();
+        if let Some(largest) = largest.filter(|it| failures.is_empty() || it.replicas >= scale.wanted) {
+            return Ok(largest);
+        }
+        let (reason, why) = failures.first().map_or(("InvalidMetrics", "no metrics are specified"), |(a, b)| (*a, b));
+        self.report.set(
+            "ScalingActive",
+            false,
+            reason,
+            format!("the HPA was unable to compute the replica count: {why}"),
+        );
+        Err(format!("invalid metrics ({counts}), first error is: {why}"))
+    }
+}
+
+/// Another autoscaler whose workload has one of these pods.
+fn rival<'a>(cluster: &'a Cluster, own: &Key, pods: &[&Pod]) -> Option<&'a Key> {
+    let following = cluster.measurements.range(Key::new(&own.namespace, "")..);
+    let mut others = following.take_while(|(key, _)| key.namespace == own.namespace).filter(|(key, _)| *key != own);
+    let has_one = |measurement: &Measurement| {
+        let selector = measurement.scale.as_ref().ok().and_then(Scale::pods);
+        selector.is_some_and(|selector| pods.iter().any(|pod| selector.matches(|label| pod.label(label))))
+    };
+    others.find(|(_, measurement)| has_one(measurement)).map(|(key, _)| key)
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

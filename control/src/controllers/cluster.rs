@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -24,6 +23,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
+use super::autoscaler::measurement::Measurement;
 use super::node::Heartbeats;
 use super::{ControllersConfig, gateway, pods, volumes};
 use crate::informers::cache::{Change, Index, ObjectCache, WatchEvent};
@@ -102,8 +102,8 @@ macro_rules! define_messages {
             Other(Resource, WatchEvent<ObjectMeta>),
             /// All kinds that the server offers now.
             Kinds(Vec<Served>),
-            /// What all running pods use.
-            Usage(BTreeMap<Key, PodUsage>),
+            /// The latest measurement for an autoscaler; `None` once it no longer holds.
+            Measured(Key, Option<Arc<Measurement>>),
         }
 
         /// A change caused by a watch event or a write.
@@ -114,6 +114,8 @@ macro_rules! define_messages {
             Custom(Change<Custom>),
             /// An object of any kind, as the ownership graph has it.
             Vertex(Change<Vertex>),
+            /// The autoscaler with a new measurement.
+            Measured(Key),
         }
     };
 }
@@ -125,25 +127,6 @@ impl Changed {
     pub(crate) fn created_or_deleted_in(&self) -> Option<&str> {
         let Self::Vertex(Change { old, new }) = self else { return None };
         Some(old.as_ref().xor(new.as_ref())?.key.namespace.as_str()).filter(|namespace| !namespace.is_empty())
-    }
-}
-
-/// What a pod used recently.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct PodUsage {
-    pub at: Timestamp,
-    /// Length of the measurement.
-    pub window: Duration,
-    /// Thousandths of each resource, by container and resource.
-    pub containers: BTreeMap<String, BTreeMap<String, i64>>,
-}
-
-impl PodUsage {
-    /// Usage of one container, or of all.
-    #[must_use]
-    pub(crate) fn of(&self, resource: &str, container: Option<&str>) -> Option<i64> {
-        let counted = self.containers.iter().filter(|(name, _)| container.is_none_or(|only| only == name.as_str()));
-        counted.map(|(_, usage)| usage.get(resource).copied()).sum()
     }
 }
 
@@ -192,7 +175,7 @@ pub(crate) struct Cluster {
     pub graph: OwnerGraph,
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
-    pub usage: BTreeMap<Key, PodUsage>,
+    pub measurements: BTreeMap<Key, Arc<Measurement>>,
     pub heartbeats: Heartbeats,
     /// As in [`ControllersConfig`].
     pub unreachable_toleration_s: Option<i64>,
@@ -252,7 +235,7 @@ impl Cluster {
             others: BTreeMap::new(),
             graph,
             namespaced_kinds: None,
-            usage: BTreeMap::new(),
+            measurements: BTreeMap::new(),
             heartbeats: Heartbeats::new(config.node_grace),
             unreachable_toleration_s: config.unreachable_toleration_s,
         }
@@ -313,8 +296,12 @@ impl Cluster {
                 match watched {
                     $(Watched::$variant(event) => self.$field.feed(event).into_iter().map(Changed::$variant).collect(),)*
                     Watched::Kinds(served) => self.set_kinds(&served),
-                    Watched::Usage(usage) => {
-                        self.usage = usage;
+                    Watched::Measured(key, Some(measurement)) => {
+                        self.measurements.insert(key.clone(), measurement);
+                        vec![Changed::Measured(key)]
+                    }
+                    Watched::Measured(key, None) => {
+                        self.measurements.remove(&key);
                         Vec::new()
                     }
                     Watched::Custom(resource, event) => {

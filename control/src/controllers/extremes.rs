@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kontiki_extremes::{NAMESPACE, NOW};
+use kontiki_extremes::NOW;
 use kontiki_kinds::catalog::{self, Kind};
 use kontiki_kinds::verbs::meta;
 use serde_json::{Value, json};
 
-use super::cluster::{Changed, Cluster, PodUsage, Watched, with_kinds};
+use super::autoscaler::tests::{answer, measured};
+use super::cluster::{Changed, Cluster, Watched, with_kinds};
 use super::plan::{Action, Attempt};
 use super::{ControllersConfig, certificate_request, controllers, limits, pods};
 use crate::apiserver::admission::PLUGINS;
@@ -90,9 +91,6 @@ impl World {
                 world.put(&Resource::POD, object);
             }
         }
-        let containers = BTreeMap::from([("web".to_owned(), BTreeMap::from([("cpu".to_owned(), 900)]))]);
-        let usage = PodUsage { at: world.now, window: Duration::from_secs(15), containers };
-        world.cluster.usage = ["web", "bound"].map(|name| (Key::new(NAMESPACE, name), usage.clone())).into();
         world
     }
 
@@ -114,6 +112,16 @@ impl World {
         }
         let watched = with_kinds!(watched);
         let mut changed = self.cluster.feed(watched, self.now);
+        let key = Key::new(meta(&object, "namespace"), meta(&object, "name"));
+        if *resource == Resource::HORIZONTAL_POD_AUTOSCALER
+            && let Some(autoscaler) = self.cluster.autoscalers.get(&key)
+        {
+            let scale = json!({"spec": {"replicas": 2}, "status": {"replicas": 2, "selector": "!absent"}});
+            let mut answer = answer(&["900m"]);
+            answer["items"][0]["metadata"]["name"] = "bound".into();
+            answer["items"][0]["describedObject"]["name"] = "bound".into();
+            changed.extend(self.cluster.feed(measured(autoscaler, &scale, &[answer]), self.now));
+        }
         if *resource == Resource::SECRET {
             changed.extend(self.cluster.record_write(resource, object.clone(), self.now));
         }

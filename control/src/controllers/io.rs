@@ -7,5 +7,5 @@ mod discovery;
 pub(crate) mod events;
 pub(crate) mod execute;
 pub(crate) mod kinds;
-pub(crate) mod usage;
+pub(crate) mod measure;
 pub(crate) mod watch;

@@ -34,8 +34,16 @@ pub(crate) const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
 /// The server's kinds are listed this often, and this long after a change of definitions.
 pub(crate) const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 pub(crate) const DISCOVERY_DELAY: Duration = Duration::from_millis(100);
-/// Usage of pods is read, and workloads are scaled, this often.
+/// Metrics are read, and workloads are scaled, this often.
 pub(crate) const AUTOSCALING_PERIOD: Duration = Duration::from_secs(15);
+/// Time for an autoscaler's request, with its wait for a share, and size of the answer. Past them, it has failed.
+pub(crate) const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const MEASUREMENT_SIZE_MAX: usize = 4 << 20;
+/// Such requests in flight to one API group, and the share in them of one namespace. Further ones wait.
+pub(crate) const MEASUREMENTS_PER_GROUP_MAX: usize = 64;
+pub(crate) const MEASUREMENTS_PER_NAMESPACE_MAX: usize = 16;
+/// Further metrics of an autoscaler count as failed.
+pub(crate) const METRICS_PER_AUTOSCALER_MAX: usize = 128;
 /// Shortest interval between measurements of a quota's use.
 pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// The controllers show this often that they work.

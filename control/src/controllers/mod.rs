@@ -25,7 +25,7 @@ use self::io::clock::{self, Clock};
 use self::io::events::{self, EventRecorder};
 use self::io::execute::Executor;
 use self::io::kinds;
-use self::io::usage;
+use self::io::measure;
 use self::io::watch::{self, Subscribers};
 use crate::auth::authentication::user::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::pki::signer::Signer;
@@ -49,7 +49,7 @@ pub(crate) mod volumes;
 
 // The controllers.
 mod attach_detach;
-mod autoscaler;
+pub(crate) mod autoscaler;
 mod certificate_request;
 pub(crate) mod cluster;
 mod cluster_role;
@@ -174,11 +174,13 @@ async fn run_with(
     tasks.spawn(events::write_queued(clock, records));
     let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-    let subscribers = Subscribers { controllers: controllers_tx, scheduler: scheduler_tx };
+    let (autoscalers, autoscaler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
+    let subscribers = Subscribers { controllers: controllers_tx.clone(), scheduler: scheduler_tx, autoscalers };
     watch::start(&client, &subscribers, &mut tasks);
     let cached = cluster.graph.kinds().cloned().collect();
-    tasks.spawn(kinds::follow(client.clone(), cached, subscribers.clone()));
-    tasks.spawn(usage::follow(client.clone(), subscribers));
+    let (kinds_tx, served) = tokio::sync::watch::channel(measure::Kinds::default());
+    tasks.spawn(kinds::follow(client.clone(), cached, subscribers, kinds_tx));
+    tasks.spawn(measure::follow(clients.client(autoscaler::NAME), served, autoscaler_events, controllers_tx));
 
     let controllers = controllers(config).into_iter().map(|controller| {
         let client = clients.client(controller.name());

@@ -6,6 +6,7 @@
 
 mod admission;
 mod aggregation;
+mod autoscaling;
 mod controllers;
 mod credentials;
 mod custom_resources;

@@ -7,15 +7,17 @@ use crate::auth::authentication::user::{
     self, CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
 };
 use crate::auth::authorization::{Attributes, ResourceRequest};
+use crate::controllers::autoscaler;
 
 /// The service accounts of controllers.
 const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";
 
-/// `None` for requests that never wait: health probes, and administrators, who need access during an overload.
+/// `None` for requests that never wait: health probes, measurements, and administrators, who need access during an
+/// overload.
 #[must_use]
 pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
     let is_in = |group: &str| user::is_in(user, group);
-    if is_in(MASTERS) || is_probe(request) {
+    if is_in(MASTERS) || is_probe(request) || is_measurement(user, request) {
         return None;
     }
     let is_controller = is_in(SYSTEM_ACCOUNTS) || [CONTROLLER_MANAGER, SCHEDULER].contains(&user.name.as_str());
@@ -45,6 +47,12 @@ fn written_namespace<'a>(request: &Attributes<'a>) -> &'a str {
 fn is_probe(request: &Attributes<'_>) -> bool {
     let Attributes::Path { path, .. } = request else { return false };
     matches!(path.split('/').nth(1), Some("healthz" | "livez" | "readyz"))
+}
+
+/// The autoscaler's reads, which it limits itself. On seats, those to an adapter that hangs would stall all controllers.
+fn is_measurement(user: &User, request: &Attributes<'_>) -> bool {
+    user.name.strip_prefix("system:serviceaccount:kube-system:") == Some(autoscaler::NAME)
+        && matches!(request.verb(), "get" | "list")
 }
 
 /// Requests that keep a node ready.

@@ -32,6 +32,7 @@ fn requests_are_classified_like_upstream() {
     let node = resource("", "nodes", "patch");
     let health = Attributes::Path { verb: "get", path: "/readyz" };
     let version = Attributes::Path { verb: "get", path: "/version" };
+    let autoscaler = "system:serviceaccount:kube-system:horizontal-pod-autoscaler";
     for (name, groups, request, expected) in [
         ("admin", &[MASTERS, "system:authenticated"][..], &pods, None),
         ("system:anonymous", &["system:unauthenticated"], &health, None),
@@ -54,6 +55,8 @@ fn requests_are_classified_like_upstream() {
             Some(Level::WorkloadLow),
         ),
         ("ada", &["system:authenticated"], &pods, Some(Level::GlobalDefault)),
+        (autoscaler, &["system:serviceaccounts:kube-system"], &pods, None),
+        (autoscaler, &["system:serviceaccounts:kube-system"], &node, Some(Level::WorkloadHigh)),
     ] {
         let user = User::new(name, groups.iter().map(|g| (*g).to_owned()).collect());
         assert_eq!(classify(&user, request).map(|flow| flow.level), expected, "{name} {request:?}");

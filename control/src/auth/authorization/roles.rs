@@ -145,6 +145,8 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             ("get list watch", &["autoscaling"], "horizontalpodautoscalers"),
             ("update patch", &["autoscaling"], "horizontalpodautoscalers/status"),
             ("get update patch", ANY, "*/scale"),
+            ("list watch", &["", "metrics.k8s.io"], "pods"),
+            ("get list watch", &["custom.metrics.k8s.io", "external.metrics.k8s.io"], "*"),
             EVENTS,
         ],
     ),

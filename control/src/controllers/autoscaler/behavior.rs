@@ -5,6 +5,8 @@ use std::time::Duration;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerSpec};
 use k8s_openapi::jiff::Timestamp;
 
+use super::report::Report;
+
 /// Time for which the highest recommendation counts before a workload shrinks.
 const SCALE_DOWN_STABILIZATION_S: i32 = 300;
 /// Longest window and period that the API accepts.
@@ -21,20 +23,66 @@ pub(super) struct History {
 }
 
 /// The smallest and the largest count that the policies allow now.
-pub(super) struct Allowed {
-    pub least: i32,
-    pub most: i32,
+struct Allowed {
+    least: i32,
+    most: i32,
 }
 
 impl History {
-    /// Ignores short peaks and dips: takes the recent recommendation that is closest to the current count.
-    pub(super) fn stabilized(
+    /// Applies the autoscaler's bounds and its rules for the speed of scaling.
+    pub(super) fn limited(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
-        current: i32,
-        wanted: i32,
+        (current, wanted): (i32, i32),
+        report: &mut Report<'_>,
         now: Timestamp,
     ) -> i32 {
+        let stable = self.stabilized(spec, current, wanted, now);
+        let (reason, message) = match stable {
+            _ if stable == wanted => ("ReadyForNewScale", "recommended size matches current size"),
+            lower if lower < wanted => (
+                "ScaleUpStabilized",
+                "recent recommendations were lower than current one, applying the lowest recent recommendation",
+            ),
+            _ => (
+                "ScaleDownStabilized",
+                "recent recommendations were higher than current one, applying the highest recent recommendation",
+            ),
+        };
+        report.set("AbleToScale", true, reason, message);
+        let allowed = self.allowed(spec, current, now);
+        let least = spec.min_replicas.unwrap_or(1);
+        let (replicas, reason, message) = if stable > current && stable > allowed.most.min(spec.max_replicas) {
+            match allowed.most < spec.max_replicas {
+                true => (
+                    allowed.most,
+                    "ScaleUpLimit",
+                    "the desired replica count is increasing faster than the maximum scale rate",
+                ),
+                false => (
+                    spec.max_replicas,
+                    "TooManyReplicas",
+                    "the desired replica count is more than the maximum replica count",
+                ),
+            }
+        } else if stable < current && stable < allowed.least.max(least) {
+            match allowed.least > least {
+                true => (
+                    allowed.least,
+                    "ScaleDownLimit",
+                    "the desired replica count is decreasing faster than the maximum scale rate",
+                ),
+                false => (least, "TooFewReplicas", "the desired replica count is less than the minimum replica count"),
+            }
+        } else {
+            (stable, "DesiredWithinRange", "the desired count is within the acceptable range")
+        };
+        report.set("ScalingLimited", reason != "DesiredWithinRange", reason, message);
+        replicas
+    }
+
+    /// Ignores short peaks and dips: takes the recent recommendation that is closest to the current count.
+    fn stabilized(&mut self, spec: &HorizontalPodAutoscalerSpec, current: i32, wanted: i32, now: Timestamp) -> i32 {
         self.recommendations.retain(|(at, _)| *at + REMEMBERED > now);
         let (up, down) = rules(spec);
         let window = |rules: Option<&HPAScalingRules>, default: i32| {
@@ -45,7 +93,7 @@ impl History {
         let lowest = window(up, 0).fold(wanted, i32::min);
         let highest = window(down, SCALE_DOWN_STABILIZATION_S).fold(wanted, i32::max);
         self.recommendations.push((now, wanted));
-        current.max(lowest).min(highest)
+        if spec.behavior.is_some() { current.max(lowest).min(highest) } else { highest }
     }
 
     pub(super) fn record_attempt(&mut self, from: i32, to: i32, now: Timestamp) {
@@ -54,12 +102,19 @@ impl History {
 
     /// Notes whether the last change has succeeded.
     pub(super) fn observe(&mut self, current: i32, now: Timestamp) {
+        // What an earlier leader has recommended is unknown, so the first dip does not count at once either.
+        if self.recommendations.is_empty() {
+            self.recommendations.push((now, current));
+        }
         self.changes.retain(|(at, _)| *at + REMEMBERED > now);
         let attempt = self.attempt.take().filter(|(_, _, to)| *to == current);
         self.changes.extend(attempt.map(|(at, from, to)| (at, to - from)));
     }
 
-    pub(super) fn allowed(&self, spec: &HorizontalPodAutoscalerSpec, current: i32, now: Timestamp) -> Allowed {
+    fn allowed(&self, spec: &HorizontalPodAutoscalerSpec, current: i32, now: Timestamp) -> Allowed {
+        if spec.behavior.is_none() {
+            return Allowed { least: 0, most: current.saturating_mul(2).max(4) };
+        }
         let policy = |type_: &str, value: i32| HPAScalingPolicy { type_: type_.to_owned(), value, period_seconds: 15 };
         let (up, down) = rules(spec);
         let most = self.bounds(up, &[policy("Pods", 4), policy("Percent", 100)], 1, current, now);
@@ -83,10 +138,10 @@ impl History {
         let policies = rules.and_then(|rules| rules.policies.as_deref()).filter(|policies| !policies.is_empty());
         let bounds = policies.unwrap_or(defaults).iter().map(|policy| {
             let period = Duration::from_secs(policy.period_seconds.unsigned_abs().into());
-            let recent: i32 = self.changes.iter().filter(|(at, _)| *at + period > now).map(|(_, change)| change).sum();
-            let before = current - recent;
+            let recent = self.changes.iter().filter(|(at, _)| *at + period > now);
+            let before = recent.fold(current, |count, (_, change)| count.saturating_sub(*change));
             match policy.type_.as_str() {
-                "Pods" => before + direction * policy.value,
+                "Pods" => before.saturating_add(direction * policy.value),
                 _ => {
                     let exact = f64::from(before) * (1.0 + f64::from(direction * policy.value) / 100.0);
                     (if direction > 0 { exact.ceil() } else { exact.floor() }) as i32
@@ -99,7 +154,7 @@ impl History {
     }
 }
 
-fn rules(spec: &HorizontalPodAutoscalerSpec) -> (Option<&HPAScalingRules>, Option<&HPAScalingRules>) {
+pub(super) fn rules(spec: &HorizontalPodAutoscalerSpec) -> (Option<&HPAScalingRules>, Option<&HPAScalingRules>) {
     let behavior = spec.behavior.as_ref();
     (
         behavior.and_then(|behavior| behavior.scale_up.as_ref()),

@@ -1,263 +1,181 @@
-//! Computes how many replicas a workload needs, from the usage of its pods.
+//! Computes how many replicas a workload needs, from the samples of its metrics.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec, MetricTarget};
+use k8s_openapi::api::autoscaling::v2::{
+    HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier, MetricSpec, MetricTarget,
+};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::quantity::Quantity;
+use kontiki_kinds::catalog::label_selector;
+use kontiki_rules::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
-use super::Workload;
-use crate::controllers::cluster::{Cluster, PodUsage};
+use super::measurement::{Sample, Scale};
+use super::per_pod::{Goal, PerPod};
 use crate::controllers::pods;
-use crate::informers::object::Object;
 
 /// Deviations from the target that cause no scaling.
 const TOLERANCE: f64 = 0.1;
-/// A starting pod's CPU usage says little about its load.
-const CPU_INITIALIZATION: Duration = Duration::from_secs(5 * 60);
-const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
-pub(super) struct Wanted {
-    /// Replicas and the metric that asks for them, or reason and message of a failure.
-    pub result: Result<(i32, String), (&'static str, String)>,
-    /// For `status.currentMetrics`.
-    pub seen: Vec<Value>,
+/// The scaled workload.
+pub(super) struct Workload<'a> {
+    pub spec: &'a HorizontalPodAutoscalerSpec,
+    pub scale: &'a Scale,
+    pub pods: Vec<&'a Pod>,
+    pub now: Timestamp,
 }
 
-/// The largest count that any metric asks for. Without all metrics, the workload only grows.
-pub(super) fn replicas(
-    cluster: &Cluster,
-    autoscaler: &HorizontalPodAutoscaler,
-    workload: &Workload,
-    now: Timestamp,
-) -> Wanted {
-    let (mut seen, mut failure) = (Vec::new(), None);
-    let mut best: Option<(i32, String)> = None;
-    for metric in autoscaler.spec.metrics.iter().flatten() {
-        match Measured::of(metric).and_then(|measured| measured.replicas(cluster, autoscaler, workload, now)) {
-            Ok((replicas, name, status)) => {
-                seen.push(status);
-                if best.as_ref().is_none_or(|(most, _)| replicas > *most) {
-                    best = Some((replicas, name));
-                }
-            }
-            Err(why) => drop(failure.get_or_insert(why)),
-        }
-    }
-    let result = match (best, failure) {
-        (Some((replicas, _)), Some(why)) if replicas < workload.wanted => Err(why),
-        (Some(best), _) => Ok(best),
-        (None, Some(why)) => Err(why),
-        (None, None) => Err(("InvalidMetrics", "no metrics are specified".to_owned())),
-    };
-    Wanted { result, seen }
+/// What one metric asks for.
+pub(super) struct Proposal {
+    pub replicas: i32,
+    /// The metric, for messages.
+    pub name: String,
+    /// Its entry in `status.currentMetrics`.
+    pub status: Value,
 }
 
-/// A metric of the pods' own resources.
-struct Measured<'a> {
-    resource: &'a str,
-    container: Option<&'a str>,
-    target: Goal,
-}
-
-enum Goal {
-    /// Percent of what the pods request.
-    Utilization(i32),
-    /// Thousandths for each pod.
-    Average(i64),
-}
-
-type Outcome<T> = Result<T, (&'static str, String)>;
-
-/// What a pod uses and requests, in thousandths.
-#[derive(Clone, Copy)]
-struct Sample {
-    used: i64,
-    requested: i64,
-}
-
-impl<'a> Measured<'a> {
-    fn of(metric: &'a MetricSpec) -> Outcome<Self> {
-        let goal = |target: &MetricTarget| match (target.average_utilization, &target.average_value) {
-            (Some(percent), _) => Goal::Utilization(percent),
-            (None, average) => Goal::Average(average.as_ref().map_or(0, millis)),
+impl Workload<'_> {
+    /// # Errors
+    /// Why the metric cannot be used.
+    pub(super) fn proposal(&self, metric: &MetricSpec, samples: Result<&[Sample], &str>) -> Result<Proposal, String> {
+        let (field, mut proposal) = if let Some(source) = &metric.resource {
+            ("resource", self.of_resource(&source.name, None, &source.target, samples)?)
+        } else if let Some(source) = &metric.container_resource {
+            ("containerResource", self.of_resource(&source.name, Some(&source.container), &source.target, samples)?)
+        } else if let Some(source) = &metric.pods {
+            ("pods", self.of_pods(&source.metric, &source.target, samples)?)
+        } else if let Some(source) = &metric.object {
+            let object = &source.described_object;
+            let name = format!("{} metric {}", object.kind, source.metric.name);
+            // Upstream goes by the type here, and by the fields for all other metrics.
+            let is_average = source.target.type_ == "AverageValue";
+            let mut proposal = self.of_total(name, &source.metric, (&source.target, is_average), samples)?;
+            proposal.status["describedObject"] = json!(object);
+            ("object", proposal)
+        } else if let Some(source) = &metric.external {
+            let selector = label_selector::syntax(&json!(source.metric.selector));
+            let name = format!("external metric {}({selector})", source.metric.name);
+            let is_average = source.target.average_value.is_some();
+            ("external", self.of_total(name, &source.metric, (&source.target, is_average), samples)?)
+        } else {
+            return Err(format!("unknown metric source type {:?}", metric.type_));
         };
-        if let Some(source) = &metric.resource {
-            return Ok(Self { resource: &source.name, container: None, target: goal(&source.target) });
-        }
-        if let Some(source) = &metric.container_resource {
-            let container = Some(source.container.as_str());
-            return Ok(Self { resource: &source.name, container, target: goal(&source.target) });
-        }
-        let (reason, api) = match metric.type_.as_str() {
-            "External" => ("FailedGetExternalMetric", "external.metrics.k8s.io"),
-            "Object" => ("FailedGetObjectMetric", "custom.metrics.k8s.io"),
-            _ => ("FailedGetPodsMetric", "custom.metrics.k8s.io"),
-        };
-        Err((reason, format!("metrics of type {} are not supported yet: nothing asks {api}", metric.type_)))
+        proposal.status = json!({"type": metric.type_, field: proposal.status});
+        Ok(proposal)
     }
 
-    fn failure(&self, why: &str) -> (&'static str, String) {
-        let reason =
-            if self.container.is_some() { "FailedGetContainerResourceMetric" } else { "FailedGetResourceMetric" };
-        (reason, format!("failed to get {} utilization: {why}", self.resource))
-    }
-
-    /// Replicas, the metric's name, and its current value.
-    fn replicas(
+    fn of_resource(
         &self,
-        cluster: &Cluster,
-        autoscaler: &HorizontalPodAutoscaler,
-        workload: &Workload,
-        now: Timestamp,
-    ) -> Outcome<(i32, String, Value)> {
-        let selected = |pod: &&Arc<Pod>| {
-            let selector = workload.selector.as_ref();
-            selector.is_some_and(|selector| selector.matches(|key| pod.label(key)))
-                && !pod.is_terminating()
-                && pods::phase(pod) != "Failed"
-        };
-        let (mut ready, mut unready, mut missing) = (Vec::new(), Vec::new(), Vec::new());
-        for pod in cluster.pods.in_namespace(autoscaler.namespace()).filter(selected) {
-            let requested = self.requested(pod)?;
-            let usage = cluster.usage.get(&pod.key());
-            let used = usage.and_then(|usage| usage.of(self.resource, self.container));
-            match (usage, used) {
-                _ if pods::phase(pod) == "Pending" => unready.push(Sample { used: 0, requested }),
-                (Some(usage), Some(used)) if self.resource == "cpu" && is_starting(pod, usage, now) => {
-                    unready.push(Sample { used, requested });
-                }
-                (Some(_), Some(used)) => ready.push(Sample { used, requested }),
-                _ => missing.push(Sample { used: 0, requested }),
+        resource: &str,
+        container: Option<&str>,
+        target: &MetricTarget,
+        samples: Result<&[Sample], &str>,
+    ) -> Result<Proposal, String> {
+        let (goal, what, name) = match (&target.average_value, target.average_utilization) {
+            (Some(average), _) => (Goal::Average(millis(average)), "usage", format!("{resource} resource")),
+            (None, percent) => {
+                let goal = Goal::Utilization { percent: percent.unwrap_or_default(), resource, container };
+                let of = if container.is_some() { "container resource" } else { "resource" };
+                (goal, "utilization", format!("{resource} {of} utilization (percentage of request)"))
             }
+        };
+        let failed = |why: String| format!("failed to get {resource} {what}: {why}");
+        let samples = samples.map_err(|why| failed(format!("unable to get metrics for resource {resource}: {why}")))?;
+        let per_pod = PerPod::new(self, goal, samples, resource == "cpu").map_err(failed)?;
+        let format = if resource == "memory" { Format::BinarySi } else { Format::DecimalSi };
+        let mut status = json!({"name": resource, "current": {"averageValue": shown(per_pod.average(), format)}});
+        if let Some(percent) = per_pod.utilization() {
+            status["current"]["averageUtilization"] = percent.into();
         }
-        if ready.is_empty() {
-            return Err(self.failure("did not receive metrics for targeted pods (pods might be unready)"));
+        if let Some(container) = container {
+            status["container"] = container.into();
         }
-        let replicas = self.proposal(autoscaler, workload.wanted, &ready, &unready, &missing);
-        let used: i64 = ready.iter().map(|sample| sample.used).sum();
-        let average = used / i64::try_from(ready.len()).unwrap_or(1);
-        let average = if self.resource == "cpu" { format!("{average}m") } else { (average / 1000).to_string() };
-        let mut current = json!({"averageValue": average});
-        let name = match self.target {
-            Goal::Utilization(_) => {
-                current["averageUtilization"] = json!(utilization(&ready) as i64);
-                "resource utilization (percentage of request)"
-            }
-            Goal::Average(_) => "resource",
-        };
-        let mut status = json!({"name": self.resource, "current": current});
-        let status = match self.container {
-            Some(container) => {
-                status["container"] = container.into();
-                json!({"type": "ContainerResource", "containerResource": status})
-            }
-            None => json!({"type": "Resource", "resource": status}),
-        };
-        Ok((replicas, format!("{} {name}", self.resource), status))
+        Ok(Proposal { replicas: per_pod.replicas(self), name, status })
     }
 
-    /// What the containers request in total. Only needed for a utilization.
-    fn requested(&self, pod: &Pod) -> Outcome<i64> {
-        if matches!(self.target, Goal::Average(_)) {
-            return Ok(0);
-        }
-        let spec = pod.spec.as_ref();
-        let containers = spec.into_iter().flat_map(|spec| &spec.containers);
-        let mut total = 0;
-        for container in containers.filter(|container| self.container.is_none_or(|only| only == container.name)) {
-            let requests = container.resources.as_ref().and_then(|resources| resources.requests.as_ref());
-            let Some(request) = requests.and_then(|requests| requests.get(self.resource)) else {
-                let why = format!(
-                    "missing request for {} in container {} of Pod {}",
-                    self.resource,
-                    container.name,
-                    pod.name()
-                );
-                return Err(self.failure(&why));
-            };
-            total += millis(request);
-        }
-        Ok(total)
-    }
-
-    /// How much more than wanted the pods use.
-    fn ratio(&self, samples: &[Sample]) -> f64 {
-        match self.target {
-            Goal::Utilization(percent) => utilization(samples) / f64::from(percent.max(1)),
-            Goal::Average(target) => {
-                let used: i64 = samples.iter().map(|sample| sample.used).sum();
-                used as f64 / samples.len() as f64 / target.max(1) as f64
-            }
-        }
-    }
-
-    /// Assumes of pods without metrics that they do not change the direction of scaling.
-    fn proposal(
+    fn of_pods(
         &self,
-        autoscaler: &HorizontalPodAutoscaler,
-        current: i32,
-        ready: &[Sample],
-        unready: &[Sample],
-        missing: &[Sample],
-    ) -> i32 {
-        let is_tolerated = |ratio: f64| {
-            let behavior = autoscaler.spec.behavior.as_ref();
-            let rules = behavior.and_then(|b| if ratio > 1.0 { b.scale_up.as_ref() } else { b.scale_down.as_ref() });
-            let tolerance = rules.and_then(|rules| rules.tolerance.as_ref());
-            (ratio - 1.0).abs() <= tolerance.map_or(TOLERANCE, |tolerance| millis(tolerance) as f64 / 1000.0)
-        };
-        let first = self.ratio(ready);
-        let counts_unready = !unready.is_empty() && first > 1.0;
-        if !counts_unready && missing.is_empty() {
-            return if is_tolerated(first) { current } else { rounded_up(first * ready.len() as f64) };
-        }
-        let mut all = ready.to_vec();
-        all.extend(missing.iter().map(|sample| {
-            let used = match self.target {
-                _ if first >= 1.0 => 0,
-                Goal::Utilization(percent) => sample.requested * i64::from(percent.max(100)) / 100,
-                Goal::Average(target) => target,
+        metric: &MetricIdentifier,
+        target: &MetricTarget,
+        samples: Result<&[Sample], &str>,
+    ) -> Result<Proposal, String> {
+        let samples = samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
+        let goal = Goal::Average(target.average_value.as_ref().map_or(0, millis));
+        let per_pod = PerPod::new(self, goal, samples, false)?;
+        let status =
+            json!({"metric": metric, "current": {"averageValue": shown(per_pod.average(), Format::DecimalSi)}});
+        Ok(Proposal { replicas: per_pod.replicas(self), name: format!("pods metric {}", metric.name), status })
+    }
+
+    /// For a metric of the whole workload. An average is over its replicas.
+    fn of_total(
+        &self,
+        name: String,
+        metric: &MetricIdentifier,
+        (target, is_average): (&MetricTarget, bool),
+        samples: Result<&[Sample], &str>,
+    ) -> Result<Proposal, String> {
+        let samples = samples.map_err(|why| format!("unable to get {name}: {why}"))?;
+        let total = samples.iter().map(|sample| sample.millis).fold(0, i64::saturating_add);
+        let goal = if is_average { &target.average_value } else { &target.value };
+        let goal = goal.as_ref().ok_or("neither a value target nor an average value target was set")?;
+        let ratio = total as f64 / millis(goal).max(1) as f64;
+        let Scale { wanted, existing, .. } = *self.scale;
+        let (replicas, current) = if is_average {
+            let average = (total as f64 / f64::from(existing.max(1))).ceil() as i64;
+            let replicas = if self.is_tolerated(ratio / f64::from(existing)) { existing } else { rounded_up(ratio) };
+            (replicas, json!({"averageValue": shown(average, Format::DecimalSi)}))
+        } else {
+            let replicas = match wanted {
+                0 => rounded_up(ratio),
+                _ if self.is_tolerated(ratio) => wanted,
+                _ => rounded_up(ratio * self.ready_pods()? as f64),
             };
-            Sample { used, ..*sample }
-        }));
-        if counts_unready {
-            all.extend(unready.iter().map(|sample| Sample { used: 0, ..*sample }));
-        }
-        let second = self.ratio(&all);
-        let replicas = rounded_up(second * all.len() as f64);
-        let is_reversed = (first < 1.0) != (second < 1.0) || (second < 1.0) != (replicas < current);
-        if is_tolerated(second) || is_reversed { current } else { replicas }
+            (replicas, json!({"value": shown(total, Format::DecimalSi)}))
+        };
+        Ok(Proposal { replicas, name, status: json!({"metric": metric, "current": current}) })
+    }
+
+    fn ready_pods(&self) -> Result<usize, String> {
+        self.require_pods().map_err(|why| format!("unable to calculate ready pods: {why}"))?;
+        Ok(self.pods.iter().filter(|pod| pods::phase(pod) == "Running" && pods::is_ready(pod)).count())
+    }
+
+    pub(super) fn require_pods(&self) -> Result<(), &'static str> {
+        if self.pods.is_empty() { Err("no pods returned by selector while calculating replica count") } else { Ok(()) }
+    }
+
+    /// Whether a ratio of a metric to its target is close enough to 1.
+    pub(super) fn is_tolerated(&self, ratio: f64) -> bool {
+        let tolerance = |rules: Option<&HPAScalingRules>| {
+            let own = rules.and_then(|rules| Quantity::parse(&rules.tolerance.as_ref()?.0).ok());
+            own.map_or(TOLERANCE, |own| own.nanos as f64 / 1e9)
+        };
+        let (up, down) = super::behavior::rules(self.spec);
+        (1.0 - tolerance(down)..=1.0 + tolerance(up)).contains(&ratio)
     }
 }
 
-/// Percent of the requests.
-fn utilization(samples: &[Sample]) -> f64 {
-    let sum = |part: fn(&Sample) -> i64| samples.iter().map(part).sum::<i64>() as f64;
-    100.0 * sum(|sample| sample.used) / sum(|sample| sample.requested).max(1.0)
+/// The reason of the condition and the Event about a metric that fails.
+pub(super) fn failure_reason(metric: &MetricSpec) -> &'static str {
+    match metric.type_.as_str() {
+        "Resource" => "FailedGetResourceMetric",
+        "ContainerResource" => "FailedGetContainerResourceMetric",
+        "Pods" => "FailedGetPodsMetric",
+        "Object" => "FailedGetObjectMetric",
+        "External" => "FailedGetExternalMetric",
+        _ => "InvalidMetricSourceType",
+    }
 }
 
-fn rounded_up(replicas: f64) -> i32 {
-    replicas.ceil() as i32
+pub(super) fn rounded_up(replicas: f64) -> i32 {
+    (replicas.ceil() as i32).max(0)
 }
 
-fn millis(quantity: &ApiQuantity) -> i64 {
+pub(super) fn millis(quantity: &ApiQuantity) -> i64 {
     Quantity::parse(&quantity.0).map_or(0, Quantity::millis)
 }
 
-/// Whether a pod's CPU usage may come from its start.
-fn is_starting(pod: &Pod, usage: &PodUsage, now: Timestamp) -> bool {
-    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    let (Some(condition), Some(started)) = (pods::condition(pod, "Ready"), started) else { return true };
-    let Some(changed) = &condition.last_transition_time else { return true };
-    let is_unready = condition.status == "False";
-    if started.0 + CPU_INITIALIZATION > now {
-        is_unready || usage.at < changed.0 + usage.window
-    } else {
-        is_unready && started.0 + INITIAL_READINESS_DELAY > changed.0
-    }
+fn shown(millis: i64, format: Format) -> String {
+    Quantity { nanos: i128::from(millis) * 1_000_000, format }.to_string()
 }

@@ -9,9 +9,11 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, watcher};
 use kube::{Api, Client};
+use tokio::sync::watch::Sender;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::discovery;
+use super::measure::Kinds;
 use super::watch::{Subscribers, WatchBackoff, watch_discovered};
 use crate::controllers::cluster::Watched;
 use crate::controllers::limits;
@@ -20,7 +22,7 @@ use crate::informers::untyped::Untyped;
 
 /// Tells the controllers which kinds there are, and watches the metadata of all that are not `cached` in full. Returns when
 /// the controllers have stopped.
-pub(crate) async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscribers) {
+pub(crate) async fn follow(client: Client, cached: Vec<Resource>, subscribers: Subscribers, kinds: Sender<Kinds>) {
     let changes = |resource: &Resource| {
         let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), resource);
         watcher(api, watcher::Config::default()).backoff(WatchBackoff::default()).boxed()
@@ -31,6 +33,7 @@ pub(crate) async fn follow(client: Client, cached: Vec<Resource>, subscribers: S
     loop {
         let next = match discovery::discover(&client).await {
             Ok(served) => {
+                kinds.send_replace(Kinds::new(served.iter().map(|kind| kind.resource.clone()).collect()));
                 // Before the first event of a new kind.
                 if !subscribers.send(Watched::Kinds(served.clone())).await {
                     return;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::gateway::{SECRET_NAMESPACE, SECRET_TYPE};
 use kube::core::PartialObjectMeta;
@@ -28,6 +29,8 @@ pub(crate) struct Subscribers {
     pub controllers: mpsc::Sender<Watched>,
     /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made of.
     pub scheduler: mpsc::Sender<Watched>,
+    /// For [`super::measure`].
+    pub autoscalers: mpsc::Sender<WatchEvent<HorizontalPodAutoscaler>>,
 }
 
 impl Subscribers {
@@ -49,6 +52,11 @@ impl Subscribers {
                 | Watched::CSINode(_)
         );
         if is_scheduled_by && self.scheduler.send(watched.clone()).await.is_err() {
+            return false;
+        }
+        if let Watched::HorizontalPodAutoscaler(event) = &watched
+            && self.autoscalers.send(event.clone()).await.is_err()
+        {
             return false;
         }
         self.controllers.send(watched).await.is_ok()

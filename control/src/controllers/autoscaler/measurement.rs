@@ -1,0 +1,179 @@
+//! What an autoscaler decides on: the scale of its target, and samples of its metrics.
+//!
+//! This module knows the paths and the answers of the three metrics APIs. `io::measure` sends the requests.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::autoscaling::v2::{
+    CrossVersionObjectReference, HorizontalPodAutoscaler, MetricIdentifier, MetricSpec,
+};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_encodings::duration;
+use kontiki_kinds::catalog::json_fields::{integer, items, text};
+use kontiki_kinds::catalog::label_selector;
+use kontiki_kinds::verbs::selector::LabelSelector;
+use kontiki_rules::quantity::Quantity;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use crate::informers::object::Object;
+use crate::informers::resource::{Resource, Target};
+
+const RESOURCE_METRICS: &str = "metrics.k8s.io";
+pub(crate) const CUSTOM_METRICS: &str = "custom.metrics.k8s.io";
+const EXTERNAL_METRICS: &str = "external.metrics.k8s.io";
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+#[derive(Clone, Debug)]
+pub(crate) struct Measurement {
+    /// The object that was measured. Its spec may have changed since.
+    pub autoscaler: Arc<HorizontalPodAutoscaler>,
+    pub scale: Result<Scale, String>,
+    /// In the order of the spec's metrics. Empty if the decision does not depend on them.
+    pub metrics: Vec<Result<Vec<Sample>, String>>,
+}
+
+/// The `scale` subresource of a workload.
+#[derive(Clone, Debug)]
+pub(crate) struct Scale {
+    pub target: Target,
+    pub wanted: i32,
+    pub existing: i32,
+    /// Of its pods.
+    pub selector_text: String,
+    pub selector: Result<LabelSelector, String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    /// Empty for metrics that are not about pods.
+    pub pod: String,
+    pub millis: i64,
+    /// When the window of a pod's resource usage began.
+    pub since: Option<Timestamp>,
+}
+
+/// A request for a metric.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Query {
+    pub group: &'static str,
+    /// What follows the version, with the query string.
+    pub path: String,
+}
+
+/// The workload of an autoscaler, among the kinds that the server offers.
+pub(crate) fn target(autoscaler: &HorizontalPodAutoscaler, kinds: &[Resource]) -> Result<Target, String> {
+    let reference = &autoscaler.spec.scale_target_ref;
+    let resource = resource_of(reference, kinds)?;
+    if !resource.namespaced {
+        return Err(format!("objects of kind {} are not in a namespace", reference.kind));
+    }
+    Ok(Target::new(resource.clone(), autoscaler.namespace(), &reference.name))
+}
+
+pub(crate) fn scale_path(target: &Target) -> String {
+    format!("{}/{}/scale", target.resource.path(&target.key.namespace), encoded(&target.key.name))
+}
+
+/// The version in a reference is ignored, as upstream.
+fn resource_of<'a>(reference: &CrossVersionObjectReference, kinds: &'a [Resource]) -> Result<&'a Resource, String> {
+    let group = group_of(reference);
+    let find = |group: &str| kinds.iter().find(|kind| kind.group == group && kind.kind == reference.kind);
+    // Old manifests name Deployments without a group, or in the one that they came from.
+    let moved = || find("apps").filter(|_| matches!(group, "" | "extensions"));
+    find(group).or_else(moved).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+}
+
+fn group_of(reference: &CrossVersionObjectReference) -> &str {
+    reference.api_version.as_deref().and_then(|both| both.split_once('/')).map_or("", |(group, _)| group)
+}
+
+impl Scale {
+    pub(crate) fn read(target: Target, scale: &Value) -> Self {
+        let count = |pointer| integer(scale, pointer).and_then(|count| i32::try_from(count).ok()).unwrap_or(0).max(0);
+        let selector_text = text(scale, "/status/selector").trim().to_owned();
+        let selector = LabelSelector::parse(&selector_text).map_err(|error| error.message);
+        Self { target, wanted: count("/spec/replicas"), existing: count("/status/replicas"), selector_text, selector }
+    }
+
+    /// `None` if the workload does not say which pods are its own.
+    pub(crate) fn pods(&self) -> Option<&LabelSelector> {
+        self.selector.as_ref().ok().filter(|selector| !selector.is_empty())
+    }
+}
+
+impl Query {
+    pub(crate) fn of(metric: &MetricSpec, scale: &Scale, kinds: &[Resource]) -> Result<Self, String> {
+        let pods = ("labelSelector", scale.selector_text.clone());
+        let series = |metric: &MetricIdentifier| label_selector::syntax(&json!(metric.selector));
+        let (group, path, parameters) = if let Some(source) = &metric.pods {
+            let path = format!("pods/*/{}", encoded(&source.metric.name));
+            (CUSTOM_METRICS, path, vec![pods, ("metricLabelSelector", series(&source.metric))])
+        } else if let Some(source) = &metric.object {
+            let path = format!("{}/{}", described(&source.described_object, kinds)?, encoded(&source.metric.name));
+            (CUSTOM_METRICS, path, vec![("metricLabelSelector", series(&source.metric))])
+        } else if let Some(source) = &metric.external {
+            (EXTERNAL_METRICS, encoded(&source.metric.name), vec![("labelSelector", series(&source.metric))])
+        } else {
+            (RESOURCE_METRICS, "pods".to_owned(), vec![pods])
+        };
+        let mut path = format!("namespaces/{}/{path}", scale.target.key.namespace);
+        for (index, (name, value)) in parameters.iter().filter(|(_, value)| !value.is_empty()).enumerate() {
+            path += &format!("{}{name}={}", if index == 0 { '?' } else { '&' }, encoded(value));
+        }
+        Ok(Self { group, path })
+    }
+}
+
+/// The path of an object in the custom metrics API.
+fn described(object: &CrossVersionObjectReference, kinds: &[Resource]) -> Result<String, String> {
+    // Whichever is named, an autoscaler sees only its own namespace.
+    if object.kind == "Namespace" && group_of(object).is_empty() {
+        return Ok("metrics".to_owned());
+    }
+    let Resource { plural, group, .. } = resource_of(object, kinds)?;
+    Ok(format!("{plural}{}{group}/{}", if group.is_empty() { "" } else { "." }, encoded(&object.name)))
+}
+
+fn encoded(part: &str) -> String {
+    utf8_percent_encode(part, RESERVED).to_string()
+}
+
+/// The version to use of the custom metrics API, from its `APIGroup`.
+pub(crate) fn custom_version(group: &Value) -> Option<&str> {
+    let offered = [&group["preferredVersion"]].into_iter().chain(items(group, "/versions"));
+    offered.map(|version| text(version, "/version")).find(|version| matches!(*version, "v1beta1" | "v1beta2"))
+}
+
+/// Reads the answer to a metric's [`Query`]. What is read is the same in both versions of the custom metrics API.
+pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, String> {
+    let all = items(list, "/items");
+    if all.is_empty() {
+        return Err("no metrics returned".to_owned());
+    }
+    if let Some(source) = &metric.resource {
+        return Ok(all.iter().filter_map(|pod| usage(pod, &source.name, None)).collect());
+    }
+    if let Some(source) = &metric.container_resource {
+        return Ok(all.iter().filter_map(|pod| usage(pod, &source.name, Some(&source.container))).collect());
+    }
+    if metric.object.is_some() && all.len() > 1 {
+        return Err(format!("the server returned {} results when we asked for exactly one", all.len()));
+    }
+    let sample = |item: &Value| {
+        let value = Quantity::from_json(&item["value"]).map_err(|error| format!("invalid value: {error}"))?;
+        let pod = if metric.pods.is_some() { text(item, "/describedObject/name") } else { "" };
+        Ok(Sample { pod: pod.to_owned(), millis: value.millis(), since: None })
+    };
+    all.iter().map(sample).collect()
+}
+
+/// What a pod or one of its containers uses. `None` if a part of it is unknown.
+fn usage(pod: &Value, resource: &str, container: Option<&str>) -> Option<Sample> {
+    let counted = items(pod, "/containers").iter().filter(|it| container.is_none_or(|only| it["name"] == only));
+    let amounts = counted.map(|it| Quantity::from_json(&it["usage"][resource]).ok().map(Quantity::millis));
+    let millis = amounts.collect::<Option<Vec<i64>>>()?.into_iter().reduce(i64::saturating_add)?;
+    let at: Timestamp = text(pod, "/timestamp").parse().ok()?;
+    let since = at.checked_sub(duration::parse(text(pod, "/window")).ok()?).ok()?;
+    Some(Sample { pod: text(pod, "/metadata/name").to_owned(), millis, since: Some(since) })
+}
