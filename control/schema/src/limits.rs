@@ -22,6 +22,12 @@ pub(crate) const CEL_ESTIMATED_RULE_COST_MAX: u64 = 10_000_000;
 pub(crate) const CEL_ESTIMATED_SCHEMA_COST_MAX: u64 = 100_000_000;
 /// Larger expressions do not compile.
 pub(crate) const CEL_EXPRESSION_SIZE_MAX: usize = 100_000;
+/// Errors reported about one expression, as in cel-go. The rest are only counted.
+pub(crate) const CEL_ISSUES_MAX: usize = 100;
+/// Longer lines of an expression are not shown in its errors, as in cel-go.
+pub(crate) const CEL_SHOWN_LINE_SIZE_MAX: usize = 16 << 10;
+/// Parts of an inferred type, which each `map` can double. A larger type becomes `dyn`.
+pub(crate) const CEL_TYPE_PARTS_MAX: usize = 256;
 /// Longer results of a `messageExpression` are ignored, as in Kubernetes.
 pub(crate) const CEL_MESSAGE_SIZE_MAX: usize = 5 << 10;
 /// Counting the size of a value stops here. Handling such a value costs more than an expression may.

@@ -6,6 +6,7 @@ use super::issues::Issue;
 use super::syntax::{Expr, Literal, Macro, Node};
 use super::types::{Object, Overload, Type, overloads};
 use super::value::{TYPE_NAMES, unescaped};
+use crate::limits;
 use crate::structural::pattern;
 
 /// Variables in scope, innermost last.
@@ -34,7 +35,10 @@ impl<'s> Check<'s> {
     }
 
     pub(super) fn node(&mut self, node: &Node) -> Type<'s> {
-        let type_ = self.infer(node);
+        let mut type_ = self.infer(node);
+        if type_.parts() > limits::CEL_TYPE_PARTS_MAX {
+            type_ = Type::Dyn;
+        }
         self.types.insert(node.at, type_.clone());
         type_
     }

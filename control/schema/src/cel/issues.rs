@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::limits;
+
 /// One error and its place, in characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Issue {
@@ -32,16 +34,20 @@ impl CompileError {
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Issue { at, message }) in self.issues.iter().enumerate() {
+        for (index, Issue { at, message }) in self.issues.iter().take(limits::CEL_ISSUES_MAX).enumerate() {
             let before: String = self.text.chars().take(*at).collect();
             let line = before.matches('\n').count();
             let column = before.rsplit('\n').next().unwrap_or_default().chars().count();
             let shown = self.text.split('\n').nth(line).unwrap_or_default();
             let separator = if index == 0 { "" } else { "\n" };
-            let dots = ".".repeat(column);
-            let (line, column) = (line + 1, column + 1);
-            write!(f, "{separator}ERROR: <input>:{line}:{column}: {message}\n | {shown}\n | {dots}^")?;
+            write!(f, "{separator}ERROR: <input>:{}:{}: {message}", line + 1, column + 1)?;
+            if shown.len() <= limits::CEL_SHOWN_LINE_SIZE_MAX {
+                write!(f, "\n | {shown}\n | {}^", ".".repeat(column))?;
+            }
         }
-        Ok(())
+        match self.issues.len().saturating_sub(limits::CEL_ISSUES_MAX) {
+            0 => Ok(()),
+            more => write!(f, "\n{more} more errors were truncated"),
+        }
     }
 }

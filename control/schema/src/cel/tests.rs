@@ -120,3 +120,13 @@ fn a_long_rule_on_a_large_schema_is_estimated_at_once() {
     // 31 items fit into a request, so each term costs two reads and a comparison of four units.
     assert_eq!(compiled.estimated_cost(Object { schema: &schema, is_resource: false }), 5_000 * 6);
 }
+
+#[test]
+fn the_errors_of_an_expression_have_a_limited_size() {
+    let many = run(&vec!["a"; 10_000].join(" || ")).unwrap_err();
+    assert!(many.len() < 10_000 && many.ends_with("\n9900 more errors were truncated"));
+    // Each step doubles the type that the error would show.
+    let doubling = format!("[1]{} == 1", ".map(a, {a: a})".repeat(20));
+    let error = Program::compile(&doubling, &[], Place::Validation).unwrap_err().to_string();
+    assert!(error.len() < 10_000, "{}", error.len());
+}

@@ -73,6 +73,15 @@ impl<'s> Type<'s> {
         })
     }
 
+    /// How many types this one is made of, itself included.
+    pub(super) fn parts(&self) -> usize {
+        match self {
+            Self::List(inner) | Self::Optional(inner) => 1 + inner.parts(),
+            Self::Map(entry) => 1 + entry.0.parts() + entry.1.parts(),
+            _ => 1,
+        }
+    }
+
     pub(super) fn map(key: Self, value: Self) -> Self {
         Self::Map(Arc::new((key, value)))
     }
