@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -68,6 +69,8 @@ macro_rules! with_kinds {
             ResourceQuota, quotas, ResourceQuota, Resource::RESOURCE_QUOTA;
             ServiceAccount, service_accounts, ServiceAccount, Resource::SERVICE_ACCOUNT;
             ClusterRole, cluster_roles, ClusterRole, Resource::CLUSTER_ROLE;
+            ValidatingAdmissionPolicy, validating_policies, ValidatingAdmissionPolicy,
+                Resource::VALIDATING_ADMISSION_POLICY;
             CertificateSigningRequest, certificate_requests, CertificateSigningRequest,
                 Resource::CERTIFICATE_SIGNING_REQUEST;
         }
@@ -162,6 +165,7 @@ pub(crate) struct Cluster {
     pub quotas: ObjectCache<ResourceQuota>,
     pub service_accounts: ObjectCache<ServiceAccount>,
     pub cluster_roles: ObjectCache<ClusterRole>,
+    pub validating_policies: ObjectCache<ValidatingAdmissionPolicy>,
     pub certificate_requests: ObjectCache<CertificateSigningRequest>,
     pub root_cas: ObjectCache<ConfigMap>,
     pub token_secrets: ObjectCache<Secret>,
@@ -225,6 +229,7 @@ impl Cluster {
             quotas: ObjectCache::default(),
             service_accounts: ObjectCache::default(),
             cluster_roles: ObjectCache::default(),
+            validating_policies: ObjectCache::default(),
             certificate_requests: ObjectCache::default(),
             root_cas: ObjectCache::default(),
             token_secrets: ObjectCache::default(),

@@ -8,4 +8,5 @@ pub(crate) mod events;
 pub(crate) mod execute;
 pub(crate) mod kinds;
 pub(crate) mod measure;
+mod type_check;
 pub(crate) mod watch;

@@ -60,6 +60,9 @@ pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(600);
 
 /// Pods created or deleted for one owner in one reconcile; the next one continues.
 pub(crate) const PODS_PER_SYNC_MAX: usize = 500;
+
+/// Names of lost pods that a Job remembers. A replacement may get an older one.
+pub(crate) const RETIRED_POD_NAMES_MAX: usize = 200;
 /// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at least one.
 pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
 /// Terminated pods to keep; the oldest are deleted first.
@@ -98,6 +101,22 @@ pub(crate) const LIST_PAGE: u32 = 500;
 pub(crate) const UNLISTED_RETRY: Duration = Duration::from_secs(1);
 /// Time until an expired join token is deleted. Meanwhile, its users learn why it is refused.
 pub(crate) const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
+
+/// Kinds against which a policy is type-checked, as in Kubernetes. Further ones are left out.
+pub(crate) const TYPE_CHECKED_KINDS_MAX: usize = 10;
+/// Fields of such a kind, and their depth including references. Further ones have the type `dyn`.
+pub(crate) const TYPE_CHECKED_FIELDS_MAX: usize = 50_000;
+pub(crate) const TYPE_CHECKED_DEPTH_MAX: usize = 64;
+/// Size of a policy's expressions times its kinds, and size of all its warnings. Later expressions are not checked, and
+/// the last warning says so.
+pub(crate) const TYPE_CHECKED_SIZE_MAX: usize = 2 << 20;
+pub(crate) const TYPE_WARNINGS_SIZE_MAX: usize = 128 << 10;
+/// Size of the warning about one expression and one kind. The rest is cut off.
+pub(crate) const TYPE_WARNING_SIZE_MAX: usize = 8 << 10;
+/// Policies that are type-checked at once. Others wait.
+pub(crate) const TYPE_CHECKS_AT_ONCE_MAX: usize = 2;
+/// Time for an OpenAPI document, which may come from an aggregated server. After it, the check is retried.
+pub(crate) const OPENAPI_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After a node has been unready for this long, volumes that no pod needs there are detached although they may be mounted.
 pub(crate) const FORCED_DETACH_S: i64 = 360;

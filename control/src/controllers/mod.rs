@@ -71,6 +71,7 @@ mod namespace;
 pub(crate) mod node;
 mod persistent_volume;
 mod pod_gc;
+mod policy_status;
 mod replication;
 mod resource_quota;
 mod service_account;
@@ -229,6 +230,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(token_secret::TokenSecrets::new(config)),
         Box::new(join_token::TokenCleaner),
         Box::new(cluster_role::AggregatedRoles),
+        Box::new(policy_status::PolicyStatus),
         Box::new(endpoints::ServiceEndpoints),
         Box::new(endpoint_slices::Slices),
         Box::new(load_balancer::LoadBalancers { pool: config.load_balancer_pool.clone() }),

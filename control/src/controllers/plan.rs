@@ -8,6 +8,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim};
 use k8s_openapi::jiff::Timestamp;
 pub(crate) use kontiki_rules::events::EventRecord;
@@ -85,6 +86,10 @@ pub enum Action {
     RemoveDirectory {
         node: String,
         name: String,
+    },
+    /// Type-checks a policy against the schemas that the server publishes, and applies the warnings to its status.
+    CheckTypes {
+        policy: Arc<ValidatingAdmissionPolicy>,
     },
     Event(EventRecord),
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -107,6 +108,7 @@ macro_rules! objects {
 objects!(
     CertificateSigningRequest,
     ClusterRole,
+    ValidatingAdmissionPolicy,
     ConfigMap,
     ControllerRevision,
     CronJob,

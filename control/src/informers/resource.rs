@@ -76,6 +76,12 @@ impl Resource {
     pub const CUSTOM_RESOURCE_DEFINITION: Self =
         Self::built_in("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions", false);
     pub const API_SERVICE: Self = Self::built_in("apiregistration.k8s.io", "APIService", "apiservices", false);
+    pub const VALIDATING_ADMISSION_POLICY: Self = Self::built_in(
+        "admissionregistration.k8s.io",
+        "ValidatingAdmissionPolicy",
+        "validatingadmissionpolicies",
+        false,
+    );
     pub const LEASE: Self = Self::built_in("coordination.k8s.io", "Lease", "leases", true);
 
     /// `v1`, `batch/v1`.

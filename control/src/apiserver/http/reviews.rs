@@ -46,7 +46,10 @@ impl HttpServer {
         };
         let api_version = kontiki_kinds::verbs::group_version(&path.group, &path.version);
         let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
-        if !spec.is_null() {
+        if kind == "SelfSubjectRulesReview" {
+            // Upstream answers with a new object.
+            (answer["metadata"], answer["spec"]) = (json!({}), json!({}));
+        } else if !spec.is_null() {
             answer["spec"] = spec.clone();
         }
         if let Some(namespace) = &path.namespace {
@@ -61,7 +64,10 @@ impl HttpServer {
         let review = AccessReview::new(spec);
         let request = review.attributes();
         Ok(match self.decide(user, &request).await? {
-            Decision::Allowed => json!({"allowed": true}),
+            Decision::Allowed => match self.inner.api.policy().reason(user, &request) {
+                Some(reason) => json!({"allowed": true, "reason": reason}),
+                None => json!({"allowed": true}),
+            },
             Decision::Denied(why) | Decision::Unrelated(why) if why.is_empty() => json!({"allowed": false}),
             Decision::Denied(why) | Decision::Unrelated(why) => json!({"allowed": false, "reason": why}),
         })

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Attributes, ResourceRequest};
+use crate::auth::authentication::user::{MASTERS, is_in};
 
 /// The subject of a binding. A service account is the user `system:serviceaccount:<namespace>:<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +27,8 @@ pub enum Subject {
 /// Grants a role to a subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
+    /// Of the stored binding; empty for a built-in one.
+    pub name: String,
     pub subject: Subject,
     pub role: String,
     /// Set for a RoleBinding, which applies to one namespace.
@@ -64,15 +67,16 @@ impl Policy {
         let roles = roles.chain(cluster).map(|(key, rules)| (key, rules.unwrap_or_default()));
         let mut policy = Self::new(roles.collect::<Vec<_>>(), []);
         for binding in list("clusterrolebindings").into_iter().filter_map(parsed::<ClusterRoleBinding>) {
-            policy.bind(None, &binding.role_ref, binding.subjects);
+            policy.bind(&binding.metadata, &binding.role_ref, binding.subjects);
         }
         for binding in list("rolebindings").into_iter().filter_map(parsed::<RoleBinding>) {
-            policy.bind(binding.metadata.namespace.as_deref(), &binding.role_ref, binding.subjects);
+            policy.bind(&binding.metadata, &binding.role_ref, binding.subjects);
         }
         policy
     }
 
-    fn bind(&mut self, namespace: Option<&str>, role: &RoleRef, subjects: Option<Vec<rbac::Subject>>) {
+    fn bind(&mut self, metadata: &ObjectMeta, role: &RoleRef, subjects: Option<Vec<rbac::Subject>>) {
+        let namespace = metadata.namespace.as_deref();
         let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
         for subject in subjects.unwrap_or_default() {
             let subject = match subject.kind.as_str() {
@@ -84,7 +88,8 @@ impl Policy {
                 }
                 _ => continue,
             };
-            let binding = Binding { subject, role: role.clone(), namespace: namespace.map(str::to_owned) };
+            let namespace = namespace.map(str::to_owned);
+            let binding = Binding { name: name_of(metadata), subject, role: role.clone(), namespace };
             self.bindings.entry(binding.subject.clone()).or_default().push(binding);
         }
     }
@@ -103,13 +108,44 @@ impl Policy {
 
     /// The user's rules in a namespace; empty for cluster scope.
     pub fn rules<'a>(&'a self, user: &'a User, namespace: &'a str) -> impl Iterator<Item = &'a PolicyRule> {
+        self.bindings_of(user, namespace).flat_map(|binding| self.role(&binding.role))
+    }
+
+    /// Names the binding that allows a request, in upstream's words. Administrators need none.
+    #[must_use]
+    pub(crate) fn reason(&self, user: &User, request: &Attributes<'_>) -> Option<String> {
+        if is_in(user, MASTERS) {
+            return None;
+        }
+        let namespace = if let Attributes::Resource(resource) = request { resource.namespace } else { "" };
+        let grants = |binding: &&Binding| self.role(&binding.role).iter().any(|rule| allows(rule, request));
+        let granting = self.bindings_of(user, namespace).filter(grants);
+        let Binding { name, subject, role, namespace } = granting.min_by_key(|binding| binding.namespace.is_some())?;
+        let binding = match namespace {
+            Some(namespace) => format!("RoleBinding \"{name}/{namespace}\""),
+            None => format!("ClusterRoleBinding {name:?}"),
+        };
+        let role = match role.split_once('/') {
+            Some((_, name)) => format!("Role {name:?}"),
+            None => format!("ClusterRole {role:?}"),
+        };
+        let subject = match subject {
+            Subject::Group(name) => format!("Group {name:?}"),
+            Subject::User(name) => match name.strip_prefix("system:serviceaccount:").and_then(|a| a.split_once(':')) {
+                Some((namespace, name)) => format!("ServiceAccount \"{name}/{namespace}\""),
+                None => format!("User {name:?}"),
+            },
+        };
+        Some(format!("RBAC: allowed by {binding} of {role} to {subject}"))
+    }
+
+    fn bindings_of<'a>(&'a self, user: &'a User, namespace: &'a str) -> impl Iterator<Item = &'a Binding> {
         let subjects = std::iter::once(Subject::User(user.name.clone()))
             .chain(user.groups.iter().map(|group| Subject::Group(group.clone())));
         subjects
             .filter_map(|subject| self.bindings.get(&subject))
             .flatten()
             .filter(move |binding| binding.namespace.as_deref().is_none_or(|n| n == namespace))
-            .flat_map(|binding| self.role(&binding.role))
     }
 }
 
@@ -217,6 +253,7 @@ mod tests {
     fn role_bindings_apply_to_their_namespace_only() {
         let read = rule("{verbs: [get], apiGroups: [''], resources: [pods]}");
         let binding = |subject, namespace: Option<&str>| Binding {
+            name: "readers".to_owned(),
             subject,
             role: "reader".to_owned(),
             namespace: namespace.map(str::to_owned),

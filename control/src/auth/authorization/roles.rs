@@ -232,6 +232,14 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             EVENTS,
         ],
     ),
+    (
+        "validatingadmissionpolicy-status-controller",
+        &[
+            ("get list watch", &["admissionregistration.k8s.io"], "validatingadmissionpolicies"),
+            ("get update patch", &["admissionregistration.k8s.io"], "validatingadmissionpolicies/status"),
+            EVENTS,
+        ],
+    ),
     ("token-cleaner", &[("delete", CORE, "secrets")]),
     ("generic-garbage-collector", &[("get list watch patch update delete", ANY, "*"), EVENTS]),
 ];
@@ -275,10 +283,10 @@ const ROLES: &[(&str, &[Row])] = &[
 pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
     let mut roles: Vec<(String, Vec<PolicyRule>)> =
         ROLES.iter().map(|(name, rows)| ((*name).to_owned(), rules(rows))).collect();
-    let bind = |subject, role: String| Binding { subject, role, namespace: None };
+    let bind = |subject, role: String| Binding { name: String::new(), subject, role, namespace: None };
     // They look up the served kinds before the default roles exist.
     let discovery = PolicyRule {
-        non_resource_urls: Some(words("/api /api/* /apis /apis/*")),
+        non_resource_urls: Some(words("/api /api/* /apis /apis/* /openapi/v3/*")),
         verbs: words("get"),
         ..PolicyRule::default()
     };

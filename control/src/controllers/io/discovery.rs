@@ -2,7 +2,7 @@
 
 use kube::Client;
 use kube::core::discovery::verbs;
-use kube::discovery::{Discovery, Scope};
+use kube::discovery::{ApiCapabilities, ApiResource, Discovery, Scope};
 
 use crate::informers::resource::{Resource, Served};
 
@@ -17,13 +17,7 @@ pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
     let mut all = Vec::new();
     for group in discovery.groups() {
         for (kind, capabilities) in group.resources_by_stability() {
-            let resource = Resource {
-                group: kind.group.into(),
-                version: kind.version.into(),
-                kind: kind.kind.into(),
-                namespaced: capabilities.scope == Scope::Namespaced,
-                plural: kind.plural.clone().into(),
-            };
+            let resource = resource(&kind, &capabilities);
             let can = |verb: &str| capabilities.supports_operation(verb);
             all.push(Served {
                 watchable: can(verbs::LIST) && can(verbs::WATCH) && !is_events(&kind.plural),
@@ -36,4 +30,21 @@ pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Served>> {
     }
     all.sort_by(|a, b| a.resource.cmp(&b.resource));
     Ok(all)
+}
+
+/// All kinds in all their versions.
+pub(crate) async fn all_versions(client: &Client) -> kube::Result<Vec<Resource>> {
+    let discovery = Discovery::new(client.clone()).run_aggregated().await?;
+    let kinds = discovery.groups().flat_map(|group| group.versions().flat_map(|name| group.versioned_resources(name)));
+    Ok(kinds.map(|(kind, capabilities)| resource(&kind, &capabilities)).collect())
+}
+
+fn resource(kind: &ApiResource, capabilities: &ApiCapabilities) -> Resource {
+    Resource {
+        group: kind.group.clone().into(),
+        version: kind.version.clone().into(),
+        kind: kind.kind.clone().into(),
+        namespaced: capabilities.scope == Scope::Namespaced,
+        plural: kind.plural.clone().into(),
+    }
 }

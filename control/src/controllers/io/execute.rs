@@ -4,15 +4,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use http::{Method, Request};
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::events::EventRecorder;
+use super::type_check;
 use crate::controllers::limits;
 use crate::controllers::plan::{Action, EventRecord, Failure, OutcomeEvents, Plan, Propagation, Step};
-use crate::controllers::volumes;
+use crate::controllers::{policy_status, volumes};
 use crate::informers::object::Object;
 use crate::informers::resource::{Key, Resource, Target};
 use crate::limits::TOKEN_EXPIRATION_S_MAX;
@@ -107,15 +109,10 @@ impl Executor {
                 let options = delete_options(&uid, resource_version.as_deref(), grace_period_s, propagation);
                 self.delete(target, uid, options).await.map(Some)
             }
-            Action::Finalize { name, object } => {
-                let target = Target::new(Resource::NAMESPACE, "", name);
-                let path = format!("{}/finalize", target.path());
-                match self.request(Method::PUT, &path, Some(&object), JSON).await {
-                    Ok(response) => Ok(Some(written(target, response))),
-                    Err(Failure::NotFound(_)) => Ok(None),
-                    Err(failure) => Err(failure),
-                }
-            }
+            Action::Finalize { name, object } => match self.finalize(name, &object).await {
+                Err(Failure::NotFound(_)) => Ok(None),
+                written => written.map(Some),
+            },
             Action::RequireAbsent { target, uid } => self.require_absent(&target, &uid).await.map(|()| None),
             Action::RequireEmpty { resource, namespace } => {
                 self.require_empty(&resource, &namespace).await.map(|()| None)
@@ -138,11 +135,30 @@ impl Executor {
                 let path = format!("{agent}/proxy/volumes/{name}");
                 self.request(Method::DELETE, &path, None, JSON).await.map(|_| None)
             }
+            Action::CheckTypes { policy } => self.check_types(&policy).await.map(Some),
             Action::Event(record) => {
                 self.events.record(record);
                 Ok(None)
             }
         }
+    }
+
+    /// The request replaces the metadata too, so that is not taken from the cache.
+    async fn finalize(&self, name: String, planned: &Value) -> Result<Written, Failure> {
+        let target = Target::new(Resource::NAMESPACE, "", name);
+        let mut object = self.request(Method::GET, &target.path(), None, JSON).await?;
+        object["metadata"]["uid"] = planned["metadata"]["uid"].clone();
+        object["spec"] = planned["spec"].clone();
+        let response = self.request(Method::PUT, &format!("{}/finalize", target.path()), Some(&object), JSON).await?;
+        Ok(written(target, response))
+    }
+
+    async fn check_types(&self, policy: &ValidatingAdmissionPolicy) -> Result<Written, Failure> {
+        let status = policy_status::applied_status(policy, &type_check::warnings(&self.client, policy).await?);
+        let target = Target::new(Resource::VALIDATING_ADMISSION_POLICY, "", policy.name());
+        let path = format!("{}/status?fieldManager={}&force=true", target.path(), policy_status::FIELD_MANAGER);
+        let response = self.request(Method::PATCH, &path, Some(&status), "application/apply-patch+yaml").await?;
+        Ok(written(target, response))
     }
 
     fn certify(&self, order: &CertificateOrder, mut patch: Value) -> Result<Value, Failure> {
@@ -257,7 +273,7 @@ pub(crate) async fn request(
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
 
-fn failure(error: kube::Error) -> Failure {
+pub(super) fn failure(error: kube::Error) -> Failure {
     match error {
         kube::Error::Api(status) => {
             let message = status.message.clone();
@@ -294,6 +310,7 @@ fn target_name(action: &Action) -> String {
         Action::RequireEmpty { .. }
         | Action::RequireAllowed { .. }
         | Action::RequireUnused { .. }
+        | Action::CheckTypes { .. }
         | Action::Event(_) => String::new(),
     }
 }
