@@ -82,6 +82,8 @@ fn transcripts() -> Vec<PathBuf> {
     let filter = filter().unwrap_or_default();
     let mut files: Vec<PathBuf> = files.filter(|path| path.to_str().unwrap().contains(&filter)).collect();
     files.sort();
+    // It lists at the first revision, which is compacted after five minutes.
+    files.sort_by_key(|path| !path.ends_with("requests.txt"));
     assert!(!files.is_empty(), "no file name contains {filter}");
     files
 }

@@ -130,7 +130,9 @@ impl ApiError {
         if !group.is_empty() {
             details.insert("group".into(), group.into());
         }
-        details.insert("kind".into(), kind.into());
+        if !kind.is_empty() {
+            details.insert("kind".into(), kind.into());
+        }
         self.details = Some(Value::Object(details));
         self
     }

@@ -1,8 +1,8 @@
 //! Decodes JSON and YAML bodies strictly: prunes and reports unknown fields, reports duplicates, rejects wrong types.
 //!
 //! It does so in one pass over the text, because a `Value` no longer contains duplicates, and errors should follow the
-//! order of the document. Like Go's decoder it treats `null` as absent, keeps the last duplicate, and normalizes values
-//! (times to UTC, quantities and bytes to their canonical text). Messages match Kubernetes'.
+//! order of the document. Like Go's decoder it treats `null` as absent, keeps the last duplicate or merges objects, and
+//! normalizes values (times to UTC, quantities and bytes to their canonical text). Messages match Kubernetes'.
 //!
 //! To keep small bodies from expanding into large objects, the number of values is limited, YAML aliases included.
 //! Reported errors are limited to 100, as in `sigs.k8s.io/json`.
@@ -22,7 +22,7 @@ use walk::{Expect, Node, Walk};
 /// A decoded body and its strict decoding errors.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decoded {
-    /// Without unknown fields. The last duplicate wins.
+    /// Without unknown fields. The last duplicate wins, but in JSON, typed objects and maps merge.
     pub value: Value,
     /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`, in document order. `Warn` returns them as
     /// `Warning` headers, `Strict` as an error.
@@ -31,7 +31,10 @@ pub struct Decoded {
 
 /// Decodes a JSON body as `gvk`. 400 for invalid JSON or a wrong type. Without a schema, the body is only parsed.
 pub fn check(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
-    let mut walk = Walk::default();
+    read_json(gvk, raw, Walk::of_json())
+}
+
+fn read_json(gvk: &Gvk, raw: &[u8], mut walk: Walk) -> Result<Decoded, ApiError> {
     let mut text = serde_json::Deserializer::from_slice(raw);
     let read = Node { walk: &mut walk, expect: expectation(gvk) }.deserialize(&mut text);
     let value = read.and_then(|value| text.end().map(|()| value)).map_err(|e| decoding_error(gvk, &e))?;
@@ -52,7 +55,7 @@ pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
 
 /// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to read.
 pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
-    match check(gvk, raw) {
+    match read_json(gvk, raw, Walk::default()) {
         Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => check_yaml(gvk, raw),
         decoded => decoded,
     }

@@ -1,6 +1,7 @@
 //! The behaviour of a kind in the verbs.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
@@ -73,9 +74,18 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Validates an update of the object or of a subresource that has the object as its body.
+    /// Validates an update of the object or of a subresource that has the object as its body. The stored object may be
+    /// older than a rule, so the errors that it has already do not count.
     fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
         let mut errors = self.validate(new);
+        if !errors.is_empty() {
+            let stored = self.validate(old);
+            let known: HashSet<_> = stored.iter().map(|error| (&error.field, &error.message)).collect();
+            // This message is the same for all sizes, so the value could grow.
+            errors.retain(|error| {
+                error.reason == "FieldValueTooLong" || !known.contains(&(&error.field, &error.message))
+            });
+        }
         errors.extend(match target {
             Target::Main => self.validate_update(new, old),
             Target::Status | Target::Approval | Target::EphemeralContainers | Target::Resize => {
@@ -94,6 +104,16 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// What the author of an object should know about it, such as the use of deprecated fields.
     fn warnings(&self, _object: &Value) -> Vec<String> {
         Vec::new()
+    }
+
+    /// The [`Strategy::warnings`] about an update.
+    fn update_warnings(&self, new: &Value, _old: &Value) -> Vec<String> {
+        self.warnings(new)
+    }
+
+    /// The fields that get no manager by a write to `subresource`, if not the usual ones. It is empty for the object.
+    fn unmanaged_fields(&self, _subresource: &str) -> Option<&'static [&'static [&'static str]]> {
+        None
     }
 
     /// Validates a name and returns the error message, if any. By default names are DNS-1123 subdomains.
@@ -138,6 +158,11 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         0
     }
 
+    /// Whether an object is marked for deletion even if it is removed at once, which the response then shows.
+    fn is_deleted_gracefully(&self) -> bool {
+        false
+    }
+
     /// Whether a delete can orphan dependents or wait for them. The garbage collector does not watch Event objects, so it
     /// would never remove their finalizer.
     fn propagates_deletion(&self) -> bool {
@@ -174,6 +199,9 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     ) -> Result<(), ApiError> {
         Ok(())
     }
+
+    /// Replaces what [`Strategy::allocate`] has added to the `requested` object by placeholders, for a dry run.
+    fn hide_allocated(&self, _object: &mut Value, _requested: &Value, _ranges: &Ranges) {}
 
     /// The `autoscaling/v1` Scale of an object; `None` for kinds without the `scale` subresource.
     fn scale(&self, _object: &Value) -> Option<Value> {

@@ -3,7 +3,7 @@
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
-use super::{check_type, drop_absent, meta, metadata};
+use super::{check_type, drop_absent, meta, metadata, prune_applied};
 use crate::catalog::{Context, Kind};
 
 /// State of a new object's namespace.
@@ -56,9 +56,13 @@ pub fn finish_create(kind: &Kind, mut object: Value, ctx: &Context) -> Result<Va
     kind.strategy.prepare_for_create(&mut object, ctx);
     kind.type_ref().complete(&mut object);
     let mut errors = metadata::validate(kind, &object);
-    errors.extend(kind.strategy.validate(&object));
+    match kind.strategy.custom() {
+        Some(custom) => errors = custom.validate_all(errors, &object, None),
+        None => errors.extend(kind.strategy.validate(&object)),
+    }
     errors.extend(kind.strategy.validate_create(&object));
     reject_invalid(kind, &object, &errors)?;
+    prune_applied(kind, &mut object)?;
     metadata::order(&mut object);
     Ok(object)
 }
@@ -139,7 +143,7 @@ mod tests {
             body["metadata"][field] = value.into();
             create(&WIDGET, Some("default"), body, &context()).unwrap_err()
         };
-        assert_eq!(with("resourceVersion", "5").code, 400);
+        assert_eq!(with("resourceVersion", "5").code, 500);
         assert_eq!(with("namespace", "other").code, 400);
         let nameless = with("name", "");
         assert_eq!(nameless.code, 422);

@@ -109,13 +109,14 @@ pub fn delete(kind: &Kind, old: &Value, options: &DeleteOptions, ctx: &Context) 
     let until = started.and_then(|t| crate::time::add_s(&t, grace_s)).unwrap_or_else(|| ctx.now.clone());
     set_meta(&mut new, "deletionTimestamp", Some(until.into()));
     set_meta(&mut new, "deletionGracePeriodSeconds", Some(grace_s.into()));
-    if !marked && kind.strategy.has_generation() {
+    kind.strategy.prepare_for_delete(&mut new, ctx);
+    // Upstream marks Namespaces and definitions on paths of their own, with neither a grace period nor a new generation.
+    if !marked && kind.strategy.has_generation() && new["metadata"].get("deletionGracePeriodSeconds").is_some() {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
-    kind.strategy.prepare_for_delete(&mut new, ctx);
     if is_finished(kind, &new) {
-        return Ok(Deletion::Remove(old.clone()));
+        return Ok(Deletion::Remove(if kind.strategy.is_deleted_gracefully() { new } else { old.clone() }));
     }
     if let Some(Value::Object(metadata)) = new.get_mut("metadata") {
         metadata.sort_keys();
@@ -131,8 +132,9 @@ fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Res
             "the {what} in the precondition ({wanted}) does not match the {what} in record ({found}). The object might \
              have been {cause}"
         );
-        // Upstream names the kind here, and the resource in all other conflicts.
-        Err(ApiError::conflict(&kind.group, &kind.kind, name, &why))
+        // Upstream names the stored kind here, and the resource in all other conflicts.
+        let group = if kind.group == "events.k8s.io" { "" } else { &kind.group };
+        Err(ApiError::conflict(group, &kind.kind, name, &why))
     };
     match (&options.uid, &options.resource_version) {
         (Some(wanted), _) if wanted != uid => conflict("UID", wanted, uid, "deleted and then recreated"),

@@ -113,7 +113,7 @@ pub fn number<T: std::str::FromStr>(query: &impl Query, name: &str) -> Result<Op
     }
 }
 
-/// The `resourceVersion` of a request for one object.
+/// The `resourceVersion` of a request.
 ///
 /// # Errors
 /// 500 if it is malformed, as in Kubernetes.
@@ -137,7 +137,7 @@ fn selectors(kind: &Kind, query: &impl Query) -> Result<(LabelSelector, FieldSel
         let common = matches!(field, "metadata.name" | "metadata.namespace");
         if !common && !known.iter().any(|(name, _)| *name == field) {
             return Err(ApiError::bad_request(match known.as_slice() {
-                [] => {
+                [] if kind.strategy.custom().is_none() => {
                     format!("{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
                 }
                 _ => format!("field label not supported: {field}"),
@@ -155,8 +155,9 @@ fn forbidden_match(why: &str) -> ApiError {
     invalid(FieldError::forbidden("resourceVersionMatch", why))
 }
 
-fn at(query: &impl Query) -> Result<At, ApiError> {
-    let version: Option<i64> = number(query, "resourceVersion")?;
+fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
+    let version =
+        oldest_revision(query).map_err(|error| ApiError::bad_request(format!("invalid resource version: {error}")))?;
     let matching = text(query, "resourceVersionMatch");
     if !matching.is_empty() && version.is_none() {
         let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
@@ -170,6 +171,7 @@ fn at(query: &impl Query) -> Result<At, ApiError> {
         }
         (Some(version), "Exact") => Ok(At::Exact(version)),
         (Some(0), _) => Ok(At::Any),
+        (Some(version), "") if limit > 0 => Ok(At::Exact(version)),
         (Some(version), "" | "NotOlderThan") => Ok(At::NotOlderThan(version)),
         (Some(_), other) => {
             let supported = ["Exact", "NotOlderThan", ""];
@@ -200,7 +202,7 @@ impl ListOptions {
                 return Err(ApiError::bad_request("specifying resource version is not allowed when using continue"));
             }
         }
-        let at = if continue_token.is_some() { At::Latest } else { at(query)? };
+        let at = if continue_token.is_some() { At::Latest } else { at(query, limit)? };
         Ok(Self { labels, fields, limit, at, continue_token })
     }
 }
@@ -220,7 +222,11 @@ impl WatchOptions {
             let why = "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             return Err(forbidden_match(why));
         }
-        let version: Option<i64> = number(query, "resourceVersion")?;
+        let version = oldest_revision(query)?;
+        // For a watch that starts with the current objects, Kubernetes has a default of `resourceVersionMatch`.
+        if !text(query, "continue").is_empty() && (!matching.is_empty() || version.unwrap_or(0) == 0) {
+            return Err(forbidden_match("resourceVersionMatch is forbidden when continue is provided"));
+        }
         let wants_initial = flag(query, "sendInitialEvents");
         let (after, at) = match (version, wants_initial) {
             (None, true) => (None, At::Latest),
@@ -282,6 +288,8 @@ mod tests {
         assert_eq!(at(""), Ok(At::Latest));
         assert_eq!(at("resourceVersion=0"), Ok(At::Any));
         assert_eq!(at("resourceVersion=7"), Ok(At::NotOlderThan(7)));
+        assert_eq!(at("resourceVersion=7&limit=2"), Ok(At::Exact(7)));
+        assert_eq!(at("resourceVersion=7&limit=2&resourceVersionMatch=NotOlderThan"), Ok(At::NotOlderThan(7)));
         assert_eq!(at("resourceVersion=7&resourceVersionMatch=Exact"), Ok(At::Exact(7)));
         assert_eq!(at("resourceVersion=0&resourceVersionMatch=Exact"), Err(422));
         assert_eq!(at("resourceVersionMatch=Exact"), Err(422));

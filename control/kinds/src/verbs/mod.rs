@@ -14,14 +14,14 @@ mod update;
 
 pub use create::{NamespaceState, check_namespace, create, finish_create, prepare_create};
 pub use delete::{DeleteOptions, Deletion, delete};
-pub use update::{Target, Update, finish_update, prepare_update, update};
+pub use update::{Target, Update, check_patched_uid, finish_update, prepare_update, update};
 
 use serde_json::Value;
 
 use crate::catalog::Kind;
-use kontiki_schema::status::ApiError;
+use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
-use kontiki_schema::{Gvk, nesting, stored, strict};
+use kontiki_schema::{Gvk, nesting, stored, strict, structural};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
@@ -58,6 +58,13 @@ pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<St
     let unknown = prune(kind, &mut head)?;
     new["metadata"] = head["metadata"].take();
     Ok(unknown)
+}
+
+/// Prunes what a server-side apply has left in a valid custom resource. Upstream does so only when it stores the object,
+/// so validation and the generation have seen these fields.
+fn prune_applied(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
+    let Some(custom) = kind.strategy.custom() else { return Ok(()) };
+    structural::decode_applied(object, custom.schema()).map_err(|why| strict::decoding_error(&kind.gvk(), &why))
 }
 
 /// Whether two JSON objects are equal apart from these fields.
@@ -98,6 +105,14 @@ pub fn group_version(group: &str, version: &str) -> String {
 
 /// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and `kind`.
 pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
+    // Upstream decodes a custom resource of any kind, and finds the mistake in validation.
+    if kind.strategy.custom().is_some()
+        && let Some(found) = object["kind"].as_str().filter(|found| !found.is_empty() && *found != kind.kind)
+        && object["apiVersion"] == kind.api_version()
+    {
+        let error = FieldError::invalid("kind", &object["kind"], &format!("must be {}", kind.kind));
+        return Err(ApiError::invalid(&kind.group, found, meta(object, "name"), &[error]));
+    }
     check_type_of(&kind.group, &kind.version, &kind.kind, object)
 }
 

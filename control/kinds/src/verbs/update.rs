@@ -6,7 +6,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
 use super::create::reject_invalid;
-use super::{check_type, differ_only_in, drop_absent, meta, metadata, same, set_meta};
+use super::{check_type, differ_only_in, drop_absent, meta, metadata, prune_applied, same, set_meta};
 use crate::catalog::json_fields::items;
 use crate::catalog::{Context, Kind};
 
@@ -111,8 +111,10 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
     kind.type_ref().complete(&mut new);
     let mut errors = metadata::validate(kind, &new);
     errors.extend(added_finalizers(&new, old));
-    if target != Target::Exact {
-        errors.extend(validate_change(kind, &new, old, target));
+    match kind.strategy.custom() {
+        _ if target == Target::Exact => {}
+        Some(custom) => errors = custom.validate_all(errors, &new, Some(old)),
+        None => errors.extend(validate_change(kind, &new, old, target)),
     }
     if !errors.is_empty() && !is_release(kind, &new, old) {
         reject_invalid(kind, &new, &errors)?;
@@ -124,12 +126,25 @@ pub fn finish_update(kind: &Kind, old: &Value, mut new: Value, target: Target) -
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
+    prune_applied(kind, &mut new)?;
     set_meta(&mut new, "resourceVersion", Some(meta(old, "resourceVersion").into()));
     metadata::order(&mut new);
     if is_finished(kind, &new) {
         return Ok(Update::Remove(new));
     }
     Ok(if same(&new, old) { Update::Unchanged } else { Update::Write(new) })
+}
+
+/// A UID in a patch is no precondition, as it is in a replacement, but an attempt to change it.
+///
+/// # Errors
+/// 422 for another UID, unless the resource version is stale too. That conflict is found later, and comes first.
+pub fn check_patched_uid(kind: &Kind, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let is_kept = |field: &str| ["", meta(old, field)].contains(&meta(new, field));
+    if is_kept("uid") || !is_kept("resourceVersion") {
+        return Ok(());
+    }
+    reject_invalid(kind, old, &[FieldError::invalid("metadata.uid", &new["metadata"]["uid"], "field is immutable")])
 }
 
 /// Whether an update does nothing but remove finalizers or owners. That is always valid: an object that breaks a rule which
@@ -156,7 +171,10 @@ fn validate_change(kind: &Kind, new: &Value, old: &Value, target: Target) -> Vec
         return Vec::new();
     }
     let mut both = [new.clone(), old.clone()];
-    both.iter_mut().for_each(|object| kind.type_ref().omit_empty(object));
+    for object in &mut both {
+        kind.type_ref().omit_empty(object);
+        kind.type_ref().complete(object);
+    }
     kind.strategy.validate_change(&both[0], &both[1], target)
 }
 
@@ -258,7 +276,10 @@ mod tests {
         assert_eq!(run(stale, Target::Main).unwrap_err().reason, "Conflict");
         let mut other = stored();
         other["metadata"]["uid"] = "other".into();
-        assert_eq!(run(other, Target::Main).unwrap_err().reason, "Conflict");
+        assert_eq!(check_patched_uid(&WIDGET, &other, &stored()).unwrap_err().reason, "Invalid");
+        assert_eq!(run(other.clone(), Target::Main).unwrap_err().reason, "Conflict");
+        other["metadata"]["resourceVersion"] = "6".into();
+        assert_eq!(check_patched_uid(&WIDGET, &other, &stored()), Ok(()));
     }
 
     #[test]

@@ -20,7 +20,9 @@ pub(super) fn merge(
         Shape::Scalar(_) | Shape::Atomic(_) => true,
         Shape::Struct | Shape::Map(_) => fields(live).is_none() && fields(applied).is_none(),
         Shape::Untyped => {
-            !applied.or(live).is_some_and(Value::is_object) || (fields(live).or(fields(applied))).is_none()
+            // A `null` merges like an empty object, so it does not remove the fields of other managers.
+            let typed_by = applied.filter(|value| !value.is_null()).or(live);
+            !typed_by.is_some_and(Value::is_object) || (fields(live).or(fields(applied))).is_none()
         }
         Shape::Set(_) | Shape::ListMap { .. } => items(live).is_empty() && items(applied).is_empty(),
     };

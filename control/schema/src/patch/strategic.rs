@@ -14,6 +14,7 @@ use super::list::{self, Identity, Positions};
 use crate::Gvk;
 use crate::limits;
 use crate::status::ApiError;
+use crate::structural::errors::go_value;
 use crate::table::{Element, Field, Message, Shape, Strategy, Table};
 
 const PATCH: &str = "$patch";
@@ -43,7 +44,10 @@ fn merge_object(mut original: Object, mut patch: Object, schema: Schema) -> Resu
         return match directive.as_str() {
             Some("replace") => Ok(without_directives(patch)),
             Some("delete") => Ok(Object::new()),
-            _ => Err(ApiError::bad_request(format!("unknown patch type {directive} in a map"))),
+            _ => {
+                patch.insert(PATCH.to_owned(), directive);
+                Err(unknown_directive(&Value::Object(patch)))
+            }
         };
     }
     if let Some(kept) = patch.shift_remove(RETAIN_KEYS) {
@@ -127,13 +131,13 @@ fn apply_item_directives(
         match item.get(PATCH) {
             None => plain.push(item),
             Some(Value::String(directive)) if directive == "delete" => {
-                deleted.insert(Identity::Field(key).id(&item).ok_or_else(|| no_merge_key(key))?);
+                deleted.insert(Identity::Field(key).id(&item).ok_or_else(|| no_merge_key(&item, key))?);
             }
             Some(Value::String(directive)) if directive == "replace" => is_replaced = true,
             Some(Value::String(directive)) if directive == "merge" => {
-                return Err(ApiError::bad_request("merging lists cannot yet be specified in the patch"));
+                return Err(ApiError::new(500, "", "merging lists cannot yet be specified in the patch"));
             }
-            Some(other) => return Err(ApiError::bad_request(format!("unknown patch type {other} in a list"))),
+            Some(_) => return Err(unknown_directive(&item)),
         }
     }
     if is_replaced {
@@ -154,7 +158,7 @@ fn merge_items(
     let mut merges = HashMap::new();
     for item in change {
         let (Some(_), Value::Object(change)) = (item.get(key), item) else {
-            return Err(no_merge_key(key));
+            return Err(no_merge_key(item, key));
         };
         let position = positions.get(item);
         let repetitions = merges.entry(position.unwrap_or(items.len())).or_insert(0);
@@ -260,8 +264,13 @@ fn delete_from_primitive_list(original: &mut Object, name: &str, deleted: &Value
     Ok(())
 }
 
-fn no_merge_key(key: &str) -> ApiError {
-    does_not_apply(&format!("an item does not contain the merge key {key}"))
+/// A 500, as for all mistakes in a patch that Kubernetes has not classified.
+fn no_merge_key(item: &Value, key: &str) -> ApiError {
+    ApiError::new(500, "", format!("map: {} does not contain declared merge key: {key}", go_value(item)))
+}
+
+fn unknown_directive(map: &Value) -> ApiError {
+    ApiError::new(500, "", format!("unknown patch type: {} in map: {}", go_value(&map[PATCH]), go_value(map)))
 }
 
 /// Removes nulls and directives from a patch value that is inserted as it is. `None` if it only deletes.

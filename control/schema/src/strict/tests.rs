@@ -52,6 +52,16 @@ fn duplicate_fields_are_reported_and_the_last_wins() {
 }
 
 #[test]
+fn repeated_objects_merge_in_json_only() {
+    let raw = br#"{"metadata": {"name": "a", "labels": {"x": "1"}, "finalizers": ["a"]},
+                   "metadata": {"labels": {"y": "2"}, "finalizers": ["b"]}}"#;
+    let merged = json!({"name": "a", "labels": {"x": "1", "y": "2"}, "finalizers": ["b"]});
+    assert_eq!(check(&pod(), raw).unwrap().value["metadata"], merged);
+    let last = json!({"labels": {"y": "2"}, "finalizers": ["b"]});
+    assert_eq!(check_json_or_yaml(&pod(), raw).unwrap().value["metadata"], last);
+}
+
+#[test]
 fn strict_validation_reports_all_errors() {
     let list = strict_errors(r#"{"spec": {"foo": 1, "hostname": "a", "hostname": "b"}}"#);
     assert_eq!(

@@ -25,6 +25,8 @@ pub(super) struct Walk {
     messages: Vec<&'static Message>,
     /// Enclosing [`Element::SchemaOr`]. In them, as in Go, unknown fields are dropped without an error.
     lenient_levels: usize,
+    /// Whether a repeated field is decoded into its earlier value, see [`merge`].
+    merges_duplicates: bool,
 }
 
 #[derive(Debug)]
@@ -58,6 +60,11 @@ pub(super) struct Node<'w> {
 }
 
 impl Walk {
+    /// For a JSON body. YAML becomes JSON before Go decodes it, and loses its duplicates on the way.
+    pub(super) fn of_json() -> Self {
+        Self { merges_duplicates: true, ..Self::default() }
+    }
+
     /// Reports paths below `path`.
     pub(super) fn below(path: &str) -> Self {
         Self { path: vec![Step::Key(path.to_owned())], ..Self::default() }
@@ -197,7 +204,8 @@ fn go_message(message: &Message) -> String {
 
 fn go_element(element: Element) -> String {
     let name = match element {
-        Element::String => "string",
+        // A time is decoded as a string first.
+        Element::String | Element::Time | Element::MicroTime => "string",
         Element::Int32 => "int32",
         Element::Int64 => "int64",
         Element::Double => "float64",
@@ -205,8 +213,6 @@ fn go_element(element: Element) -> String {
         Element::Bytes => "[]uint8",
         Element::Quantity => "resource.Quantity",
         Element::IntOrString => "intstr.IntOrString",
-        Element::Time => "v1.Time",
-        Element::MicroTime => "v1.MicroTime",
         Element::Raw => "runtime.RawExtension",
         Element::Fields => "v1.FieldsV1",
         Element::SchemaOr(Simpler::Bool, _) => "v1.JSONSchemaPropsOrBool",
@@ -355,11 +361,28 @@ fn message_fields<'de, A: MapAccess<'de>>(
         walk.path.push(Step::Field(name));
         let value = map.next_value_seed(Node { walk: &mut *walk, expect })?;
         walk.path.pop();
-        if let Some(value) = value {
-            object.insert(key, value);
+        match (value, object.get_mut(&key)) {
+            (Some(value), Some(earlier)) if walk.merges_duplicates => merge(earlier, value, expect),
+            (Some(value), _) => drop(object.insert(key, value)),
+            (None, _) => {}
         }
     }
     Ok(object)
+}
+
+/// Go keeps what a struct or a map already has when it decodes into it again.
+fn merge(earlier: &mut Value, later: Value, expect: Expect) {
+    let is_map = matches!(expect, Expect::Field(field) if matches!(field.shape, Shape::Map | Shape::MapOfLists));
+    match (earlier, later, expect.message()) {
+        (Value::Object(earlier), Value::Object(later), Some(message)) => {
+            for (name, value) in later {
+                let expect = message.field(&name).map_or(Expect::Anything, Expect::Field);
+                merge(earlier.entry(name).or_insert(Value::Null), value, expect);
+            }
+        }
+        (Value::Object(earlier), Value::Object(later), None) if is_map => earlier.extend(later),
+        (earlier, later, _) => *earlier = later,
+    }
 }
 
 impl Node<'_> {

@@ -80,6 +80,22 @@ pub(crate) fn go_type(value: &Value) -> &'static str {
     }
 }
 
+/// Go's `%v` of a decoded value, truncated.
+pub(crate) fn go_value(value: &Value) -> String {
+    let text = match value {
+        Value::Null => "<nil>".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) => shown(value),
+        Value::Array(items) => format!("[{}]", items.iter().map(go_value).collect::<Vec<_>>().join(" ")),
+        Value::Object(map) => {
+            let mut entries: Vec<_> = map.iter().map(|(key, value)| format!("{key}:{}", go_value(value))).collect();
+            entries.sort_unstable();
+            format!("map[{}]", entries.join(" "))
+        }
+    };
+    truncated(&text, limits::SHOWN_VALUE_SIZE_MAX).into_owned()
+}
+
 /// Go's `json.Marshal`: fields sorted, and HTML escaped.
 fn json_text(value: &Value) -> String {
     let mut sorted = value.clone();

@@ -36,6 +36,9 @@ pub(super) fn coerce_metadata(
         Err(why) if origin == Origin::Request => return Err(why),
         Err(_) => (well_formed_fields(metadata), Vec::new()),
     };
+    if read.is_null() {
+        read = Value::Object(Map::new());
+    }
     if let Value::Object(fields) = &mut read {
         // Go leaves out empty fields, except for pointers.
         fields.retain(|name, value| !is_empty(value) || message.field(name).is_some_and(|field| field.is_pointer));

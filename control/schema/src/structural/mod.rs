@@ -66,7 +66,8 @@ pub fn decode_configuration(configuration: &mut Value) -> Result<Vec<String>, St
     coerce_own_metadata(configuration, Origin::Request).map(strict_errors)
 }
 
-/// Like [`decode`], for the result of a server-side apply. Forbidden nulls stay, so that validation refuses them.
+/// Like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after validation, which refuses
+/// forbidden nulls.
 pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
     prune(object, schema);
     metadata::coerce_embedded(object, schema, Origin::Request).map(drop)
@@ -83,13 +84,29 @@ fn strict_errors(unknown: Vec<String>) -> Vec<String> {
 /// Validates a custom resource, except for its own metadata. `old` is the object before an update.
 #[must_use]
 pub fn validate_object(object: &Value, schema: &Schema, rules: &Rules, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = validate(object, schema, "", old);
+    validate_further(Vec::new(), object, schema, rules, None, old)
+}
+
+/// [`validate_object`], with the replicas, and after the `errors` of the metadata, which can keep the rules from running.
+#[must_use]
+pub fn validate_further(
+    mut errors: Vec<FieldError>,
+    object: &Value,
+    schema: &Schema,
+    rules: &Rules,
+    scale: Option<&ScalePaths>,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
+    errors.extend(validate(object, schema, "", old));
+    errors.extend(scale.into_iter().flat_map(|scale| scale.validate(object)));
     errors.extend(validate_embedded(object, schema));
     if old.is_none_or(|old| validate_lists(old, schema).is_empty()) {
         errors.extend(validate_lists(object, schema));
     }
-    // Rules rely on types and required fields.
-    let blocks = |error: &FieldError| !matches!(error.reason, "FieldValueInvalid" | "FieldValueDuplicate");
+    // Rules rely on types, sizes and required fields.
+    let blocks = |error: &FieldError| {
+        !matches!(error.reason, "FieldValueInvalid" | "FieldValueDuplicate" | "FieldValueForbidden")
+    };
     if !errors.iter().any(blocks) {
         errors.extend(rules.validate(object, schema, old));
     } else if rules.is_some() {

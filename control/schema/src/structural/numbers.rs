@@ -46,7 +46,9 @@ pub(super) fn check(
     let maximum = limits.maximum.map(|max| (max, is_in_range(Operand::Float(max), "Maximum boundary")));
     if let Some((factor, is_in_range)) = multiple_of {
         let (operand, factor) = comparable(number, factor, is_in_range);
-        if !operand.is_multiple_of(factor) {
+        if factor.as_float() <= 0.0 {
+            errors.push(validation.bad_factor(path, &factor.text()));
+        } else if !operand.is_multiple_of(factor) {
             errors.push(validation.invalid(path, &value, &format!("should be a multiple of {}", factor.text())));
         }
     }

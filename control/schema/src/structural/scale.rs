@@ -60,28 +60,51 @@ impl ScalePaths {
         *value = replicas.into();
     }
 
-    /// Checks the replicas of an object.
+    /// Checks the replicas and the selector of an object.
     #[must_use]
     pub fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec_replicas, &self.status_replicas] {
-            let Some(value) = at(object, path) else { continue };
-            let why = match value.as_i64() {
-                None => {
-                    let shown = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-                    let type_ = errors::go_type(value);
-                    format!("{path} accessor error: {shown} is of the type {type_}, expected int64")
+            let (replicas, why) = match typed(object, path, "int64", Value::as_i64) {
+                Err(why) => (0, why),
+                Ok(Some(replicas)) if replicas < 0 => (replicas, "should be a non-negative integer".to_owned()),
+                Ok(Some(replicas)) if replicas > i64::from(i32::MAX) => {
+                    (replicas, format!("should be less than or equal to {}", i32::MAX))
                 }
-                Some(replicas) if replicas < 0 => "should be a non-negative integer".to_owned(),
-                Some(replicas) if replicas > i64::from(i32::MAX) => {
-                    format!("should be less than or equal to {}", i32::MAX)
-                }
-                Some(_) => continue,
+                Ok(_) => continue,
             };
-            errors.push(errors::invalid(path, &value.as_i64().unwrap_or_default().into(), &why));
+            errors.push(errors::invalid(path, &replicas.into(), &why));
+        }
+        if let Some(path) = &self.label_selector
+            && let Err(why) = typed(object, path, "string", Value::as_str)
+        {
+            errors.push(errors::invalid(path, &"".into(), &why));
         }
         errors
     }
+}
+
+/// The value at `path`, if there is one. The error says what has another type, there or on the way.
+fn typed<'v, T>(
+    object: &'v Value,
+    path: &str,
+    expected: &str,
+    read: impl Fn(&'v Value) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let wrong = |path: &str, value: &Value, expected: &str| {
+        let (shown, type_) = (errors::go_value(value), errors::go_type(value));
+        format!("{path} accessor error: {shown} is of the type {type_}, expected {expected}")
+    };
+    let (mut value, mut walked) = (object, String::new());
+    for name in names(path) {
+        walked.extend([".", name]);
+        value = match value.get(name) {
+            Some(field) => field,
+            None if value.is_object() || value.is_null() => return Ok(None),
+            None => return Err(wrong(&walked, value, "map[string]interface{}")),
+        };
+    }
+    read(value).map(Some).ok_or_else(|| wrong(path, value, expected))
 }
 
 fn names(path: &str) -> impl Iterator<Item = &str> {
@@ -111,5 +134,8 @@ mod tests {
         paths.write(&mut object, -1);
         let errors = paths.validate(&object);
         assert_eq!(errors[0].message, "Invalid value: -1: should be a non-negative integer");
+        let errors = paths.validate(&json!({"status": {"selector": {"app": "a"}}}));
+        let why = ".status.selector accessor error: map[app:a] is of the type map[string]interface {}, expected string";
+        assert_eq!(errors, [errors::invalid(".status.selector", &"".into(), why)]);
     }
 }

@@ -78,6 +78,12 @@ impl Validation<'_> {
         errors::invalid(self.field(&path), value, &format!("{path} in body {why}"))
     }
 
+    /// For a `multipleOf` that is not positive, which includes a fraction that is truncated for an integer.
+    pub(super) fn bad_factor(&self, path: &Path<'_>, factor: &str) -> FieldError {
+        let why = format!("{factor}: factor MultipleOf declared for {path} must be positive: {factor}");
+        errors::invalid_without_value(self.field(&path.to_string()), &why)
+    }
+
     fn wrong_type(&self, path: &Path<'_>, expected: &str, got: &str) -> FieldError {
         let path = path.to_string();
         let why = format!("{path} in body must be of type {expected}: {got:?}");

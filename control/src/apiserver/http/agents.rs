@@ -35,11 +35,7 @@ impl HttpServer {
         node_name: &str,
         mut request: Request<Body>,
     ) -> Result<Response<Incoming>, ApiError> {
-        let key = ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name };
-        let node = self.inner.api.get(key, false).await?;
-        let address = agent_address(&node).ok_or_else(|| {
-            ApiError::internal(format!("node {node_name} has not published the address of its agent"))
-        })?;
+        let address = self.find_agent(node_name).await?;
         let host = HeaderValue::from_str(&address.to_string()).map_err(ApiError::internal)?;
         request.headers_mut().insert(HOST, host);
         // Each request needs a connection to an agent, while a client can send any number on one connection.
@@ -50,6 +46,12 @@ impl HttpServer {
             .await
             .map_err(|_| ApiError::internal(format!("node {node_name} at {address} did not answer in time")))?
             .map_err(|error| ApiError::internal(format!("{what}: {error}")))
+    }
+
+    pub(super) async fn find_agent(&self, node_name: &str) -> Result<SocketAddr, ApiError> {
+        let key = ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name };
+        let missing = || ApiError::new(500, "", format!("node {node_name} has not published the address of its agent"));
+        agent_address(&self.inner.api.get(key, false).await?).ok_or_else(missing)
     }
 
     async fn send_to_agent(

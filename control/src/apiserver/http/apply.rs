@@ -4,7 +4,7 @@ use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::catalog::Context;
 use kontiki_kinds::verbs::list::{Query, flag};
-use kontiki_kinds::verbs::{Target, group_version, meta, set_meta};
+use kontiki_kinds::verbs::{Target, check_patched_uid, group_version, meta, set_meta};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, apply, strict, structural};
 use serde_json::Value;
@@ -26,18 +26,12 @@ impl HttpServer {
         let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
         let api_version = key.kind.api_version();
         let merge = |live: Option<&Value>, ctx: &Context| {
-            if live.is_none() {
-                refuse_uid(key, &applied)?;
+            match live {
+                Some(live) => check_patched_uid(key.kind, &applied, live)?,
+                None => refuse_uid(key, &applied)?,
             }
-            body::blocking(raw.len(), || {
-                let writer = options.writer(key.kind, &api_version, &ctx.now);
-                let mut merged = apply::apply(key.kind.type_ref(), live, &applied, &writer, force)?;
-                if let Some(custom) = key.kind.strategy.custom() {
-                    let decoded = structural::decode_applied(&mut merged, custom.schema());
-                    decoded.map_err(|why| strict::decoding_error(&key.kind.gvk(), &why))?;
-                }
-                Ok(merged)
-            })
+            let writer = options.writer(key.kind, &api_version, &ctx.now);
+            body::blocking(raw.len(), || apply::apply(key.kind.type_ref(), live, &applied, &writer, force))
         };
         let (code, object) = match target {
             Target::Main => self.modify_or_create(call, key, &options, &merge).await?,

@@ -132,7 +132,27 @@ pub(crate) fn object(
         Encoding::Json => blocking(raw.len(), || strict::check(gvk, raw))?,
         Encoding::Yaml => blocking(YAML_EXPANDS, || strict::check_yaml(gvk, raw))?,
     };
+    if kind.strategy.custom().is_some() {
+        require_type(kind, &decoded.value, raw)?;
+    }
     fit(kind, decoded, raw.len(), validation)
+}
+
+/// Unlike a built-in kind, a custom resource does not get its `kind` and `apiVersion` from the path.
+fn require_type(kind: &Kind, object: &Value, raw: &[u8]) -> Result<(), ApiError> {
+    let is_missing = |field: &str| object[field].is_null() || object[field] == "";
+    let why = if is_missing("kind") {
+        let text = String::from_utf8_lossy(raw);
+        let start = &text[..text.floor_char_boundary(30)];
+        let rest = if start.len() < text.len() { " ..." } else { "" };
+        let why = format!("Object 'Kind' is missing in '{text}' ({start}{rest})");
+        format!("the object provided is unrecognized (must be of type {}): {why}", kind.kind)
+    } else if is_missing("apiVersion") {
+        format!("the API version in the data () does not match the expected API version ({})", kind.api_version())
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(why))
 }
 
 /// Reads and decodes an object that is posted, but not stored: a review or a Binding.

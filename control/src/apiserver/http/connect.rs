@@ -37,9 +37,6 @@ impl HttpServer {
         self.authorize_connect(call, key, subresource).await?;
         let mut options = options(&call.query);
         self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
-        if !is_upgrade(&call.headers) {
-            return Err(ApiError::bad_request("Upgrade request required"));
-        }
         let pod = self.inner.api.get(key, false).await?;
         let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
@@ -49,6 +46,11 @@ impl HttpServer {
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
             return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", key.name)));
+        }
+        if !is_upgrade(&call.headers) {
+            // As upstream, this is the last of all reasons to refuse.
+            self.find_agent(node_name).await?;
+            return Err(ApiError::bad_request("Upgrade request required"));
         }
         let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
         if let Some(headers) = request.headers_mut() {

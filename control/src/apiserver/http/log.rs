@@ -4,9 +4,9 @@ use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
-use kontiki_kinds::verbs::list::Query;
+use kontiki_kinds::verbs::list::{Query, number};
 use kontiki_kinds::verbs::meta;
-use kontiki_schema::status::ApiError;
+use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
 use super::agents::escaped;
@@ -22,6 +22,7 @@ const FORWARDED_PARAMETERS: [&str; 7] =
 
 impl HttpServer {
     pub(super) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        check_options(&call.query, key.name)?;
         let pod = self.inner.api.get(key, false).await?;
         let container = container(&pod, call.query.param("container").unwrap_or_default())?;
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -53,6 +54,23 @@ impl HttpServer {
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         Ok(answer)
     }
+}
+
+fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
+    let mut errors = Vec::new();
+    for (name, min, why) in [
+        ("tailLines", 0, "must be greater than or equal to 0"),
+        ("limitBytes", 1, "must be greater than 0"),
+        ("sinceSeconds", 1, "must be greater than 0"),
+    ] {
+        let Some(value) = number::<i64>(query, name)? else { continue };
+        if name == "sinceSeconds" && query.param("sinceTime").is_some() {
+            errors.push(FieldError::forbidden("[]", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
+        } else if value < min {
+            errors.push(FieldError::invalid(name, &value.into(), why));
+        }
+    }
+    if errors.is_empty() { Ok(()) } else { Err(ApiError::invalid("", "PodLogOptions", pod, &errors)) }
 }
 
 /// The requested container, or the default one.

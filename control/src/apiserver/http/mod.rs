@@ -25,6 +25,7 @@ mod log;
 mod metrics;
 mod negotiate;
 mod objects;
+mod patch;
 mod outgoing;
 mod panics;
 mod protobuf;

@@ -8,16 +8,14 @@ use http::{Method, StatusCode};
 use kontiki_kinds::catalog::{Context, Kind, metrics};
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
-use kontiki_kinds::verbs::{self, DeleteOptions, Target};
-use kontiki_schema::patch;
+use kontiki_kinds::verbs::{DeleteOptions, Target, meta};
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::{Gvk, strict};
 use serde_json::{Value, json};
 
 use super::body::{self, FieldValidation};
-use super::negotiate::{self, media_type};
+use super::negotiate;
 use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, apply, respond};
+use super::{Call, HandlerResult, HttpServer, respond};
 use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
 use crate::auth::authorization::{Attributes, ResourceRequest};
 use crate::clock;
@@ -111,7 +109,7 @@ impl HttpServer {
         body: Body,
     ) -> HandlerResult {
         let write = write_options(&call, "")?;
-        let options = delete_options(&call, body).await?;
+        let options = delete_options(&call, kind, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self.inner.api.list(kind, namespace, &list_options).await?;
         for entry in &list.items {
@@ -160,6 +158,12 @@ impl HttpServer {
         let raw = body::read(call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
+        // Also if there is no object of either name.
+        let name = meta(&object, "name");
+        if !name.is_empty() && name != key.name {
+            let why = format!("the name of the object ({name}) does not match the name on the URL ({})", key.name);
+            return Err(ApiError::bad_request(why));
+        }
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
             self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
         } else {
@@ -205,52 +209,11 @@ impl HttpServer {
         self.authorize(&call.user, &Attributes::Resource(request)).await
     }
 
-    /// PATCH of an object or its status.
-    pub(super) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
-        if media_type(&call.headers) == apply::MEDIA_TYPE {
-            return self.apply(call, key, target, body).await;
-        }
-        reject_force(call)?;
-        let options = write_options(call, target.subresource())?;
-        let format = response_format(call)?;
-        let gvk = key.kind.gvk();
-        let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
-        let raw = body::read(call, body).await?;
-        let patch = Patch::parse(media_type(&call.headers), &raw)?;
-        if matches!(patch, Patch::Strategic(_)) && key.kind.strategy.custom().is_some() {
-            return Err(ApiError::unsupported_media_type(
-                "the body of the request was in an unknown format - accepted media types include: \
-                 application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
-            ));
-        }
-        let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
-        let edit = |old: &Value, _: &Context| {
-            let (new, unknown) = body::blocking(raw.len(), || {
-                let mut new = patch.apply(old, &gvk)?;
-                let unknown = verbs::prune_patched(key.kind, &mut new, old)?;
-                Ok::<_, ApiError>((new, unknown))
-            })?;
-            let mut strict_errors = duplicates.clone();
-            strict_errors.extend(unknown);
-            let warnings = validation.enforce(&gvk, strict_errors)?;
-            call.warnings.extend(warnings);
-            Ok(new)
-        };
-        let object = self.inner.api.modify(key, target, &options, edit).await?;
-        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
-    }
-
     async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let options = delete_options(call, body).await?;
+        let options = delete_options(call, key.kind, body).await?;
         let format = response_format(call)?;
         let write = write_options(call, "")?;
-        let removed = self.inner.api.delete(key, &options, &write).await?;
-        if options.propagation.is_none()
-            && let Some(warning) = key.kind.strategy.delete_warning()
-        {
-            call.warnings.add(warning);
-        }
-        Ok(match removed {
+        Ok(match self.inner.api.delete(key, &options, &write).await? {
             Removed::Deleted(last) if key.kind.returns_deleted => {
                 respond::object(StatusCode::OK, key.kind, &last, format)
             }
@@ -274,47 +237,24 @@ fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
     }
 }
 
-/// A patch in one of the supported formats.
-pub(super) enum Patch<'a> {
-    Json(&'a [u8]),
-    Merge(Value),
-    Strategic(Value),
-}
-
-impl<'a> Patch<'a> {
-    /// # Errors
-    /// 415 for an unsupported format, 400 for invalid JSON.
-    pub(super) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
-        let document = || {
-            let parsed = body::blocking(raw.len(), || serde_json::from_slice(raw));
-            parsed.map_err(|error| ApiError::bad_request(format!("error decoding patch: {error}")))
-        };
-        match media_type {
-            "application/json-patch+json" => Ok(Self::Json(raw)),
-            "application/merge-patch+json" => Ok(Self::Merge(document()?)),
-            "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
-            _ => Err(ApiError::unsupported_media_type("415: Unsupported Media Type")),
-        }
+/// Merges the delete options in body and query, and warns of a default that may surprise.
+async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOptions, ApiError> {
+    let document = body::plain(&call.headers, &body::read(call, body).await?)?;
+    if let Some(other) = document["kind"].as_str().filter(|kind| !matches!(*kind, "" | "DeleteOptions")) {
+        let version = document["apiVersion"].as_str().unwrap_or("meta.k8s.io/v1");
+        return Err(ApiError::bad_request(format!("no kind {other:?} is registered for version {version:?}")));
     }
-
-    pub(super) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
-        match self {
-            Self::Json(ops) => patch::json(old, ops),
-            Self::Merge(document) => patch::merge(old, document),
-            Self::Strategic(document) => patch::strategic(old, document, gvk),
-        }
-    }
-}
-
-/// Merges the delete options in body and query.
-async fn delete_options(call: &Call, body: Body) -> Result<DeleteOptions, ApiError> {
-    let raw = body::read(call, body).await?;
-    let mut options = DeleteOptions::from_body(&body::plain(&call.headers, &raw)?)?;
+    let mut options = DeleteOptions::from_body(&document)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
     let orphan = call.query.param("orphanDependents").map(|_| flag(&call.query, "orphanDependents"));
     let query = json!({"propagationPolicy": call.query.param("propagationPolicy"), "orphanDependents": orphan});
     options.propagation = DeleteOptions::from_body(&query)?.propagation.or(options.propagation);
     options.dry_run |= dry_run(call)?;
+    if options.propagation.is_none()
+        && let Some(warning) = kind.strategy.delete_warning()
+    {
+        call.warnings.add(warning);
+    }
     Ok(options)
 }
 
@@ -345,14 +285,6 @@ fn options_kind(method: &Method) -> &'static str {
 /// The requested response format.
 pub(super) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
     negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default())?)
-}
-
-fn reject_force(call: &Call) -> Result<(), ApiError> {
-    if call.query.param("force").is_none() {
-        return Ok(());
-    }
-    let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
-    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
 }
 
 /// The name under which managedFields records the write: the client's choice, or the start of its user agent.

@@ -11,7 +11,8 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::negotiate::media_type;
-use super::objects::{Patch, write_options};
+use super::objects::write_options;
+use super::patch::Patch;
 use super::{Call, HandlerResult, HttpServer, apply, body, respond};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::clock;

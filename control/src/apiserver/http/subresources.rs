@@ -51,7 +51,9 @@ impl HttpServer {
     }
 
     async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let document = body::plain(&call.headers, &body::read(call, body).await?)?;
+        let validation = body::FieldValidation::parse(&call.query, "UpdateOptions")?;
+        let (document, warnings) = body::object(&call.headers, key.kind, &body::read(call, body).await?, validation)?;
+        call.warnings.extend(warnings);
         let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
         let object = self.inner.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))

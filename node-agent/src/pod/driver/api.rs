@@ -50,9 +50,10 @@ impl KubeApi {
         }
     }
 
-    /// Classifies a failed write. 403 and 409 mean that the pod is gone only if a read confirms it.
+    /// Classifies a failed write. 403, 409 and 422 (for another UID) mean that the pod is gone only if a read
+    /// confirms it.
     async fn classify(&self, namespace: &str, name: &str, uid: &str, error: kube::Error) -> ApiFailure {
-        let may_be_gone = matches!(&error, kube::Error::Api(status) if matches!(status.code, 403 | 409));
+        let may_be_gone = matches!(&error, kube::Error::Api(status) if matches!(status.code, 403 | 409 | 422));
         match (may_be_gone, failure(error)) {
             (false, failure) => failure,
             (true, failure) => match self.current(namespace, name, uid).await {
@@ -235,13 +236,13 @@ mod tests {
     use super::*;
     use crate::client::recorder::recorder;
 
-    /// The result of a status patch that fails with 403, if the following GET of the pod returns `code` and `uid`.
-    async fn patch_failure(code: u16, uid: &'static str) -> ApiFailure {
+    /// The result of a status patch that gets `refusal`, if the following GET of the pod returns `code` and `uid`.
+    async fn patch_failure(refusal: u16, code: u16, uid: &'static str) -> ApiFailure {
         let answer = move |request: Request<kube::client::Body>| async move {
             let (code, body) = match *request.method() {
                 Method::GET if code == 200 => (200, json!({"metadata": {"name": "p", "namespace": "ns", "uid": uid}})),
                 Method::GET => (code, status(code)),
-                _ => (403, status(403)),
+                _ => (refusal, status(refusal)),
             };
             let response =
                 Response::builder().status(code).body(kube::client::Body::from(body.to_string().into_bytes()));
@@ -259,10 +260,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_that_moved_to_another_node_is_gone() {
-        assert_eq!(patch_failure(403, "").await, ApiFailure::Gone("no".to_owned()));
-        assert_eq!(patch_failure(404, "").await, ApiFailure::Gone("no".to_owned()));
-        assert_eq!(patch_failure(200, "other").await, ApiFailure::Gone("no".to_owned()));
-        assert_eq!(patch_failure(200, "own").await, ApiFailure::Refused("no".to_owned()));
-        assert_eq!(patch_failure(503, "").await, ApiFailure::Unavailable("no".to_owned()));
+        assert_eq!(patch_failure(403, 403, "").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(403, 404, "").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(403, 200, "other").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(403, 200, "own").await, ApiFailure::Refused("no".to_owned()));
+        assert_eq!(patch_failure(422, 200, "other").await, ApiFailure::Gone("no".to_owned()));
+        assert_eq!(patch_failure(403, 503, "").await, ApiFailure::Unavailable("no".to_owned()));
     }
 }

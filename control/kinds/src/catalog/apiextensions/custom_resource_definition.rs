@@ -48,6 +48,7 @@ impl Strategy for CustomResourceDefinition {
         if conditions::find(object, "Terminating").is_some() {
             return;
         }
+        set_meta(object, "deletionGracePeriodSeconds", None);
         let mut finalizers = items(object, "/metadata/finalizers").to_vec();
         if !finalizers.iter().any(|name| name == CLEANUP) {
             finalizers.push(CLEANUP.into());

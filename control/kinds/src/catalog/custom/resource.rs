@@ -116,11 +116,10 @@ impl CustomResource {
         self.compiled.get_or_init(|| Compiled::new(&self.version()))
     }
 
-    fn validate_all(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    /// Validates an object, or the update of `old`, and returns all errors. Its metadata has `errors`.
+    pub(crate) fn validate_all(&self, errors: Vec<FieldError>, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let Compiled { schema, rules, scale, .. } = self.compiled();
-        let mut errors = structural::validate_object(object, schema, rules, old);
-        errors.extend(scale.iter().flat_map(|scale| scale.validate(object)));
-        errors
+        structural::validate_further(errors, object, schema, rules, scale.as_ref(), old)
     }
 }
 
@@ -187,11 +186,11 @@ impl Strategy for CustomResource {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        self.validate_all(object, None)
+        self.validate_all(Vec::new(), object, None)
     }
 
     fn validate_change(&self, new: &Value, old: &Value, _target: Target) -> Vec<FieldError> {
-        self.validate_all(new, Some(old))
+        self.validate_all(Vec::new(), new, Some(old))
     }
 
     /// Any change outside the metadata counts. The status has been restored before, if it has its own endpoint.
@@ -226,10 +225,6 @@ impl Strategy for CustomResource {
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
         let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
-        if replicas < 0 {
-            let error = FieldError::invalid("spec.replicas", &replicas.into(), "must be greater than or equal to 0");
-            return Err(ApiError::invalid("autoscaling", "Scale", text(object, "/metadata/name"), &[error]));
-        }
         if let Some(scale) = &self.compiled().scale {
             scale.write(object, replicas);
         }

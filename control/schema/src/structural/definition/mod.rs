@@ -86,11 +86,21 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     check_stored_versions(definition, &mut errors);
     check_approval(definition, old, &mut errors);
     if spec["preserveUnknownFields"] == true && old.is_none_or(|old| old["spec"]["preserveUnknownFields"] != true) {
+        if list(&spec["versions"]).iter().any(|version| has_defaults(&version["schema"]["openAPIV3Schema"])) {
+            let why = "must be false in order to use defaults in the schema";
+            errors.push(errors::invalid("spec.preserveUnknownFields", &true.into(), why));
+        }
         let why =
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.push(errors::invalid("spec.preserveUnknownFields", &true.into(), why));
     }
     errors
+}
+
+fn has_defaults(schema: &Value) -> bool {
+    let properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
+    let mut parts = properties.chain(schema.get("items")).chain(schema.get("additionalProperties"));
+    !schema["default"].is_null() || parts.any(has_defaults)
 }
 
 fn check_immutable(spec: &Value, old: &Value, errors: &mut Vec<FieldError>) {

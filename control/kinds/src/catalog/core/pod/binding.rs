@@ -13,7 +13,10 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
     let node = json_fields::text(binding, "/target/name");
     let errors = target_errors(binding);
     if !errors.is_empty() {
-        return Err(ApiError::invalid("", "Binding", name, &errors));
+        // Upstream returns them as they are, not as a Status.
+        let texts: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.field, error.message)).collect();
+        let message = if let [one] = texts.as_slice() { one.clone() } else { format!("[{}]", texts.join(", ")) };
+        return Err(ApiError::new(500, "", message));
     }
     let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
     let wanted_uid = json_fields::text(binding, "/metadata/uid");
@@ -109,7 +112,7 @@ mod tests {
             .assert_eq(&refusal("{metadata: {name: p}, spec: {nodeName: n2}}", BINDING));
         expect![[r#"409 Operation cannot be fulfilled on pods/binding "p": pod p is being deleted, cannot be assigned to a host"#]]
             .assert_eq(&refusal("{metadata: {name: p, deletionTimestamp: x}, spec: {}}", BINDING));
-        expect![[r#"422 Binding "p" is invalid: target.name: Required value"#]]
+        expect!["500 target.name: Required value"]
             .assert_eq(&refusal("{metadata: {name: p}, spec: {}}", "{target: {}}"));
     }
 }

@@ -1,0 +1,115 @@
+//! PATCH with a JSON patch, a merge patch or a strategic merge patch. Server-side apply is in [`apply`].
+
+use axum::body::Body;
+use http::StatusCode;
+use kontiki_kinds::catalog::{Context, Kind};
+use kontiki_kinds::verbs::list::Query;
+use kontiki_kinds::verbs::{self, Target};
+use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::{Gvk, patch, strict};
+use serde_json::Value;
+
+use super::body::{self, FieldValidation};
+use super::negotiate::media_type;
+use super::objects::{response_format, write_options};
+use super::{Call, HandlerResult, HttpServer, apply, respond};
+use crate::apiserver::api::ObjectKey;
+
+const JSON_PATCH: &str = "application/json-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+
+impl HttpServer {
+    /// PATCH of an object or its status.
+    pub(super) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+        if media_type(&call.headers) == apply::MEDIA_TYPE {
+            return self.apply(call, key, target, body).await;
+        }
+        reject_force(call)?;
+        let options = write_options(call, target.subresource())?;
+        let format = response_format(call)?;
+        let gvk = key.kind.gvk();
+        let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
+        let raw = body::read(call, body).await?;
+        check_media_type(key.kind, media_type(&call.headers))?;
+        let patch = Patch::parse(media_type(&call.headers), &raw)?;
+        let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
+        let decode = |new: &mut Value, old: &Value| {
+            let mut strict_errors = duplicates.clone();
+            strict_errors.extend(verbs::prune_patched(key.kind, new, old)?);
+            verbs::check_type(key.kind, new)?;
+            validation.enforce(&gvk, strict_errors)
+        };
+        let edit = |old: &Value, _: &Context| {
+            body::blocking(raw.len(), || {
+                let mut new = patch.apply(old, &gvk)?;
+                call.warnings.extend(decode(&mut new, old).map_err(|error| undecodable(&raw, error))?);
+                verbs::check_patched_uid(key.kind, &new, old)?;
+                Ok(new)
+            })
+        };
+        let object = self.inner.api.modify(key, target, &options, edit).await?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
+    }
+}
+
+fn reject_force(call: &Call) -> Result<(), ApiError> {
+    if call.query.param("force").is_none() {
+        return Ok(());
+    }
+    let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
+    Err(ApiError::invalid("meta.k8s.io", "PatchOptions", "", &[error]))
+}
+
+/// Custom resources have no strategic merge patch.
+fn check_media_type(kind: &Kind, media_type: &str) -> Result<(), ApiError> {
+    if kind.strategy.custom().is_none() || matches!(media_type, JSON_PATCH | MERGE_PATCH) {
+        return Ok(());
+    }
+    Err(ApiError::unsupported_media_type(format!(
+        "the body of the request was in an unknown format - accepted media types include: {JSON_PATCH}, \
+         {MERGE_PATCH}, {}",
+        apply::MEDIA_TYPE
+    )))
+}
+
+/// A result that cannot be decoded makes the patch invalid, although the request itself is well-formed.
+fn undecodable(patch: &[u8], error: ApiError) -> ApiError {
+    if error.code != 400 {
+        return error;
+    }
+    let patch = Value::from(String::from_utf8_lossy(patch));
+    ApiError::invalid("", "", "", &[FieldError::invalid("patch", &patch, &error.message)])
+}
+
+/// A patch in one of the supported formats.
+pub(super) enum Patch<'a> {
+    Json(&'a [u8]),
+    Merge(Value),
+    Strategic(Value),
+}
+
+impl<'a> Patch<'a> {
+    /// # Errors
+    /// 415 for an unsupported format, 400 for invalid JSON.
+    pub(super) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
+        let document = || match body::blocking(raw.len(), || serde_json::from_slice(raw)) {
+            Ok(document @ Value::Object(_)) => Ok(document),
+            Ok(_) => Err(ApiError::bad_request("error decoding patch: it must be a JSON object")),
+            Err(error) => Err(ApiError::bad_request(format!("error decoding patch: {error}"))),
+        };
+        match media_type {
+            JSON_PATCH => Ok(Self::Json(raw)),
+            MERGE_PATCH => Ok(Self::Merge(document()?)),
+            "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
+            _ => Err(ApiError::unsupported_media_type("415: Unsupported Media Type")),
+        }
+    }
+
+    pub(super) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+        match self {
+            Self::Json(ops) => patch::json(old, ops),
+            Self::Merge(document) => patch::merge(old, document),
+            Self::Strategic(document) => patch::strategic(old, document, gvk),
+        }
+    }
+}
