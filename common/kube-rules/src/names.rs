@@ -100,29 +100,31 @@ pub fn path_segment(name: &str) -> Option<String> {
     ['/', '%'].into_iter().find(|c| name.contains(*c)).map(|c| format!("may not contain '{c}'"))
 }
 
-/// A label or annotation key: `[prefix/]name`.
+/// A label or annotation key: `[prefix/]name`. The first of [`qualified_name_errors`].
 #[must_use]
 pub fn qualified_name(key: &str) -> Option<String> {
-    let name = match key.split_once('/') {
-        None => key,
-        Some((_, rest)) if rest.contains('/') => return Some(not_qualified()),
-        Some(("", _)) => return Some("prefix part must be non-empty".to_owned()),
-        Some((prefix, name)) => {
-            if let Some(message) = dns1123_subdomain(prefix) {
-                return Some(format!("prefix part {message}"));
-            }
-            name
-        }
+    qualified_name_errors(key).into_iter().next()
+}
+
+/// All rules of a label or annotation key that the text breaks.
+#[must_use]
+pub fn qualified_name_errors(key: &str) -> Vec<String> {
+    let (prefix_error, name) = match key.split_once('/') {
+        None => (None, key),
+        Some((_, rest)) if rest.contains('/') => return vec![not_qualified()],
+        Some(("", name)) => (Some("must be non-empty".to_owned()), name),
+        Some((prefix, name)) => (dns1123_subdomain(prefix), name),
     };
+    let mut errors = Vec::from_iter(prefix_error.map(|message| format!("prefix part {message}")));
     if name.is_empty() {
-        Some("name part must be non-empty".to_owned())
+        errors.push("name part must be non-empty".to_owned());
     } else if name.len() > 63 {
-        Some(format!("name part {LABEL_TOO_LONG}"))
-    } else if is_label_text(name) {
-        None
-    } else {
-        Some(format!("name part {}", qualified_rule()))
+        errors.push(format!("name part {LABEL_TOO_LONG}"));
     }
+    if !is_label_text(name) {
+        errors.push(format!("name part {}", qualified_rule()));
+    }
+    errors
 }
 
 /// A label value: empty or up to 63 alphanumeric characters, with `-_.` in between.
@@ -165,23 +167,27 @@ pub fn env_name(name: &str) -> Option<String> {
     (!is_valid).then(|| message.to_owned())
 }
 
-/// The name of a container port, an IANA service name.
+/// The name of a container port, an IANA service name. The first of [`port_name_errors`].
 #[must_use]
 pub fn port_name(name: &str) -> Option<String> {
-    let message = if name.len() > 15 {
-        return Some(too_long(15));
-    } else if !name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
-        "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)"
-    } else if !name.bytes().any(|b| b.is_ascii_lowercase()) {
-        "must contain at least one letter (a-z)"
-    } else if name.contains("--") {
-        "must not contain consecutive hyphens"
-    } else if name.starts_with('-') || name.ends_with('-') {
-        "must not begin or end with a hyphen"
-    } else {
-        return None;
-    };
-    Some(message.to_owned())
+    port_name_errors(name).into_iter().next()
+}
+
+/// All rules of a port's name that the text breaks.
+#[must_use]
+pub fn port_name_errors(name: &str) -> Vec<String> {
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let rules = [
+        (name.len() > 15, "must be no more than 15 characters"),
+        (
+            name.is_empty() || !name.bytes().all(is_allowed),
+            "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)",
+        ),
+        (!name.bytes().any(|b| b.is_ascii_lowercase()), "must contain at least one letter (a-z)"),
+        (name.contains("--"), "must not contain consecutive hyphens"),
+        (name.starts_with('-') || name.ends_with('-'), "must not begin or end with a hyphen"),
+    ];
+    rules.into_iter().filter(|(is_broken, _)| *is_broken).map(|(_, message)| message.to_owned()).collect()
 }
 
 fn is_dns_subdomain(text: &str) -> bool {

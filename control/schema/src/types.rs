@@ -172,6 +172,14 @@ impl<'a> TypeRef<'a> {
                 (None, _) if field.is_required => drop(object.insert(field.name.to_owned(), Self::unset(field))),
                 (None, _) | (_, table::Shape::MapOfLists) => {}
                 (Some(value), table::Shape::One) => Self::Field(field).complete(value),
+                // Upstream stores protobuf, in which an empty list is an absent one. Only definitions are stored as JSON.
+                (Some(list), table::Shape::List)
+                    if field.is_required
+                        && list.as_array().is_some_and(Vec::is_empty)
+                        && !message.name.starts_with("apiextensions.") =>
+                {
+                    *list = Value::Null;
+                }
                 (Some(Value::Array(items)), table::Shape::List) => {
                     items.iter_mut().for_each(|item| Self::Item(field).complete(item));
                 }

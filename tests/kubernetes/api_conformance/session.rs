@@ -11,6 +11,9 @@ use super::answer::{self, Response};
 use super::transcript::{Case, Transcript};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The user of `upstream.sh`.
+const RECORDED_USER: [(&str, &str); 3] =
+    [("Impersonate-User", "admin"), ("Impersonate-Uid", "admin"), ("Impersonate-Group", "system:masters")];
 
 pub struct Session<'a> {
     client: &'a kube::Client,
@@ -50,9 +53,14 @@ impl<'a> Session<'a> {
     async fn answer(&mut self, transcript: &Transcript, case: &Case) -> String {
         let path = self.filled(&case.path);
         let body = transcript.body(case).map(|body| self.filled(&body));
+        let mut headers = case.headers.clone();
+        // These objects record who has created them.
+        if transcript.name.ends_with("_certificatesigningrequests") {
+            headers.extend(RECORDED_USER.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
         let mut response = match case.method.as_str() {
             "AWAIT" => self.await_success(&path).await,
-            method => self.send(method, &path, &case.headers, body.clone()).await,
+            method => self.send(method, &path, &headers, body.clone()).await,
         };
         response.body = response.body.replace(&self.id, "{id}");
         response.warnings.iter_mut().for_each(|warning| *warning = warning.replace(&self.id, "{id}"));

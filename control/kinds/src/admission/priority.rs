@@ -78,8 +78,7 @@ fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Res
              computed {value} from the given PriorityClass name"
         )));
     }
-    let given = text(pod, "/spec/preemptionPolicy");
-    if !given.is_empty() && given != policy {
+    if let Some(given) = pod["spec"]["preemptionPolicy"].as_str().filter(|given| *given != policy) {
         return Err(write.forbidden(&format!(
             "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
              computed {policy} from the given PriorityClass name"

@@ -8,18 +8,19 @@ use serde_json::{Value, json};
 use super::json_fields::{items, text};
 
 /// The text must satisfy a rule of [`kontiki_rules::names`].
-pub(crate) fn named(
-    rule: fn(&str) -> Option<String>,
+pub(crate) fn named<Messages: IntoIterator<Item = String>>(
+    rule: fn(&str) -> Messages,
     value: &str,
     path: impl Into<String>,
     errors: &mut Vec<FieldError>,
 ) {
-    errors.extend(rule(value).map(|message| FieldError::invalid(path, &json!(value), &message)));
+    let path = path.into();
+    errors.extend(rule(value).into_iter().map(|message| FieldError::invalid(&path, &json!(value), &message)));
 }
 
 /// Like [`named`], for a mandatory field.
-pub(crate) fn required_name(
-    rule: fn(&str) -> Option<String>,
+pub(crate) fn required_name<Messages: IntoIterator<Item = String>>(
+    rule: fn(&str) -> Messages,
     value: &str,
     path: impl Into<String>,
     errors: &mut Vec<FieldError>,

@@ -28,7 +28,7 @@ pub(crate) fn enumerated(object: &Value, path: &str, field: &str, supported: &[&
 /// Validates the keys and values of a label map.
 pub(crate) fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) {
     for (key, value) in labels.and_then(Value::as_object).into_iter().flatten() {
-        if let Some(message) = names::qualified_name(key) {
+        for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(path, &json!(key), &message));
         }
         if let Some(message) = value.as_str().and_then(names::label_value) {
@@ -68,7 +68,7 @@ pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldE
 
 /// Validates a quantity of a resource: a request, a limit, or a node's capacity.
 pub(crate) fn resource_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if let Some(message) = names::qualified_name(name) {
+    for message in names::qualified_name_errors(name) {
         errors.push(FieldError::invalid(path, &json!(name), &message));
     }
     match Quantity::from_json(value) {

@@ -29,7 +29,7 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::invalid(format!("{path}.operator"), &other.into(), detail));
             }
         }
-        checks::named(names::qualified_name, text(requirement, "/key"), format!("{path}.key"), errors);
+        checks::named(names::qualified_name_errors, text(requirement, "/key"), format!("{path}.key"), errors);
         for (index, value) in values.into_iter().enumerate() {
             checks::named(names::label_value, value, format!("{path}.values[{index}]"), errors);
         }

@@ -16,7 +16,7 @@ mod user;
 mod admissionregistration;
 mod apiextensions;
 pub mod apiregistration;
-mod apps;
+pub(crate) mod apps;
 mod autoscaling;
 pub mod batch;
 pub mod certificates;
@@ -32,7 +32,7 @@ mod node;
 pub mod policy;
 mod rbac;
 mod resource;
-pub(crate) mod scheduling;
+pub mod scheduling;
 pub mod storage;
 mod storagemigration;
 

@@ -21,9 +21,6 @@ pub(super) fn for_create(
     object: &mut Value,
     ctx: &Context,
 ) -> Result<(), ApiError> {
-    if !meta(object, "resourceVersion").is_empty() {
-        return Err(ApiError::bad_request("resourceVersion should not be set on objects to be created"));
-    }
     check_namespace_matches(kind, namespace, object)?;
     if meta(object, "name").is_empty() {
         let base = meta(object, "generateName").to_owned();
@@ -165,7 +162,7 @@ fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     };
     for (key, value) in labels {
-        if let Some(why) = names::qualified_name(key) {
+        for why in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(path, &key.as_str().into(), &why));
         }
         match value.as_str() {
@@ -187,7 +184,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
     };
     let mut size = 0;
     for (key, value) in annotations {
-        if let Some(why) = names::qualified_name(&key.to_lowercase()) {
+        for why in names::qualified_name_errors(&key.to_lowercase()) {
             errors.push(FieldError::invalid(path, &key.as_str().into(), &why));
         }
         match value.as_str() {

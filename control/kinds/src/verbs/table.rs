@@ -75,11 +75,11 @@ fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
 /// `PartialObjectMetadata` of an object.
 #[must_use]
 pub fn partial(object: &Value, version: &str) -> Value {
-    json!({
-        "kind": "PartialObjectMetadata",
-        "apiVersion": format!("meta.k8s.io/{version}"),
-        "metadata": object.get("metadata").cloned().unwrap_or_else(|| json!({})),
-    })
+    let mut metadata = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
+    if object["kind"] == "DaemonSet" && object["apiVersion"] == "apps/v1" {
+        crate::catalog::apps::daemon_set::hide_template_generation(&mut metadata);
+    }
+    json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata})
 }
 
 /// `PartialObjectMetadataList` of objects.

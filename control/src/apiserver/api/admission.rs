@@ -48,8 +48,10 @@ impl Api {
         object: &Value,
     ) -> Result<(), ApiError> {
         if write.operation != Operation::Delete && write.subresource.is_empty() {
-            let warnings = write.kind.strategy.warnings(object);
-            write.warnings.extend(warnings);
+            write.warnings.extend(match write.old {
+                Some(old) => write.kind.strategy.update_warnings(object, old),
+                None => write.kind.strategy.warnings(object),
+            });
         }
         self.run_plugins(&mut |plugin| plugin.validate(write, object, self)).await?;
         if options.is_admitted { Ok(()) } else { self.run_validating(write, object).await }

@@ -72,6 +72,9 @@ impl Api {
                 preconditions.push(Precondition::Fence { key: format!("/kontiki/fences/{fence}").into(), revision });
             }
             if write.dry_run {
+                if let Some(allocated) = &mut allocated {
+                    key.kind.strategy.hide_allocated(allocated, &object, &self.inner.ranges);
+                }
                 return Ok(Committed::DryRun(allocated.unwrap_or(object)));
             }
             let bytes = self.encode(key.kind, allocated.as_ref().unwrap_or(&object)).await?;

@@ -54,6 +54,7 @@ impl WriteOptions {
             _ => &[],
         };
         let Self { manager, subresource, .. } = self;
+        let resets = kind.strategy.unmanaged_fields(subresource).unwrap_or(resets);
         apply::Writer { manager, api_version, subresource, now, resets }
     }
 
@@ -130,6 +131,7 @@ impl Api {
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let ctx = clock::context(&options.user);
+        let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         options.track(kind, None, &mut object, &ctx.now);
         let name = meta(&object, "name").to_owned();
@@ -141,6 +143,7 @@ impl Api {
         let write = options.attributes(Operation::Create, key, None);
         let object = verbs::finish_create(kind, object, &ctx)?;
         self.validate(options, &write, &object).await?;
+        unversioned?;
         match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
             Committed::Stored(object, revision) => Ok(at_revision(object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,

@@ -203,7 +203,7 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
     for (index, annotation) in annotations.iter().enumerate() {
         let (path, key) = (format!("spec.auditAnnotations[{index}]"), text(annotation, "/key"));
         let full_key = format!("{}/{key}", text(policy, "/metadata/name"));
-        checks::named(names::qualified_name, &full_key, format!("{path}.key"), errors);
+        checks::named(names::qualified_name_errors, &full_key, format!("{path}.key"), errors);
         if !seen.insert(key) {
             errors.push(FieldError::duplicate(format!("{path}.key"), &json!(key)));
         }

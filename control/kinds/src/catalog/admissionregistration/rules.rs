@@ -144,7 +144,7 @@ pub(super) fn match_conditions(conditions: &[Value], scope: &Scope, path: &str, 
             text => drop(expressions::compiled(text, scope, &[Type::Bool], format!("{path}.expression"), errors)),
         }
         let name = text(condition, "/name");
-        checks::required_name(names::qualified_name, name, format!("{path}.name"), errors);
+        checks::required_name(names::qualified_name_errors, name, format!("{path}.name"), errors);
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }

@@ -167,10 +167,10 @@ fn service(service: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     }
     let mut invalid = |detail: &str| errors.push(FieldError::invalid(format!("{path}.path"), &json!(url_path), detail));
-    let Some(relative) = url_path.strip_prefix('/') else {
+    if !url_path.starts_with('/') {
         invalid("must start with a '/'");
-        return;
-    };
+    }
+    let relative = url_path.strip_prefix('/').unwrap_or(url_path);
     for (index, segment) in relative.strip_suffix('/').unwrap_or(relative).split('/').enumerate() {
         if segment.is_empty() {
             invalid(&format!("segment[{index}] may not be empty"));

@@ -84,7 +84,7 @@ impl Strategy for ApiService {
         let (mut errors, spec) = (Vec::new(), &object["spec"]);
         let (group, version) = (text(spec, "/group"), text(spec, "/version"));
         let (name, wanted) = (text(object, "/metadata/name"), format!("{version}.{group}"));
-        if name != wanted {
+        if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.push(FieldError::invalid("metadata.name", &json!(name), &detail));
         }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use super::workload::{self, count};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative, not_negative_at};
-use crate::catalog::json_fields::{keep_field, labels_text, object_mut, same, set_default, set_default_zero, text};
+use crate::catalog::json_fields::{
+    is_set, keep_field, labels_text, object_mut, remove, same, set_default, set_default_zero, text,
+};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
 
@@ -32,6 +34,8 @@ pub(crate) struct DaemonSet;
 
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
+        // Here already, so that it has a manager.
+        set_template_generation(object, template_generation(object));
         let Some(spec) = object_mut(object, "spec") else { return };
         pod_template::default(spec);
         set_default(spec, "revisionHistoryLimit", 10);
@@ -58,6 +62,11 @@ impl Strategy for DaemonSet {
         self.default(new);
         let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
         set_template_generation(new, template_generation(old).saturating_add(i64::from(changed)));
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "spec");
+        set_template_generation(new, template_generation(old));
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -115,6 +124,15 @@ impl Strategy for DaemonSet {
             pod_template::images_cell(template),
             label_selector::shown(&object["spec"]["selector"]).into(),
         ]
+    }
+}
+
+/// The annotation stands for a field of the spec, so whoever asks for metadata only does not get it.
+pub(crate) fn hide_template_generation(metadata: &mut Value) {
+    let Some(annotations) = metadata.get_mut("annotations") else { return };
+    remove(annotations, TEMPLATE_GENERATION);
+    if !is_set(annotations, "") {
+        remove(metadata, "annotations");
     }
 }
 

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::workload::{self, count};
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative};
-use crate::catalog::json_fields::{integer, object_mut, same, set_default, set_default_zero, text};
-use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
+use crate::catalog::json_fields::{integer, keep_field, object_mut, same, set_default, set_default_zero, text};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
 static COLUMNS: [Column; 8] = [
@@ -39,6 +39,11 @@ impl Strategy for Deployment {
             set_default(rolling, "maxUnavailable", "25%");
             set_default(rolling, "maxSurge", "25%");
         }
+    }
+
+    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "spec");
+        keep_field(&mut new["metadata"], &old["metadata"], "labels");
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {

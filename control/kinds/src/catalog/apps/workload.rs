@@ -26,6 +26,11 @@ pub(super) fn pods(spec: &Value, template: &Value, controller: &str, word: &str,
         errors.push(FieldError::invalid("spec.selector", selector, "invalid label selector"));
         return;
     }
+    if !usable && controller == "StatefulSet" {
+        let mut error = FieldError::invalid("spec.selector", selector, "");
+        error.message.truncate(error.message.len() - ": ".len());
+        errors.push(error);
+    }
     if usable && !label_selector::matches(selector, &template["metadata"]["labels"]) {
         errors.push(pod_template::not_selected(template));
     }

@@ -100,7 +100,7 @@ fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let kind = text(condition, "/type");
-        if let Some(message) = names::qualified_name(kind) {
+        for message in names::qualified_name_errors(kind) {
             errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), &message));
         }
         one_of(condition, "status", &path, &["False", "True", "Unknown"], errors);

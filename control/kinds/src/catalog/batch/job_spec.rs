@@ -38,7 +38,7 @@ pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mode = text(spec, "/completionMode");
     match mode {
         "Indexed" => indexed(spec, path, errors),
-        "" | "NonIndexed" => {
+        _ if mode == "NonIndexed" || spec["completionMode"].is_null() => {
             for field in ["backoffLimitPerIndex", "maxFailedIndexes"].iter().filter(|field| spec[**field].is_number()) {
                 let detail = "requires indexed completion mode";
                 errors.push(FieldError::invalid(format!("{path}.{field}"), &spec[*field], detail));

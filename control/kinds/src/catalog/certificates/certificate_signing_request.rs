@@ -90,6 +90,14 @@ impl Strategy for CertificateSigningRequest {
         keep_field(status, &old["status"], "certificate");
     }
 
+    fn unmanaged_fields(&self, subresource: &str) -> Option<&'static [&'static [&'static str]]> {
+        Some(match subresource {
+            "status" => &[&["spec"], &["status", "conditions"]],
+            "approval" => &[&["spec"], &["status", "certificate"]],
+            _ => &[&["spec"], &["status"]],
+        })
+    }
+
     fn has_generation(&self) -> bool {
         false
     }

@@ -32,7 +32,7 @@ impl Strategy for ClusterTrustBundle {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, signer) = (Vec::new(), text(object, "/spec/signerName"));
         let name = text(object, "/metadata/name");
-        if let Some(why) = name_error(name, signer) {
+        if let Some(why) = name_error(name, signer).filter(|_| !name.is_empty()) {
             errors.push(FieldError::invalid("metadata.name", &json!(name), &why));
         }
         if !signer.is_empty() {

@@ -63,7 +63,11 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
             let why = match ip.parse::<IpAddr>() {
                 Ok(_) if may_be_local => None,
                 Ok(ip) => addresses::endpoint_error(ip),
-                Err(_) => Some(field_rules::IP_RULE.to_owned()),
+                Err(_) => {
+                    // Upstream checks the form and the range separately, and both fail.
+                    errors.push(FieldError::invalid(format!("{path}.ip"), &json!(ip), field_rules::IP_RULE));
+                    Some("must be a valid IP address".to_owned())
+                }
             };
             errors.extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
             let name = text(address, "/hostname");
@@ -88,7 +92,7 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
         errors.extend(field_rules::port_error(&format!("{path}.port"), number));
         field_rules::enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
         if let Some(protocol) = port["appProtocol"].as_str() {
-            checks::named(names::qualified_name, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
         }
     }
 }
@@ -137,6 +141,7 @@ mod tests {
         expect![[r#"
             subsets[0]: Required value: must specify `addresses` or `notReadyAddresses`
             subsets[1].addresses[0].ip: Invalid value: "here": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)
+            subsets[1].addresses[0].ip: Invalid value: "here": must be a valid IP address
             subsets[1].ports[0].name: Required value
             subsets[1].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive
             subsets[1].ports[1].protocol: Unsupported value: "X": supported values: "SCTP", "TCP", "UDP""#]].assert_eq(&invalid(

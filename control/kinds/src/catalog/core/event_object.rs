@@ -23,7 +23,13 @@ static COLUMNS: [Column; 10] = [
     Column::text("Message", "A human-readable description of the status of this operation."),
     Column::wide("First Seen", "The time at which the event was first recorded."),
     Column::wide("Count", "The number of times this event has occurred."),
-    Column::wide("Name", "Name of the event."),
+    Column {
+        name: Cow::Borrowed("Name"),
+        kind: Cow::Borrowed("string"),
+        format: Cow::Borrowed("name"),
+        description: Cow::Borrowed("Name of the event."),
+        priority: 1,
+    },
 ];
 
 #[derive(Debug)]
@@ -145,7 +151,7 @@ fn reporter(event: &Value, errors: &mut Vec<FieldError>) {
     if controller.is_empty() {
         errors.push(FieldError::required("reportingComponent", ""));
     }
-    checks::named(names::qualified_name, controller, "reportingComponent", errors);
+    checks::named(names::qualified_name_errors, controller, "reportingComponent", errors);
     for field in ["reportingInstance", "action", "reason"] {
         let value = text(event, &format!("/{field}"));
         if value.is_empty() {

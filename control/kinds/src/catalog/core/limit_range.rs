@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields::{entries, is_set, items, items_mut, object_mut, set_default, text};
-use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, created_at_cells};
+use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, checks, created_at_cells};
 
 const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 const TYPES: [&str; 3] = ["Pod", "Container", "PersistentVolumeClaim"];
@@ -51,8 +52,8 @@ impl Strategy for LimitRange {
         for (index, limit) in items(object, "/spec/limits").iter().enumerate() {
             let path = format!("spec.limits[{index}]");
             let kind = text(limit, "/type");
-            if let Some(message) = kontiki_rules::names::qualified_name(kind) {
-                errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), &message));
+            if names::qualified_name(kind).is_some() {
+                checks::named(names::qualified_name_errors, kind, format!("{path}.type"), &mut errors);
             } else if !kind.contains('/') && !TYPES.contains(&kind) {
                 let detail = "must be a standard limit type or fully qualified";
                 errors.push(FieldError::invalid(format!("{path}.type"), &kind.into(), detail));
@@ -135,14 +136,36 @@ fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) 
         let (Some(small), Some(large)) = (amount(smaller), amount(larger)) else { continue };
         if small.nanos > large.nanos {
             let detail = format!("{smaller_words} {small} is greater than {larger_words} {large}");
-            errors.push(FieldError::invalid(format!("{path}.{field}[{name}]"), &limit[field][name], &detail));
+            // Upstream shows the bound that a default breaks.
+            let shown =
+                [smaller, larger].into_iter().find(|list| field == "default" && *list != field).unwrap_or(field);
+            errors.push(FieldError::invalid(format!("{path}.{field}[{name}]"), &limit[shown][name], &detail));
         }
     }
-    if let Some(ratio) = amount("maxLimitRequestRatio")
-        && ratio.nanos < 1_000_000_000
+    let mut invalid = |list: &str, detail: String| {
+        errors.push(FieldError::invalid(format!("{path}.{list}[{name}]"), &limit[list][name], &detail));
+    };
+    if let Some(ratio) = amount("maxLimitRequestRatio") {
+        if ratio.nanos < 1_000_000_000 {
+            invalid("maxLimitRequestRatio", format!("ratio {ratio} is less than 1"));
+        }
+        if let (Some(min), Some(max)) = (amount("min"), amount("max")) {
+            let widest = max.nanos as f64 / min.nanos as f64;
+            if ratio.nanos as f64 / 1e9 > widest {
+                invalid("maxLimitRequestRatio", format!("ratio {ratio} is greater than max/min = {widest:.6}"));
+            }
+        }
+    }
+    let is_native = !name.contains('/') || name.contains("kubernetes.io/");
+    let may_overcommit = is_native && !name.starts_with("hugepages-");
+    if let (Some(default), Some(request)) = (amount("default"), amount("defaultRequest"))
+        && !may_overcommit
+        && default.nanos != request.nanos
     {
-        let (field, detail) = (format!("{path}.maxLimitRequestRatio[{name}]"), format!("ratio {ratio} is less than 1"));
-        errors.push(FieldError::invalid(field, &limit["maxLimitRequestRatio"][name], &detail));
+        invalid(
+            "defaultRequest",
+            format!("default value {default} must equal to defaultRequest value {request} in {name}"),
+        );
     }
 }
 
@@ -203,5 +226,13 @@ mod tests {
     fn the_row_shows_the_creation_time() {
         let range = "{metadata: {name: r, creationTimestamp: '2026-01-01T00:00:00Z'}}";
         assert_eq!(row(kind("", "limitranges"), range), "r | 2026-01-01T00:00:00Z");
+    }
+
+    #[test]
+    fn the_defaults_of_a_device_must_be_equal() {
+        let limit =
+            "{type: Container, default: {example.com/gpu: 2, cpu: 2}, defaultRequest: {example.com/gpu: 1, cpu: 1}}";
+        expect![[r#"spec.limits[0].defaultRequest[example.com/gpu]: Invalid value: "1": default value 2 must equal to defaultRequest value 1 in example.com/gpu"#]]
+            .assert_eq(&invalid(kind("", "limitranges"), &format!("{{spec: {{limits: [{limit}]}}}}")));
     }
 }

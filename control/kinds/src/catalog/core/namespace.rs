@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
-use crate::catalog::{age_cell, json_fields, name_cell};
+use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
 /// Namespaces that cannot be deleted.
 pub const PROTECTED: [&str; 3] = ["default", "kube-system", "kube-public"];
@@ -59,10 +59,11 @@ impl Strategy for Namespace {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        json_fields::items(object, "/spec/finalizers")
-            .iter()
-            .filter_map(|finalizer| finalizer_error("spec.finalizers", finalizer))
-            .collect()
+        let mut errors = Vec::new();
+        for name in checks::strings(object, "/spec/finalizers") {
+            finalizer(name, &mut errors);
+        }
+        errors
     }
 
     fn validate_name(&self, name: &str) -> Option<String> {
@@ -103,28 +104,20 @@ impl Strategy for Namespace {
     }
 }
 
-/// The `finalize` subresource: replaces `spec.finalizers` and nothing else.
+/// The `finalize` subresource: an update that, unlike others, may change `spec.finalizers`.
 #[must_use]
 pub fn finalize(body: &Value, old: &Value) -> Value {
-    let mut new = old.clone();
-    if let Some(spec) = json_fields::object_mut(&mut new, "spec") {
-        spec["finalizers"] = Value::Array(json_fields::items(body, "/spec/finalizers").to_vec());
-    }
-    if let Some(version) = body["metadata"].get("resourceVersion") {
-        json_fields::set(&mut new, "/metadata", "resourceVersion", version.clone());
-    }
+    let mut new = body.clone();
+    json_fields::keep_field(&mut new, old, "status");
     new
 }
 
-fn finalizer_error(field: &str, finalizer: &Value) -> Option<FieldError> {
-    let name = finalizer.as_str().unwrap_or_default();
-    if let Some(message) = names::qualified_name(name) {
-        return Some(FieldError::invalid(field, finalizer, &message));
+fn finalizer(name: &str, errors: &mut Vec<FieldError>) {
+    checks::named(names::qualified_name_errors, name, "spec.finalizers", errors);
+    if name != "kubernetes" && !name.contains('/') {
+        let detail = "name is neither a standard finalizer name nor is it fully qualified";
+        errors.push(FieldError::invalid("spec.finalizers", &name.into(), detail));
     }
-    let standard = name == "kubernetes" || name.contains('/');
-    (!standard).then(|| {
-        FieldError::invalid(field, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
-    })
 }
 
 #[cfg(test)]
@@ -157,7 +150,7 @@ mod tests {
         assert!(kind("", "namespaces").strategy.holds_deletion(&old));
         let new = finalize(&object("{metadata: {name: team, labels: {a: b}}, spec: {finalizers: []}}"), &old);
         assert!(!kind("", "namespaces").strategy.holds_deletion(&new));
-        assert_eq!(new["metadata"], old["metadata"]);
+        assert_eq!(new["metadata"]["labels"]["a"], "b");
     }
 
     #[test]

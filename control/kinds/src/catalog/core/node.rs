@@ -151,7 +151,7 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
     for (index, taint) in taints.iter().enumerate() {
         let path = format!("spec.taints[{index}]");
         let (key, value, effect) = (text(taint, "/key"), text(taint, "/value"), text(taint, "/effect"));
-        if let Some(message) = names::qualified_name(key) {
+        for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
         }
         if let Some(message) = names::label_value(value) {
@@ -253,6 +253,7 @@ mod tests {
             spec.taints[1]: Duplicate value: {"key":"a","effect":"NoSchedule","value":"x"}: taints must be unique by key and effect pair
             spec.taints[2].effect: Required value
             spec.taints[3].key: Invalid value: "": name part must be non-empty
+            spec.taints[3].key: Invalid value: "": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')
             spec.taints[3].effect: Unsupported value: "Never": supported values: "NoSchedule", "PreferNoSchedule", "NoExecute"
             spec.podCIDRs[0]: Invalid value: "10.1.0.0": must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"#]].assert_eq(&invalid(
             kind("", "nodes"),

@@ -9,7 +9,7 @@ use crate::catalog::core::persistent_volume_claim::{CLASS_ANNOTATION, or_unset};
 use crate::catalog::core::pod;
 use crate::catalog::field_rules::{required, unsupported};
 use crate::catalog::json_fields::{
-    entries, is_set, items, object_mut, remove, same, set_default, set_default_zero, text,
+    entries, is_set, items, items_mut, object_mut, remove, same, set_default, set_default_zero, text,
 };
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell};
 
@@ -28,6 +28,15 @@ const COMMON_FIELDS: [&str; 9] = [
     "storageClassName",
     "volumeAttributesClassName",
     "volumeMode",
+];
+
+/// Beta labels of nodes, and their successors.
+const RENAMED_LABELS: [(&str, &str); 5] = [
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
 ];
 
 static COLUMNS: [Column; 11] = [
@@ -67,10 +76,8 @@ impl Strategy for PersistentVolume {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         new["spec"] = old["spec"].clone();
-        let (before, now) = (&old["status"], &mut new["status"]);
-        if !now.is_object() {
-            return;
-        }
+        self.default(new);
+        let (before, Some(now)) = (&old["status"], object_mut(new, "status")) else { return };
         let (moved, field) = (now["phase"] != before["phase"], "lastPhaseTransitionTime");
         if moved && (now.get(field).is_none() || now.get(field) == before.get(field)) {
             now[field] = ctx.now.as_str().into();
@@ -143,8 +150,11 @@ impl Strategy for PersistentVolume {
         if !same(&new["volumeMode"], &old["volumeMode"]) {
             errors.push(FieldError::invalid("volumeMode", &new["volumeMode"], "field is immutable"));
         }
-        if is_set(old, "/nodeAffinity") && !same(&new["nodeAffinity"], &old["nodeAffinity"]) {
-            errors.push(FieldError::invalid("nodeAffinity", &new["nodeAffinity"], "field is immutable"));
+        if is_set(old, "/nodeAffinity")
+            && !same(&new["nodeAffinity"], &with_renamed_labels(&old["nodeAffinity"], &new["nodeAffinity"]))
+        {
+            let detail = "field is immutable, except for updating from beta label to GA";
+            errors.push(FieldError::invalid("nodeAffinity", &new["nodeAffinity"], detail));
         }
         errors
     }
@@ -198,6 +208,20 @@ impl Strategy for PersistentVolume {
             or_unset(object, "/spec/volumeMode"),
         ]
     }
+}
+
+/// The `old` node affinity, with the successors of beta labels wherever `new` has them.
+fn with_renamed_labels(old: &Value, new: &Value) -> Value {
+    let mut renamed = old.clone();
+    let Some(required) = renamed.get_mut("required") else { return renamed };
+    for (term, new) in items_mut(required, "nodeSelectorTerms").zip(items(new, "/required/nodeSelectorTerms")) {
+        for (requirement, new) in items_mut(term, "matchExpressions").zip(items(new, "/matchExpressions")) {
+            if RENAMED_LABELS.contains(&(text(requirement, "/key"), text(new, "/key"))) {
+                requirement["key"] = new["key"].clone();
+            }
+        }
+    }
+    renamed
 }
 
 fn required_list(spec: &Value, field: &str, errors: &mut Vec<FieldError>) {
@@ -302,89 +326,4 @@ pub(super) fn class_name(object: &Value) -> &str {
 }
 
 #[cfg(test)]
-mod tests {
-    use expect_test::expect;
-
-    use crate::catalog::kind;
-    use crate::catalog::testing::{context, created_value, invalid, invalid_update, object, row, yaml};
-
-    const DISK: &str = "{metadata: {name: disk}, spec: {capacity: {storage: 1024Mi}, accessModes: [ReadWriteOnce],
-        hostPath: {path: /data}}}";
-
-    #[test]
-    fn a_new_volume_is_pending() {
-        expect![[r#"
-            metadata:
-              name: disk
-            spec:
-              capacity:
-                storage: 1Gi
-              accessModes:
-              - ReadWriteOnce
-              hostPath:
-                path: /data
-                type: ""
-              persistentVolumeReclaimPolicy: Retain
-              volumeMode: Filesystem
-            status:
-              phase: Pending
-              lastPhaseTransitionTime: "2026-01-01T00:05:00Z"
-        "#]]
-        .assert_eq(&yaml(&created_value(kind("", "persistentvolumes"), DISK)));
-    }
-
-    #[test]
-    fn a_change_of_phase_is_timed() {
-        let strategy = &kind("", "persistentvolumes").strategy;
-        let old = object("{status: {phase: Pending, lastPhaseTransitionTime: t}}");
-        let time = |phase: &str| {
-            let mut new = object(&format!("{{status: {{phase: {phase}}}}}"));
-            strategy.prepare_for_status_update(&mut new, &old, &context());
-            new["status"]["lastPhaseTransitionTime"].clone()
-        };
-        assert_eq!((time("Pending"), time("Bound")), ("t".into(), context().now.into()));
-    }
-
-    #[test]
-    fn the_spec_is_validated() {
-        assert_eq!(invalid(kind("", "persistentvolumes"), DISK), "");
-        expect![[r#"
-            spec.accessModes: Required value
-            spec.capacity: Required value
-            spec.capacity: Unsupported value: null: supported values: "storage"
-            spec: Required value: must specify a volume type"#]]
-        .assert_eq(&invalid(kind("", "persistentvolumes"), "{spec: {}}"));
-        expect![[r#"
-            spec.capacity[storage]: Invalid value: "0": must be greater than zero
-            spec.persistentVolumeReclaimPolicy: Unsupported value: "Burn": supported values: "Delete", "Recycle", "Retain"
-            spec.nodeAffinity: Required value: Local volume requires node affinity
-            spec.csi: Forbidden: may not specify more than 1 volume type"#]]
-        .assert_eq(&invalid(
-            kind("", "persistentvolumes"),
-            "{spec: {capacity: {storage: 0}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Burn,
-              local: {path: /data}, csi: {driver: d, volumeHandle: h}}}",
-        ));
-    }
-
-    #[test]
-    fn the_source_is_immutable() {
-        let volumes = kind("", "persistentvolumes");
-        assert_eq!(invalid_update(volumes, &DISK.replace("1024Mi", "2Gi"), DISK), "");
-        expect![[r#"
-            spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation
-            - hostPath.path: "/data"
-            + hostPath.path: "/other"
-        "#]]
-        .assert_eq(&invalid_update(volumes, &DISK.replace("/data", "/other"), DISK));
-    }
-
-    #[test]
-    fn the_row_shows_the_claim() {
-        let bound = "{metadata: {name: disk}, spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOncePod],
-            persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: d, name: data}}, status: {phase: Bound}}";
-        assert_eq!(
-            row(kind("", "persistentvolumes"), bound),
-            "disk | 1Gi | RWOP | Delete | Bound | d/data |  | <unset> |  | <unknown> | <unset>"
-        );
-    }
-}
+mod tests;

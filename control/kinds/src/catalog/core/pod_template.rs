@@ -33,7 +33,7 @@ pub(crate) fn default_labels(object: &mut Value) {
 pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
     field_rules::labels(template.pointer("/metadata/labels"), &format!("{path}.labels"), errors);
     for (key, _) in entries(template, "/metadata/annotations") {
-        if let Some(message) = names::qualified_name(&key.to_lowercase()) {
+        for message in names::qualified_name_errors(&key.to_lowercase()) {
             errors.push(FieldError::invalid(format!("{path}.annotations"), &Value::from(key.as_str()), &message));
         }
     }

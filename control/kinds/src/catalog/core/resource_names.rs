@@ -5,6 +5,8 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
 use serde_json::Value;
 
+use crate::catalog::checks;
+
 /// Amounts of these are counted.
 const COUNTED: [&str; 9] = [
     "pods",
@@ -49,8 +51,8 @@ pub(crate) fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates the name of any resource.
 pub(crate) fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if let Some(message) = names::qualified_name(name) {
-        errors.push(FieldError::invalid(path, &name.into(), &message));
+    if names::qualified_name(name).is_some() {
+        checks::named(names::qualified_name_errors, name, path, errors);
     } else if !name.contains('/') && !is_quota(name) && name != "storage" {
         let detail = "must be a standard resource type or fully qualified";
         errors.push(FieldError::invalid(path, &name.into(), detail));

@@ -58,7 +58,9 @@ impl Strategy for ResourceQuota {
         checked.clear();
         for requirement in selected {
             let scope = text(requirement, "/scopeName");
-            if checked.insert(scope) {
+            if !SCOPES.contains(&scope) {
+                errors.push(FieldError::invalid(format!("{path}.scopeName"), &scope.into(), "unsupported scope"));
+            } else if checked.insert(scope) {
                 scope_errors(spec, scope, path, &spec["scopeSelector"], &mut errors);
             }
             scope_operator(requirement, scope, path, &mut errors);
@@ -148,7 +150,7 @@ fn scope_errors(spec: &Value, scope: &str, path: &str, shown: &Value, errors: &m
 
 fn scope_operator(requirement: &Value, scope: &str, path: &str, errors: &mut Vec<FieldError>) {
     let (operator, values) = (text(requirement, "/operator"), items(requirement, "/values"));
-    if !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator != "Exists" {
+    if SCOPES.contains(&scope) && !matches!(scope, "PriorityClass" | "VolumeAttributesClass") && operator != "Exists" {
         let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                       ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or \
                       ResourceQuotaScopeCrossNamespacePodAffinity";

@@ -81,6 +81,11 @@ impl Strategy for Secret {
         errors
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        let is_tls = object["type"] == "kubernetes.io/tls";
+        is_tls.then(|| key_pair_error(object)).flatten().map(|why| format!("tls: {why}")).into_iter().collect()
+    }
+
     fn columns(&self) -> &'static [Column] {
         &COLUMNS
     }
@@ -93,6 +98,30 @@ impl Strategy for Secret {
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![("type".into(), text(object, "/type").to_owned())]
     }
+}
+
+/// Whether certificate or key is missing in its PEM text, in the words of Go's `tls.X509KeyPair`.
+fn key_pair_error(secret: &Value) -> Option<&'static str> {
+    let labels = |key: &str| -> Vec<String> {
+        let pem = STANDARD.decode(text(&secret["data"][key], "")).unwrap_or_default();
+        let label = |line: &str| Some(line.trim_end().strip_prefix("-----BEGIN ")?.strip_suffix("-----")?.to_owned());
+        String::from_utf8_lossy(&pem).lines().filter_map(label).collect()
+    };
+    let has_certificate = |labels: &[String]| labels.iter().any(|label| label == "CERTIFICATE");
+    let has_key = |labels: &[String]| labels.iter().any(|label| label.ends_with("PRIVATE KEY"));
+    let (chain, key) = (labels("tls.crt"), labels("tls.key"));
+    Some(match (has_certificate(&chain), has_key(&key)) {
+        (true, true) => return None,
+        (false, _) if chain.is_empty() => "failed to find any PEM data in certificate input",
+        (false, _) if has_key(&chain) => {
+            "failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have \
+             been switched"
+        }
+        (false, _) => "failed to find \"CERTIFICATE\" PEM block in certificate input",
+        _ if key.is_empty() => "failed to find any PEM data in key input",
+        _ if has_certificate(&key) => "found a certificate rather than a key in the PEM for the private key",
+        _ => "failed to find PEM block with type ending in \"PRIVATE KEY\" in key input",
+    })
 }
 
 /// Logins to image registries are JSON.
@@ -134,6 +163,7 @@ fn required_keys(secret: &Value, errors: &mut Vec<FieldError>) {
 mod tests {
     use expect_test::expect;
 
+    use super::*;
     use crate::catalog::kind;
     use crate::catalog::testing::{created, invalid, invalid_update, row};
 
@@ -191,5 +221,19 @@ mod tests {
             row(kind("", "secrets"), "{metadata: {name: s}, type: Opaque, data: {a: YQ==}}"),
             "s | Opaque | 1 | <unknown>"
         );
+    }
+
+    #[test]
+    fn a_key_pair_without_certificate_or_key_gets_a_warning() {
+        let warnings = |chain: &str, key: &str| {
+            let pem =
+                |label: &str| STANDARD.encode(format!("-----BEGIN {label}-----\r\nAA==\r\n-----END {label}-----\r\n"));
+            Secret
+                .warnings(&json!({"type": "kubernetes.io/tls", "data": {"tls.crt": pem(chain), "tls.key": pem(key)}}))
+                .concat()
+        };
+        assert_eq!(warnings("CERTIFICATE", "EC PRIVATE KEY"), "");
+        assert!(warnings("PRIVATE KEY", "CERTIFICATE").ends_with("may have been switched"));
+        assert!(warnings("CERTIFICATE", "CERTIFICATE").contains("a certificate rather than a key"));
     }
 }

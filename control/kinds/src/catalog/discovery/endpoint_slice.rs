@@ -40,7 +40,9 @@ impl Strategy for EndpointSlice {
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
         new["metadata"]["labels"] != old["metadata"]["labels"]
-            || ["endpoints", "ports", "addressType"].into_iter().any(|field| new.get(field) != old.get(field))
+            || ["endpoints", "ports", "addressType"]
+                .into_iter()
+                .any(|field| !json_fields::same(&new[field], &old[field]))
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
@@ -105,7 +107,7 @@ fn ports(ports: &[Value], errors: &mut Vec<FieldError>) {
         }
         checks::optional_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], &path, errors);
         if let Some(protocol) = port.get("appProtocol").and_then(Value::as_str) {
-            checks::named(names::qualified_name, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
         }
     }
 }

@@ -4,6 +4,7 @@ use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
+use crate::catalog::field_rules::unsupported;
 use crate::catalog::json_fields::{flag, integer, items, object_mut, or_none, set_default_zero, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
@@ -41,9 +42,9 @@ impl Strategy for FlowSchema {
             1..=PRECEDENCE_MAX => {}
             _ => invalid(&format!("must not be greater than {PRECEDENCE_MAX}")),
         }
-        if let Some(method) = spec.get("distinguisherMethod").filter(|method| method.is_object()) {
-            let path = "spec.distinguisherMethod.type";
-            checks::one_of(text(method, "/type"), &["ByNamespace", "ByUser"], path, &mut errors);
+        let (method, methods) = (&spec["distinguisherMethod"], ["ByNamespace", "ByUser"]);
+        if method.is_object() && !methods.contains(&text(method, "/type")) {
+            errors.push(unsupported("spec.distinguisherMethod.type", method, &methods));
         }
         let path = "spec.priorityLevelConfiguration.name";
         match text(spec, "/priorityLevelConfiguration/name") {
@@ -122,9 +123,8 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 fn verbs(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     list(rule, "verbs", "verbs must contain at least one value", "verbs", path, errors);
-    let verbs = checks::strings(rule, "/verbs");
-    for verb in verbs.into_iter().filter(|verb| *verb != "*") {
-        checks::one_of(verb, &VERBS, format!("{path}.verbs"), errors);
+    if checks::strings(rule, "/verbs").iter().any(|verb| *verb != "*" && !VERBS.contains(verb)) {
+        errors.push(unsupported(&format!("{path}.verbs"), &rule["verbs"], &VERBS));
     }
 }
 

@@ -38,27 +38,15 @@ impl Strategy for PriorityLevelConfiguration {
             let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(FieldError::invalid("spec.type", &json!(kind), detail));
         }
-        match (kind, spec.get("limited"), spec.get("exempt")) {
-            ("", ..) => errors.push(FieldError::required("spec.type", "")),
-            ("Exempt", Some(_), _) => {
-                errors.push(FieldError::forbidden("spec.limited", "must be nil if the type is not Limited"));
+        union(spec, &["Exempt", "Limited"], &[("Exempt", "exempt"), ("Limited", "limited")], "spec", &mut errors);
+        shares(&spec["exempt"], "spec.exempt", &mut errors);
+        if let Some(limited) = spec.get("limited") {
+            shares(limited, "spec.limited", &mut errors);
+            let (response, path) = (&limited["limitResponse"], "spec.limited.limitResponse");
+            union(response, &["Queue", "Reject"], &[("Queue", "queuing")], path, &mut errors);
+            if let Some(queuing) = response.get("queuing") {
+                self::queuing(queuing, &format!("{path}.queuing"), &mut errors);
             }
-            ("Limited", _, Some(_)) => {
-                errors.push(FieldError::forbidden("spec.exempt", "must be nil if the type is Limited"));
-            }
-            ("Limited", None, _) => {
-                errors.push(FieldError::required("spec.limited", ""));
-            }
-            ("Limited", Some(limited), _) => {
-                shares(limited, "spec.limited", &mut errors);
-                response(&limited["limitResponse"], &mut errors);
-            }
-            ("Exempt", None, exempt) => {
-                if let Some(exempt) = exempt {
-                    shares(exempt, "spec.exempt", &mut errors);
-                }
-            }
-            (other, ..) => errors.push(FieldError::not_supported("spec.type", other, &["Exempt", "Limited"])),
         }
         super::conditions(object, &mut errors);
         errors
@@ -96,20 +84,25 @@ fn shares(part: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn response(response: &Value, errors: &mut Vec<FieldError>) {
-    let path = "spec.limited.limitResponse";
-    match (text(response, "/type"), response.get("queuing")) {
-        ("Reject", Some(_)) => {
-            let detail = "must be nil if limited.limitResponse.type is not Limited";
-            errors.push(FieldError::forbidden(format!("{path}.queuing"), detail));
+/// Validates `type`, and that the object has the field of that type and of no other. `members` are types and their fields.
+fn union(object: &Value, types: &[&str], members: &[(&str, &str)], path: &str, errors: &mut Vec<FieldError>) {
+    let kind = text(object, "/type");
+    if !kind.is_empty() {
+        checks::one_of(kind, types, format!("{path}.type"), errors);
+    }
+    for (member, field) in members {
+        let path = format!("{path}.{field}");
+        match (*member == kind, object[*field].is_object()) {
+            // An exempt level needs no settings.
+            (true, false) if kind != "Exempt" => errors.push(FieldError::required(path, "")),
+            (false, true) => {
+                errors.push(FieldError { message: "Forbidden".to_owned(), ..FieldError::forbidden(path, "") })
+            }
+            _ => {}
         }
-        ("Queue", None) => {
-            let detail = "must not be empty if limited.limitResponse.type is Limited";
-            errors.push(FieldError::required(format!("{path}.queuing"), detail));
-        }
-        ("Queue", Some(queuing)) => self::queuing(queuing, &format!("{path}.queuing"), errors),
-        ("", _) => errors.push(FieldError::required(format!("{path}.type"), "")),
-        (kind, _) => checks::one_of(kind, &["Queue", "Reject"], format!("{path}.type"), errors),
+    }
+    if kind.is_empty() {
+        errors.push(FieldError::required(format!("{path}.type"), ""));
     }
 }
 

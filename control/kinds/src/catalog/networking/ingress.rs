@@ -189,7 +189,7 @@ fn backend(backend: &Value, path: &str, errors: &mut Vec<FieldError>) {
             match (port.is_empty(), number) {
                 (true, 0) => errors.push(FieldError::required(path, "port name or number is required")),
                 (true, _) => errors.extend(field_rules::port_error(&format!("{path}.service.port.number"), number)),
-                (false, 0) => checks::named(names::port_name, port, format!("{path}.service.port.name"), errors),
+                (false, 0) => checks::named(names::port_name_errors, port, format!("{path}.service.port.name"), errors),
                 (false, _) => {
                     errors.push(FieldError::invalid(path, &json!(""), "cannot set both port name & port number"));
                 }

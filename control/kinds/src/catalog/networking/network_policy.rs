@@ -106,7 +106,7 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
             if let Some(end) = end {
                 invalid_end(end, "may not be specified when `port` is non-numeric");
             }
-            checks::named(names::port_name, name, format!("{path}.port"), errors);
+            checks::named(names::port_name_errors, name, format!("{path}.port"), errors);
         }
         (_, Some(end)) => invalid_end(end, "may not be specified when `port` is not specified"),
         (_, None) => {}

@@ -22,7 +22,7 @@ impl Strategy for ServiceCidr {
         false
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, blocks) = (Vec::new(), checks::strings(object, "/spec/cidrs"));
         match blocks.len() {
             0 => errors.push(FieldError::required(PATH, "at least one CIDR required")),
@@ -52,9 +52,10 @@ impl Strategy for ServiceCidr {
             return vec![FieldError::invalid(PATH, &new["spec"]["cidrs"], "field is immutable")];
         }
         let pairs = new_blocks.into_iter().zip(old_blocks).enumerate().filter(|(_, (new, old))| new != old);
-        pairs
+        let changes: Vec<FieldError> = pairs
             .map(|(index, (new, _))| FieldError::invalid(format!("{PATH}[{index}]"), &new.into(), "field is immutable"))
-            .collect()
+            .collect();
+        if changes.is_empty() { self.validate_create(new) } else { changes }
     }
 
     fn columns(&self) -> &[Column] {

@@ -24,7 +24,7 @@ impl Strategy for DeviceClass {
                 let detail = "a name must be a domain-prefixed path, such as 'example.com/my-prop'";
                 errors.push(FieldError::invalid(path, &json!(name), detail));
             }
-            checks::named(names::qualified_name, name, path, &mut errors);
+            checks::named(|name| names::qualified_name_errors(name).pop(), name, path, &mut errors);
         }
         errors
     }

@@ -53,7 +53,7 @@ impl Strategy for DeviceTaintRule {
                 None => {}
             }
         }
-        checks::named(names::qualified_name, text(taint, "/key"), "spec.taint.key", &mut errors);
+        checks::named(names::qualified_name_errors, text(taint, "/key"), "spec.taint.key", &mut errors);
         checks::named(names::label_value, text(taint, "/value"), "spec.taint.value", &mut errors);
         match text(taint, "/effect") {
             "" => errors.push(FieldError::required("spec.taint.effect", "")),

@@ -35,13 +35,17 @@ impl Strategy for ResourceClaim {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_all_but_status(new, old);
+        if let Some(Value::Object(status)) = new.get_mut("status") {
+            status.retain(|_, member| member.as_array().is_none_or(|list| !list.is_empty()));
+        }
     }
 
     fn has_generation(&self) -> bool {
         false
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
+    /// The spec is immutable.
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, pointer) = (Vec::new(), format!("{}/devices", self.spec()));
         let (devices, devices_path) =
             (object.pointer(&pointer).unwrap_or(&Value::Null), pointer[1..].replace('/', "."));
@@ -73,7 +77,9 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        checks::immutable(new, old, &["spec"])
+        let mut errors = if self.is_template { self.validate_create(new) } else { Vec::new() };
+        errors.extend(checks::immutable(new, old, &["spec"]));
+        errors
     }
 
     fn columns(&self) -> &[Column] {

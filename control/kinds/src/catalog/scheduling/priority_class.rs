@@ -7,8 +7,9 @@ use crate::catalog::json_fields::{flag, integer, set_default, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 /// The classes that every cluster has, and that only the system creates.
-pub(crate) const SYSTEM_CLASSES: [(&str, i64); 2] =
+pub const SYSTEM_CLASSES: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+pub(crate) const PREEMPTION_POLICIES: [&str; 2] = ["PreemptLowerPriority", "Never"];
 const VALUE_MAX: i64 = 1_000_000_000;
 
 #[derive(Debug)]
@@ -21,27 +22,23 @@ impl Strategy for PriorityClass {
         set_default(object, "value", 0);
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        let policies = ["PreemptLowerPriority", "Never"];
-        checks::one_of(text(object, "/preemptionPolicy"), &policies, "preemptionPolicy", &mut errors);
-        errors
-    }
-
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let (mut errors, path) = (Vec::new(), "preemptionPolicy");
         let (name, value) = (text(object, "/metadata/name"), integer(object, "/value").unwrap_or(0));
         if name.starts_with("system-") {
-            let error = system_class_error(name, value, flag(object, "/globalDefault"));
-            let detail = |error| {
-                format!("priority class names with 'system-' prefix are reserved for system use only. error: {error}")
-            };
-            return error.map(|error| FieldError::forbidden("metadata.name", &detail(error))).into_iter().collect();
-        }
-        if value > VALUE_MAX {
+            if let Some(error) = system_class_error(name, value, flag(object, "/globalDefault")) {
+                let detail = "priority class names with 'system-' prefix are reserved for system use only";
+                errors.push(FieldError::forbidden("metadata.name", &format!("{detail}. error: {error}")));
+            }
+        } else if value > VALUE_MAX {
             let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
-            return vec![FieldError::forbidden("value", &detail)];
+            errors.push(FieldError::forbidden("value", &detail));
         }
-        Vec::new()
+        match text(object, "/preemptionPolicy") {
+            "" => errors.push(FieldError::required(path, "")),
+            policy => checks::one_of(policy, &PREEMPTION_POLICIES, path, &mut errors),
+        }
+        errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
@@ -80,7 +77,7 @@ fn system_class_error(name: &str, value: i64, is_default: bool) -> Option<String
 #[cfg(test)]
 mod tests {
     use crate::catalog::kind;
-    use crate::catalog::testing::{invalid_update, lines, object, row};
+    use crate::catalog::testing::{invalid, invalid_update, row};
 
     #[test]
     fn high_values_are_reserved_for_the_system() {
@@ -98,8 +95,7 @@ mod tests {
             ),
         ];
         for (class, expected) in table {
-            let errors = kind("scheduling.k8s.io", "priorityclasses").strategy.validate_create(&object(class));
-            assert_eq!(lines(&errors), expected, "{class}");
+            assert_eq!(invalid(kind("scheduling.k8s.io", "priorityclasses"), class), expected, "{class}");
         }
     }
 

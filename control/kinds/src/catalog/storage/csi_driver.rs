@@ -74,6 +74,10 @@ impl Strategy for CsiDriver {
         logs_tokens.then(|| warning.to_owned()).into_iter().collect()
     }
 
+    fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        if new["spec"]["tokenRequests"] == old["spec"]["tokenRequests"] { Vec::new() } else { self.warnings(new) }
+    }
+
     fn columns(&self) -> &[Column] {
         published("CSIDriver")
     }

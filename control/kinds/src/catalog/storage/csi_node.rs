@@ -81,7 +81,10 @@ fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     let keys = checks::strings(driver, "/topologyKeys");
     for key in &keys {
-        checks::required_name(names::qualified_name, key, path, errors);
+        if key.is_empty() {
+            errors.push(FieldError::required(path, ""));
+        }
+        checks::named(names::qualified_name_errors, key, path, errors);
     }
     for (_, key) in duplicates(&keys) {
         errors.push(FieldError::duplicate(path, &json!(key)));

@@ -25,7 +25,7 @@ fn provisioner(name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
     } else {
-        checks::named(names::qualified_name, &name.to_lowercase(), path, errors);
+        checks::named(names::qualified_name_errors, &name.to_lowercase(), path, errors);
     }
 }
 

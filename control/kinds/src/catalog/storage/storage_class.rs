@@ -37,7 +37,9 @@ impl Strategy for StorageClass {
         let mut errors = Vec::new();
         super::provisioner(text(object, "/provisioner"), "provisioner", &mut errors);
         super::parameters(object, &mut errors);
-        checks::one_of(text(object, "/reclaimPolicy"), &["Delete", "Retain"], "reclaimPolicy", &mut errors);
+        if object["reclaimPolicy"] != "" {
+            checks::one_of(text(object, "/reclaimPolicy"), &["Delete", "Retain"], "reclaimPolicy", &mut errors);
+        }
         let modes = ["Immediate", "WaitForFirstConsumer"];
         checks::one_of(text(object, "/volumeBindingMode"), &modes, "volumeBindingMode", &mut errors);
         topologies(items(object, "/allowedTopologies"), &mut errors);
@@ -80,7 +82,7 @@ fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
             for (at, value) in duplicates(&values) {
                 errors.push(FieldError::duplicate(format!("{path}[{index}].values[{at}]"), &value.into()));
             }
-            checks::named(names::qualified_name, keys[index], format!("{path}[{index}].key"), errors);
+            checks::named(names::qualified_name_errors, keys[index], format!("{path}[{index}].key"), errors);
         }
         for (index, key) in duplicates(&keys) {
             errors.push(FieldError::duplicate(format!("{path}[{index}].key"), &key.into()));

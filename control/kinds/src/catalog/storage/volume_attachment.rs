@@ -28,22 +28,22 @@ impl Strategy for VolumeAttachment {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, source) = (Vec::new(), &object["spec"]["source"]);
-        super::driver_name(text(object, "/spec/attacher"), "spec.attacher", &mut errors);
         let volume = source.get("persistentVolumeName").and_then(Value::as_str);
         let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
         match (source.get("inlineVolumeSpec"), volume) {
             (None, None) => errors.push(FieldError::required("spec.source", detail)),
             (Some(_), Some(_)) => errors.push(FieldError::forbidden("spec.source", detail)),
-            (None, Some("")) => {
-                let detail = "must specify non empty persistentVolumeName";
-                errors.push(FieldError::required("spec.source.persistentVolumeName", detail));
-            }
             (None, Some(name)) => {
-                checks::named(names::dns1123_subdomain, name, "spec.source.persistentVolumeName", &mut errors);
+                let path = "spec.source.persistentVolumeName";
+                if name.is_empty() {
+                    errors.push(FieldError::required(path, "must specify non empty persistentVolumeName"));
+                }
+                checks::named(names::dns1123_subdomain, name, path, &mut errors);
             }
             (Some(_), None) => {}
         }
         checks::named(names::dns1123_subdomain, text(object, "/spec/nodeName"), "spec.nodeName", &mut errors);
+        super::driver_name(text(object, "/spec/attacher"), "spec.attacher", &mut errors);
         for failure in ["attachError", "detachError"] {
             let path = format!("status.{failure}");
             if text(object, &format!("/status/{failure}/message")).len() > ERROR_LENGTH_MAX {
@@ -92,8 +92,8 @@ mod tests {
         let kind = kind("storage.k8s.io", "volumeattachments");
         assert_eq!(invalid(kind, ATTACHMENT), "");
         expect![[r#"
-            spec.attacher: Required value
-            spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName"#]]
+            spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName
+            spec.attacher: Required value"#]]
         .assert_eq(&invalid(kind, "{spec: {nodeName: n1}}"));
         assert!(invalid_update(kind, &ATTACHMENT.replace(": v", ": w"), ATTACHMENT).ends_with("field is immutable"));
     }

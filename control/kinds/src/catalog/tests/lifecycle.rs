@@ -127,7 +127,7 @@ fn errors_name_the_object_and_its_kind() {
 fn an_object_that_breaks_a_newer_rule_or_limit_can_lose_its_finalizers() {
     let kind = kind("", "configmaps");
     let mut old = stored(kind, "{metadata: {name: a, finalizers: [a.io/one, a.io/two]}}");
-    old["data"]["not a key"] = "x".into();
+    old["data"]["large"] = "x".repeat(2 << 20).into();
     let patched = |old: &Value, patch: &str| {
         let mut new = kontiki_schema::patch::merge(old, &object(patch))?;
         verbs::prune_patched(kind, &mut new, old)?;
@@ -142,4 +142,27 @@ fn an_object_that_breaks_a_newer_rule_or_limit_can_lose_its_finalizers() {
     old["data"] = vec![0; 400_000].into();
     let mut new = kontiki_schema::patch::merge(&old, &object(release)).unwrap();
     assert!(verbs::prune_patched(kind, &mut new, &old).is_ok());
+}
+
+#[test]
+fn an_update_may_keep_an_error_of_the_stored_object_but_not_add_one() {
+    let kind = kind("", "podtemplates");
+    let mut old = stored(kind, &format!("{{metadata: {{name: a}}, template: {TEMPLATE}}}"));
+    old["template"]["spec"]["os"] = object("{name: plan9}");
+    let mut new = old.clone();
+    new["template"]["spec"]["containers"][0]["image"] = "c".into();
+    assert!(matches!(updated(kind, &old, new.clone(), Target::Main), Update::Write(_)));
+    new["template"]["spec"]["os"]["name"] = "beos".into();
+    assert_eq!(verbs::update(kind, Some("default"), &old, new, Target::Main, &context()).unwrap_err().code, 422);
+}
+
+#[test]
+fn an_empty_list_is_stored_as_null_and_an_older_one_is_no_change() {
+    let kind = kind("resource.k8s.io", "resourceclaims");
+    let mut old = stored(kind, "{metadata: {name: a}, spec: {devices: {requests: []}}}");
+    assert_eq!(old.pointer("/spec/devices/requests"), Some(&Value::Null));
+    old["spec"]["devices"]["requests"] = object("[]");
+    let mut new = old.clone();
+    new["metadata"]["labels"] = object("{a: b}");
+    assert!(matches!(updated(kind, &old, new, Target::Main), Update::Write(_)));
 }

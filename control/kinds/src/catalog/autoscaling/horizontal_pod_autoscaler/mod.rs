@@ -82,14 +82,11 @@ impl Strategy for HorizontalPodAutoscaler {
         validate::spec(&self.as_v2(object)["spec"])
     }
 
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        validate::target_version(&object["spec"]["scaleTargetRef"]).into_iter().collect()
-    }
-
+    /// A stored target may keep its wrong version, but only together with its kind.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let (new, old) = (&new["spec"]["scaleTargetRef"], &old["spec"]["scaleTargetRef"]);
-        let kept = new["apiVersion"] == old["apiVersion"] && new["kind"] == old["kind"];
-        validate::target_version(new).filter(|_| !kept).into_iter().collect()
+        let kept = validate::target_version(new).filter(|error| validate::target_version(old).as_ref() == Some(error));
+        kept.filter(|_| new["kind"] != old["kind"]).into_iter().collect()
     }
 
     fn validate_subresource_update(&self, new: &Value, _old: &Value, _subresource: &str) -> Vec<FieldError> {
@@ -238,11 +235,11 @@ mod tests {
     fn the_spec_is_validated() {
         assert_eq!(invalid(kind("v2"), WEB), "");
         expect![[r#"
-            spec.maxReplicas: Required value: must be set and greater than 0
             spec.maxReplicas: Invalid value: 0: must be greater than or equal to `minReplicas`
             spec.scaleTargetRef.kind: Required value
             spec.scaleTargetRef.name: Required value
-            spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group"#]]
+            spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group
+            spec.maxReplicas: Required value"#]]
         .assert_eq(&invalid(kind("v1"), "{spec: {}}"));
         let changes = "behavior: {scaleUp: {selectPolicy: Most, stabilizationWindowSeconds: 3601, policies: [
             {type: Pods, value: 0, periodSeconds: 1801}]}}, metrics: [{type: Fast},

@@ -95,6 +95,9 @@ pub(super) fn to_v2(object: &mut Value) {
             spec["behavior"] = with_case(&behavior, char::to_ascii_lowercase);
         }
     }
+    if current.is_array() || conditions.is_array() {
+        set_default(object, "status", json!({}));
+    }
     if let Some(status) = object.get_mut("status").filter(|status| status.is_object()) {
         let percent = remove(status, "currentCPUUtilizationPercentage").filter(Value::is_number);
         if current.is_array() {
@@ -152,6 +155,10 @@ fn metric_from_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Valu
             source[name] = value.clone();
         }
     }
+    // Version 1 requires the value.
+    if source.get("currentAverageUtilization").is_some() {
+        set_default(&mut source, "currentAverageValue", "0");
+    }
     converted[field] = source;
     converted
 }
@@ -168,6 +175,13 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
         } else if let Some(outer) = object_mut(&mut source, outer) {
             outer[*inner] = value.clone();
         }
+    }
+    if let Some(current) = source.get_mut("current")
+        && current["averageValue"] == "0"
+        && current["averageUtilization"].as_i64().is_some_and(|percent| percent != 0)
+    {
+        // It was only there because version 1 requires it.
+        remove(current, "averageValue");
     }
     if let Some(target) = source.get_mut("target") {
         let has = |name: &str| target.get(name).is_some();

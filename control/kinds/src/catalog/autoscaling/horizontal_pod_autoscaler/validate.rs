@@ -20,19 +20,12 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
         let detail = "must be greater than or equal to 0";
         errors.push(FieldError::invalid("spec.minReplicas", &least.into(), detail));
     }
-    match most {
-        0 => errors.push(FieldError::required("spec.maxReplicas", "must be set and greater than 0")),
-        ..0 => {
-            let detail = "must be greater than or equal to 1";
-            errors.push(FieldError::invalid("spec.maxReplicas", &most.into(), detail));
-        }
-        _ => {}
-    }
     if least.is_some_and(|least| most < least) {
         let detail = "must be greater than or equal to `minReplicas`";
         errors.push(FieldError::invalid("spec.maxReplicas", &most.into(), detail));
     }
     reference(&spec["scaleTargetRef"], "spec.scaleTargetRef", &mut errors);
+    errors.extend(target_version(&spec["scaleTargetRef"]));
     let all = items(spec, "/metrics");
     for (index, each) in all.iter().enumerate() {
         metric(each, &format!("spec.metrics[{index}]"), &mut errors);
@@ -47,6 +40,11 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
         if rules.is_object() {
             scaling_rules(rules, &format!("spec.behavior.{direction}"), &mut errors);
         }
+    }
+    match most {
+        0 => errors.push(FieldError::required("spec.maxReplicas", "")),
+        ..0 => errors.push(FieldError::invalid("spec.maxReplicas", &most.into(), "must be greater than or equal to 1")),
+        _ => {}
     }
     errors
 }

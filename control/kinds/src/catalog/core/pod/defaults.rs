@@ -151,8 +151,9 @@ fn volume(volume: &mut Value) {
 
 /// Volumes that have more to default than file modes.
 fn claims_and_images(volume: &mut Value) {
-    if let Some(spec) = volume.pointer_mut("/ephemeral/volumeClaimTemplate/spec").filter(|spec| spec.is_object()) {
-        claim::default_spec(spec);
+    if let Some(template) = volume.pointer_mut("/ephemeral/volumeClaimTemplate") {
+        set_default(template, "metadata", json!({}));
+        object_mut(template, "spec").into_iter().for_each(claim::default_spec);
     }
     if let Some(image) = volume.get_mut("image").filter(|image| image.is_object()) {
         let policy = if is_latest(json_fields::text(image, "/reference")) { "Always" } else { "IfNotPresent" };

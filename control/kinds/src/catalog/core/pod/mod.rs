@@ -14,6 +14,7 @@ pub mod binding;
 pub(crate) mod defaults;
 mod ephemeral;
 mod label_keys;
+mod overlaps;
 pub(crate) mod qos;
 mod resize;
 mod table;
@@ -39,7 +40,6 @@ impl Strategy for Pod {
             defaults::pod_only(spec);
         }
         if let Some(status) = json_fields::object_mut(object, "status") {
-            json_fields::set_default_zero(status, "phase", "Pending");
             // Validation takes `podIP` where the two disagree.
             if ["/podIP", "/podIPs"].iter().all(|field| json_fields::is_set(status, field))
                 && status["podIP"] != status["podIPs"][0]["ip"]

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
-use super::unserved;
+use super::{overlaps, unserved};
 use crate::catalog::json_fields::{integer, items, text};
 use crate::limits;
 
@@ -13,6 +13,7 @@ use crate::limits;
 pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     selectors(spec, path, &mut warnings);
+    overlaps::warn(spec, &mut warnings);
     let aliases = items(spec, "/hostAliases");
     let mut seen = HashSet::new();
     for (index, alias) in aliases.iter().enumerate() {

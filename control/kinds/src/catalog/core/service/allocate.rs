@@ -10,7 +10,7 @@ use kontiki_rules::network::Network;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-use super::{is_external, needs_cluster_ip, needs_node_port};
+use super::{is_external, is_only_a_name, needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer, is_set, items, text};
 use crate::catalog::{Context, Ranges, checks};
 
@@ -25,7 +25,13 @@ pub(crate) fn allocate(
     let others: Vec<&Value> =
         existing.iter().copied().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid).collect();
     let mut errors = Vec::new();
-    if needs_cluster_ip(&service["spec"]) {
+    if is_only_a_name(&service["spec"]) {
+        errors.extend(single_stack_error(&service["spec"]));
+        if text(service, "/spec/ipFamilyPolicy").ends_with("DualStack") {
+            let is_v6_first = service["spec"]["ipFamilies"][0] == "IPv6";
+            service["spec"]["ipFamilies"] = json!(if is_v6_first { ["IPv6", "IPv4"] } else { ["IPv4", "IPv6"] });
+        }
+    } else if needs_cluster_ip(&service["spec"]) {
         match networks(&service["spec"], ranges) {
             Ok(networks) => cluster_ips(service, &others, &networks, ctx, &mut errors)?,
             Err(refusals) => errors = refusals,
@@ -40,18 +46,37 @@ pub(crate) fn allocate(
     Err(ApiError::invalid("", "Service", text(service, "/metadata/name"), &errors))
 }
 
+/// Shows the address of the network for each cluster IP that was not `requested`, as upstream does: a dry run reserves
+/// nothing.
+pub(super) fn hide_cluster_ips(service: &mut Value, requested: &Value, ranges: &Ranges) {
+    let mut addresses = cluster_ips_of(service);
+    for address in addresses.iter_mut().skip(cluster_ips_of(requested).len()) {
+        if let Some(network) = ranges.services.iter().find(|network| network.offset(*address).is_some()) {
+            *address = network.nth(0);
+        }
+    }
+    if let Some(first) = addresses.first() {
+        json_fields::set(service, "/spec", "clusterIP", json!(first));
+        json_fields::set(service, "/spec", "clusterIPs", json!(addresses));
+    }
+}
+
+fn single_stack_error(spec: &Value) -> Option<FieldError> {
+    let policy = Some(text(spec, "/ipFamilyPolicy")).filter(|policy| !policy.ends_with("DualStack"))?;
+    let lists = [("/clusterIPs", "cluster IPs"), ("/ipFamilies", "IP families")];
+    let (_, what) = lists.into_iter().find(|(list, _)| items(spec, list).len() > 1)?;
+    let detail = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
+    Some(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), &detail))
+}
+
 /// The networks in which the Service has an address, the primary one first.
 fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldError>> {
-    let (mut networks, mut errors) = (Vec::new(), Vec::new());
+    let (mut networks, mut errors) = (Vec::new(), Vec::from_iter(single_stack_error(spec)));
     let policy = text(spec, "/ipFamilyPolicy");
     let is_dual = policy.ends_with("DualStack");
-    let mut refuse_policy = |detail| errors.push(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), detail));
-    if !is_dual && items(spec, "/clusterIPs").len() > 1 {
-        refuse_policy("must be 'RequireDualStack' or 'PreferDualStack' when multiple cluster IPs are specified");
-    } else if !is_dual && items(spec, "/ipFamilies").len() > 1 {
-        refuse_policy("must be 'RequireDualStack' or 'PreferDualStack' when multiple IP families are specified");
-    } else if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
-        refuse_policy("this cluster is not configured for dual-stack services");
+    if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
+        let detail = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid("spec.ipFamilyPolicy", &json!(policy), detail));
     }
     for (index, family) in items(spec, "/ipFamilies").iter().enumerate() {
         match ranges.services.iter().find(|network| family == network.family().name()) {
@@ -168,7 +193,23 @@ fn node_ports(
     if spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] == false {
         return Ok(());
     }
-    json_fields::items_mut(spec, "ports").into_iter().try_for_each(|port| fill(port, "nodePort"))
+    // A port has the same node port for all its protocols, unless another port has taken that.
+    let key = |port: &Value, field: &str| port[field].as_i64().filter(|number| *number != 0);
+    let (mut by_port, mut taken) = (HashMap::new(), HashSet::new());
+    for port in items(spec, "/ports") {
+        if let Some(number) = key(port, "nodePort") {
+            by_port.entry(key(port, "port")).or_insert(number);
+            taken.insert((port["protocol"].clone(), number));
+        }
+    }
+    for port in json_fields::items_mut(spec, "ports").filter(|port| key(port, "nodePort").is_none()) {
+        match by_port.get(&key(port, "port")) {
+            Some(&number) if taken.insert((port["protocol"].clone(), number)) => port["nodePort"] = number.into(),
+            _ => fill(port, "nodePort")?,
+        }
+        by_port.entry(key(port, "port")).or_insert(key(port, "nodePort").unwrap_or(0));
+    }
+    Ok(())
 }
 
 fn has_health_port(spec: &Value) -> bool {
@@ -258,132 +299,4 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
 }
 
 #[cfg(test)]
-mod tests {
-    use expect_test::expect;
-
-    use super::*;
-    use crate::catalog::testing::{context, object, yaml};
-
-    /// The spec after allocation, or the error.
-    fn allocated(spec: &str, others: &[&str]) -> String {
-        let mut service = object(&format!("{{metadata: {{name: s, uid: mine}}, spec: {spec}}}"));
-        let others: Vec<Value> = others.iter().map(|other| object(other)).collect();
-        let others: Vec<&Value> = others.iter().collect();
-        match allocate(&mut service, &others, &Ranges::default(), &context()) {
-            Ok(()) => yaml(&service["spec"]),
-            Err(error) => format!("{} {}", error.code, error.message),
-        }
-    }
-
-    const OTHER: &str = "{metadata: {uid: other}, spec: {clusterIP: 10.96.0.10, ports: [{port: 1, nodePort: 30080}]}}";
-
-    #[test]
-    fn an_address_and_node_ports_are_chosen() {
-        expect![[r#"
-            type: NodePort
-            ports:
-            - port: 80
-              nodePort: 31681
-            - port: 81
-              nodePort: 31000
-            clusterIPs:
-            - "10.96.98.5"
-            clusterIP: "10.96.98.5"
-        "#]]
-        .assert_eq(&allocated("{type: NodePort, ports: [{port: 80}, {port: 81, nodePort: 31000}]}", &[OTHER]));
-    }
-
-    #[test]
-    fn values_of_other_services_are_rejected() {
-        expect![[r#"422 Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.96.0.10"]: failed to allocate IP 10.96.0.10: provided IP is already allocated"#]].assert_eq(&allocated("{type: ClusterIP, clusterIP: 10.96.0.10}", &[OTHER]));
-        expect![[r#"422 Service "s" is invalid: spec.clusterIPs: Invalid value: ["10.97.0.10"]: failed to allocate IP 10.97.0.10: the provided IP (10.97.0.10) is not in the valid range. The range of valid IPs is 10.96.0.0/16"#]].assert_eq(&allocated("{type: ClusterIP, clusterIP: 10.97.0.10}", &[OTHER]));
-        expect![[r#"422 Service "s" is invalid: spec.ports[0].nodePort: Invalid value: 30080: provided port is already allocated"#]].assert_eq(&allocated("{type: NodePort, clusterIP: 10.96.0.11, ports: [{nodePort: 30080}]}", &[OTHER]));
-        expect![[r#"422 Service "s" is invalid: spec.ports[0].nodePort: Invalid value: 80: provided port is not in the valid range. The range of valid ports is 30000-32767"#]].assert_eq(&allocated("{type: NodePort, clusterIP: 10.96.0.11, ports: [{nodePort: 80}]}", &[OTHER]));
-    }
-
-    #[test]
-    fn a_service_can_keep_its_own_values() {
-        let own = "{metadata: {uid: mine}, spec: {clusterIP: 10.96.0.10, ports: [{port: 1, nodePort: 30080}]}}";
-        assert!(
-            allocated("{type: NodePort, clusterIP: 10.96.0.10, ports: [{nodePort: 30080}]}", &[own])
-                .starts_with("type")
-        );
-    }
-
-    #[test]
-    fn headless_and_external_services_get_none() {
-        assert_eq!(allocated("{type: ClusterIP, clusterIP: None}", &[]), "type: ClusterIP\nclusterIP: None\n");
-        assert_eq!(allocated("{type: ExternalName}", &[]), "type: ExternalName\n");
-    }
-
-    #[test]
-    fn the_whole_range_can_be_allocated() {
-        let ranges = Ranges { services: "10.96.0.0/29".parse().unwrap(), ..Ranges::default() };
-        let mut taken: Vec<Value> = Vec::new();
-        for _ in 0..6 {
-            let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
-            allocate(&mut service, &taken.iter().collect::<Vec<_>>(), &ranges, &context()).unwrap();
-            taken.push(service);
-        }
-        let mut addresses: Vec<&str> = taken.iter().map(|service| text(service, "/spec/clusterIP")).collect();
-        addresses.sort_unstable();
-        assert_eq!(addresses, (1..7).map(|n| format!("10.96.0.{n}")).collect::<Vec<_>>());
-        let mut service = object("{metadata: {name: s}, spec: {type: ClusterIP}}");
-        let error = allocate(&mut service, &taken.iter().collect::<Vec<_>>(), &ranges, &context()).unwrap_err();
-        assert_eq!(error.code, 500);
-    }
-
-    #[test]
-    fn an_update_keeps_allocated_values() {
-        let old = object(
-            "{type: NodePort, clusterIP: 10.96.0.9, clusterIPs: [10.96.0.9], ports: [{port: 1, protocol: TCP, nodePort: 30001}]}",
-        );
-        let mut new = object("{type: NodePort, ports: [{port: 1, protocol: TCP}]}");
-        keep_allocated(&mut new, &old);
-        assert_eq!(new, old);
-        let mut new = object("{type: ClusterIP, ports: [{port: 1, protocol: TCP, nodePort: 30001}]}");
-        keep_allocated(&mut new, &old);
-        expect![[r#"
-            type: ClusterIP
-            ports:
-            - port: 1
-              protocol: TCP
-            clusterIP: "10.96.0.9"
-            clusterIPs:
-            - "10.96.0.9"
-        "#]]
-        .assert_eq(&yaml(&new));
-    }
-
-    #[test]
-    fn a_service_that_is_no_longer_balanced_loses_what_only_load_balancers_have() {
-        let old = object(
-            "{type: LoadBalancer, externalTrafficPolicy: Local, healthCheckNodePort: 30002, allocateLoadBalancerNodePorts: true}",
-        );
-        let mut new = old.clone();
-        new["type"] = "NodePort".into();
-        keep_allocated(&mut new, &old);
-        assert_eq!(new, object("{type: NodePort, externalTrafficPolicy: Local}"));
-    }
-
-    #[test]
-    fn the_policy_and_the_cluster_decide_about_address_families() {
-        let (single, dual) = ("10.96.0.0/16", "10.96.0.0/16,fd00::/112");
-        for (services, spec, expected) in [
-            (dual, "ipFamilies: [IPv6]", "fd00::6205"),
-            (dual, "ipFamilies: [IPv6], ipFamilyPolicy: PreferDualStack", "fd00::6205 10.96.98.5"),
-            (dual, "clusterIP: 10.96.0.9, ipFamilyPolicy: RequireDualStack", "10.96.0.9 fd00::6205"),
-            (dual, "ipFamilies: [IPv4, IPv6]", "when multiple IP families are specified"),
-            (single, "ipFamilyPolicy: PreferDualStack", "10.96.98.5"),
-            (single, "ipFamilyPolicy: RequireDualStack", "not configured for dual-stack services"),
-            (single, "ipFamilies: [IPv6]", "not configured on this cluster"),
-        ] {
-            let ranges = Ranges { services: services.parse().unwrap(), ..Ranges::default() };
-            let mut service = object(&format!("{{spec: {{type: ClusterIP, {spec}}}}}"));
-            match allocate(&mut service, &[], &ranges, &context()) {
-                Ok(()) => assert_eq!(checks::strings(&service, "/spec/clusterIPs").join(" "), expected),
-                Err(error) => assert!(error.message.ends_with(expected), "{spec}: {}", error.message),
-            }
-        }
-    }
-}
+mod tests;

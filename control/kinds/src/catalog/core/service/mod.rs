@@ -60,7 +60,8 @@ impl Strategy for Service {
         allocate::pair_cluster_ips(spec);
         if needs_cluster_ip(spec) {
             let family = if text(spec, "/clusterIP").contains(':') { "IPv6" } else { "IPv4" };
-            json_fields::set_default(spec, "ipFamilyPolicy", "SingleStack");
+            let policy = if is_only_a_name(spec) { "RequireDualStack" } else { "SingleStack" };
+            json_fields::set_default(spec, "ipFamilyPolicy", policy);
             json_fields::set_default(spec, "ipFamilies", json!([family]));
         }
     }
@@ -107,7 +108,7 @@ impl Strategy for Service {
     }
 
     fn validate_name(&self, name: &str) -> Option<String> {
-        names::dns1035_label(name)
+        names::dns1123_label(name)
     }
 
     fn allocates(&self, _object: &Value) -> bool {
@@ -122,6 +123,10 @@ impl Strategy for Service {
         ctx: &Context,
     ) -> Result<(), ApiError> {
         allocate::allocate(object, existing, ranges, ctx)
+    }
+
+    fn hide_allocated(&self, object: &mut Value, requested: &Value, ranges: &Ranges) {
+        allocate::hide_cluster_ips(object, requested, ranges);
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -154,6 +159,12 @@ pub(super) fn needs_cluster_ip(spec: &Value) -> bool {
 /// Whether Services of this type have node ports.
 pub(super) fn needs_node_port(spec: &Value) -> bool {
     matches!(text(spec, "/type"), "NodePort" | "LoadBalancer")
+}
+
+/// Whether the Service has neither an address nor a selector. Its endpoints may then be of any family, also of one that
+/// the cluster lacks.
+fn is_only_a_name(spec: &Value) -> bool {
+    spec["clusterIP"] == "None" && !is_set(spec, "/selector")
 }
 
 /// Whether the Service takes traffic from outside the cluster.
@@ -245,7 +256,7 @@ mod tests {
               externalTrafficPolicy: Cluster
               clusterIPs:
               - None
-              ipFamilyPolicy: SingleStack
+              ipFamilyPolicy: RequireDualStack
               ipFamilies:
               - IPv4
             status:

@@ -196,7 +196,7 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
         errors.extend(port_error(&format!("{path}.port"), number));
         enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
         if let Some(protocol) = port["appProtocol"].as_str() {
-            checks::named(names::qualified_name, protocol, format!("{path}.appProtocol"), errors);
+            checks::named(names::qualified_name_errors, protocol, format!("{path}.appProtocol"), errors);
         }
         target_port(port, &path, errors);
         if !seen_ports.insert((text(port, "/protocol"), number)) {
@@ -219,11 +219,7 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
 fn target_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.targetPort");
     match &port["targetPort"] {
-        Value::String(name) => {
-            if let Some(message) = names::port_name(name) {
-                errors.push(FieldError::invalid(path, &json!(name), &message));
-            }
-        }
+        Value::String(name) => checks::named(names::port_name_errors, name, path, errors),
         number => errors.extend(port_error(&path, number.as_i64().unwrap_or(0))),
     }
 }

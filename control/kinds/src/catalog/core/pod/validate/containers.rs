@@ -93,12 +93,12 @@ fn container(container: &Value, path: &str, volume_names: &HashSet<&str>, errors
         let detail = "must not have leading or trailing whitespace";
         errors.push(FieldError::invalid(format!("{path}.image"), &json!(image), detail));
     }
-    enumerated(container, path, "terminationMessagePolicy", &["FallbackToLogsOnError", "File"], errors);
+    enumerated(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
     enumerated(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
     ports(json_fields::items(container, "/ports"), &format!("{path}.ports"), errors);
     environment::variables(json_fields::items(container, "/env"), &format!("{path}.env"), errors);
     environment::sources(json_fields::items(container, "/envFrom"), &format!("{path}.envFrom"), errors);
-    mounts(json_fields::items(container, "/volumeMounts"), &format!("{path}.volumeMounts"), volume_names, errors);
+    mounts(container, &format!("{path}.volumeMounts"), volume_names, errors);
     resources::requirements(&container["resources"], &format!("{path}.resources"), errors);
     security::container(&container["securityContext"], &format!("{path}.securityContext"), errors);
     for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
@@ -156,8 +156,8 @@ fn ports(ports: &[Value], path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{path}[{index}]");
         let name = json_fields::text(port, "/name");
         if !name.is_empty() {
-            if let Some(message) = names::port_name(name) {
-                errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
+            if names::port_name(name).is_some() {
+                checks::named(names::port_name_errors, name, format!("{path}.name"), errors);
             } else if !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
@@ -197,13 +197,13 @@ fn host_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn mounts(mounts: &[Value], path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
+fn mounts(container: &Value, path: &str, volume_names: &HashSet<&str>, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
-    for (index, mount) in mounts.iter().enumerate() {
+    for (index, mount) in json_fields::items(container, "/volumeMounts").iter().enumerate() {
         let path = format!("{path}[{index}]");
         required(mount, "name", &path, errors);
         let name = json_fields::text(mount, "/name");
-        if !name.is_empty() && !volume_names.contains(name) {
+        if !volume_names.contains(name) {
             errors.push(FieldError::not_found(format!("{path}.name"), &json!(name)));
         }
         required(mount, "mountPath", &path, errors);
@@ -212,7 +212,34 @@ fn mounts(mounts: &[Value], path: &str, volume_names: &HashSet<&str>, errors: &m
             errors.push(FieldError::invalid(format!("{path}.mountPath"), &json!(mount_path), "must be unique"));
         }
         volumes::relative_path(mount, "subPath", &path, errors);
+        if json_fields::is_set(mount, "/subPath") && json_fields::is_set(mount, "/subPathExpr") {
+            let detail = "subPathExpr and subPath are mutually exclusive";
+            errors.push(FieldError::invalid(format!("{path}.subPathExpr"), &mount["subPathExpr"], detail));
+        }
         volumes::relative_path(mount, "subPathExpr", &path, errors);
+        submounts(container, mount, &path, errors);
+    }
+}
+
+/// Validates what happens to the mounts below a volume.
+fn submounts(container: &Value, mount: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    checks::optional_one_of(mount, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], path, errors);
+    let propagation = mount["mountPropagation"].as_str().unwrap_or("None");
+    if propagation == "Bidirectional" && !json_fields::flag(container, "/securityContext/privileged") {
+        let detail = "Bidirectional mount propagation is available only to privileged containers";
+        errors.push(FieldError::forbidden(format!("{path}.mountPropagation"), detail));
+    }
+    checks::optional_one_of(mount, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], path, errors);
+    if !matches!(json_fields::text(mount, "/recursiveReadOnly"), "Enabled" | "IfPossible") {
+        return;
+    }
+    let path = format!("{path}.recursiveReadOnly");
+    if !json_fields::flag(mount, "/readOnly") {
+        errors.push(FieldError::forbidden(&path, "may only be specified when readOnly is true"));
+    }
+    if propagation != "None" {
+        errors
+            .push(FieldError::forbidden(path, "may only be specified when mountPropagation is None or not specified"));
     }
 }
 
@@ -269,6 +296,22 @@ mod tests {
             kind("", "pods"),
             "{spec: {volumes: [{name: v}], containers: [{name: a, image: b, volumeMounts: [{name: w, mountPath: /x},
               {name: v, mountPath: /x, subPath: ../y}, {name: v}]}]}}",
+        ));
+    }
+
+    #[test]
+    fn the_options_of_a_mount_must_fit_together() {
+        expect![[r#"
+            spec.containers[0].volumeMounts[0].subPathExpr: Invalid value: "b": subPathExpr and subPath are mutually exclusive
+            spec.containers[0].volumeMounts[1].mountPropagation: Forbidden: Bidirectional mount propagation is available only to privileged containers
+            spec.containers[0].volumeMounts[1].recursiveReadOnly: Forbidden: may only be specified when readOnly is true
+            spec.containers[0].volumeMounts[1].recursiveReadOnly: Forbidden: may only be specified when mountPropagation is None or not specified"#]]
+        .assert_eq(&invalid(
+            kind("", "pods"),
+            "{spec: {volumes: [{name: v}], containers: [{name: a, image: b, volumeMounts: [
+              {name: v, mountPath: /x, subPath: a, subPathExpr: b},
+              {name: v, mountPath: /y, mountPropagation: Bidirectional, recursiveReadOnly: Enabled},
+              {name: v, mountPath: /z, readOnly: true, recursiveReadOnly: Enabled}]}]}}",
         ));
     }
 }

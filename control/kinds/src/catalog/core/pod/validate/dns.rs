@@ -27,7 +27,9 @@ pub(super) fn resolution(spec: &Value, path: &str, errors: &mut Vec<FieldError>)
 fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (servers, searches) =
         (checks::strings(spec, "/dnsConfig/nameservers"), checks::strings(spec, "/dnsConfig/searches"));
-    if text(spec, "/dnsPolicy") == "None" && servers.is_empty() {
+    if text(spec, "/dnsPolicy") == "None" && !spec["dnsConfig"].is_object() {
+        errors.push(FieldError::required(path, "must provide `dnsConfig` when `dnsPolicy` is None"));
+    } else if text(spec, "/dnsPolicy") == "None" && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(format!("{path}.nameservers"), detail));
     }

@@ -118,7 +118,7 @@ pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldErr
 }
 
 fn key_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::required_name(names::dns1123_subdomain, json_fields::text(source, "/name"), format!("{path}.name"), errors);
+    checks::named(names::dns1123_subdomain, json_fields::text(source, "/name"), format!("{path}.name"), errors);
     let key = json_fields::text(source, "/key");
     if key.is_empty() {
         errors.push(FieldError::required(format!("{path}.key"), ""));

@@ -8,14 +8,17 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels};
+use crate::catalog::scheduling::priority_class::PREEMPTION_POLICIES;
 use crate::catalog::{checks, json_fields};
 
 mod certificates;
 mod containers;
 mod dns;
 mod environment;
+mod gated;
 mod neighbours;
 mod new_pods;
+mod operating_system;
 mod placement;
 mod probes;
 mod resources;
@@ -35,6 +38,7 @@ const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.co
 pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = &pod["spec"];
+    volumes::claim_names(pod, &mut errors);
     pod_spec(spec, "spec", &mut errors);
     if !json_fields::is_set(spec, "/serviceAccountName") {
         for (volume, index) in json_fields::items(spec, "/volumes").iter().zip(0..) {
@@ -76,7 +80,15 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(format!("{path}.activeDeadlineSeconds"), &json!(seconds), detail));
     }
     security::pod(spec, &format!("{path}.securityContext"), errors);
+    if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
+        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.push(FieldError::invalid(format!("{path}.shareProcessNamespace"), &json!(true), detail));
+    }
     dns::resolution(spec, path, errors);
+    for (index, gate) in json_fields::items(spec, "/readinessGates").iter().enumerate() {
+        let path = format!("{path}.readinessGates[{index}].conditionType");
+        checks::named(names::qualified_name_errors, json_fields::text(gate, "/conditionType"), path, errors);
+    }
     placement::tolerations(json_fields::items(spec, "/tolerations"), &format!("{path}.tolerations"), errors);
     placement::affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
     for field in ["podAffinity", "podAntiAffinity"] {
@@ -86,6 +98,13 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     neighbours::spreading(spread, &format!("{path}.topologySpreadConstraints"), errors);
     resources::of_pod(spec, path, errors);
     resources::claims(json_fields::items(spec, "/resourceClaims"), &format!("{path}.resourceClaims"), errors);
+    if let Some(class) = spec["runtimeClassName"].as_str() {
+        checks::named(names::dns1123_subdomain, class, format!("{path}.runtimeClassName"), errors);
+    }
+    if spec["preemptionPolicy"].is_string() {
+        enumerated(spec, path, "preemptionPolicy", &PREEMPTION_POLICIES, errors);
+    }
+    operating_system::pod(spec, path, errors);
 }
 
 /// Validates what only has to hold for new pods.
@@ -114,7 +133,7 @@ pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, condition) in json_fields::items(status, "/conditions").iter().enumerate() {
         let kind = json_fields::text(condition, "/type");
-        checks::named(names::qualified_name, kind, format!("status.conditions[{index}].Type"), &mut errors);
+        checks::named(names::qualified_name_errors, kind, format!("status.conditions[{index}].Type"), &mut errors);
     }
     let (first, all) = (json_fields::text(status, "/podIP"), json_fields::items(status, "/podIPs"));
     let mut addresses: Vec<&str> = all.iter().map(|address| json_fields::text(address, "/ip")).collect();
@@ -151,9 +170,16 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors;
     }
     deadline_change(new_spec, old_spec, &mut errors);
+    if !errors.is_empty() && json_fields::is_set(new_spec, "/activeDeadlineSeconds") {
+        return errors;
+    }
     toleration_change(new_spec, old_spec, &mut errors);
     gate_change(new_spec, old_spec, &mut errors);
-    let diff = difference(&with_allowed_changes(new_spec, old_spec), new_spec, "");
+    let mut allowed = with_allowed_changes(new_spec, old_spec);
+    if json_fields::is_set(old_spec, "/schedulingGates") {
+        gated::narrow(&mut allowed, new_spec, &mut errors);
+    }
+    let diff = difference(&allowed, new_spec, "");
     if !diff.is_empty() {
         errors.push(FieldError::forbidden("spec", &format!("{UPDATE_RULE}\n{diff}")));
     }
@@ -272,7 +298,7 @@ mod tests {
     #[test]
     fn dns_policy_none_needs_nameservers() {
         assert_eq!(
-            invalid(kind("", "pods"), "{spec: {dnsPolicy: None, containers: [{name: a, image: b}]}}"),
+            invalid(kind("", "pods"), "{spec: {dnsPolicy: None, dnsConfig: {}, containers: [{name: a, image: b}]}}"),
             "spec.dnsConfig.nameservers: Required value: must provide at least one DNS nameserver when `dnsPolicy` is None"
         );
     }
@@ -287,9 +313,9 @@ mod tests {
     #[test]
     fn other_changes_are_rejected_with_a_diff() {
         let old = "{spec: {containers: [{name: a, image: b:1, args: [x]}], activeDeadlineSeconds: 9, tolerations: [{key: k}]}}";
-        let new = "{spec: {containers: [{name: a, image: b:1, args: [b], tty: true}], activeDeadlineSeconds: 10}}";
+        let new = "{spec: {containers: [{name: a, image: b:1, args: [b], tty: true}]}}";
         expect![[r#"
-            spec.activeDeadlineSeconds: Invalid value: 10: must be less than or equal to previous value
+            spec.activeDeadlineSeconds: Invalid value: null: must not update from a positive integer to nil value
             spec.tolerations: Forbidden: existing toleration can not be modified except its tolerationSeconds
             spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)
             - containers[0].args[0]: "x"
@@ -305,6 +331,18 @@ mod tests {
         assert_eq!(
             invalid_update(kind("", "pods"), new, old),
             "spec.containers: Forbidden: pod updates may not add or remove containers"
+        );
+    }
+
+    #[test]
+    fn gates_classes_and_shared_processes_are_validated() {
+        let spec =
+            "hostPID: true, shareProcessNamespace: true, readinessGates: [{conditionType: a b}], runtimeClassName: A";
+        let errors = invalid(kind("", "pods"), &format!("{{spec: {{containers: [{{name: a, image: b}}], {spec}}}}}"));
+        let fields: Vec<&str> = errors.lines().filter_map(|line| line.split(':').next()).collect();
+        assert_eq!(
+            fields,
+            ["spec.shareProcessNamespace", "spec.readinessGates[0].conditionType", "spec.runtimeClassName"]
         );
     }
 }

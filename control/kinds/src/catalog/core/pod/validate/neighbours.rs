@@ -40,8 +40,8 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if key.is_empty() {
         errors.push(FieldError::required(path.as_str(), "can not be empty"));
     }
-    if let Some(message) = names::qualified_name(key) {
-        errors.push(FieldError::invalid(path, &key.into(), &message));
+    for message in names::qualified_name_errors(key) {
+        errors.push(FieldError::invalid(&path, &key.into(), &message));
     }
 }
 
@@ -97,7 +97,7 @@ fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
             continue;
         }
         for (index, key) in keys.iter().enumerate() {
-            if let Some(message) = names::qualified_name(text(key, "")) {
+            for message in names::qualified_name_errors(text(key, "")) {
                 errors.push(FieldError::invalid(format!("{path}[{index}]"), key, &message));
             }
         }
@@ -140,7 +140,8 @@ mod tests {
         expect![[r#"
             spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight: Invalid value: 0: must be in the range 1-100
             spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Required value: can not be empty
-            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Invalid value: "": name part must be non-empty"#]]
+            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Invalid value: "": name part must be non-empty
+            spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm.topologyKey: Invalid value: "": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')"#]]
         .assert_eq(&pod(&format!("{{podAffinity: {{{preferred}: [{{}}]}}}}")));
     }
 

@@ -31,7 +31,7 @@ pub(crate) fn new_pod_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut seen = HashSet::new();
     for (index, gate) in items(spec, "/schedulingGates").iter().enumerate() {
         let (name, path) = (text(gate, "/name"), format!("{path}.schedulingGates[{index}]"));
-        checks::named(names::qualified_name, name, path.clone(), &mut errors);
+        checks::named(names::qualified_name_errors, name, path.clone(), &mut errors);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path, &json!(name)));
         }

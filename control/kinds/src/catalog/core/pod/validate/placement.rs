@@ -89,7 +89,7 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, requirement) in json_fields::items(term, "/matchExpressions").iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let key = json_fields::text(requirement, "/key");
-        if let Some(message) = names::qualified_name(key) {
+        for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(format!("{path}.key"), &json!(key), &message));
         }
         node_operator(requirement, &path, errors);

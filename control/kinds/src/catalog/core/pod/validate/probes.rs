@@ -5,7 +5,7 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::{enumerated, port_error, required};
-use crate::catalog::json_fields;
+use crate::catalog::{checks, json_fields};
 
 /// Validates a probe, if there is one.
 pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
@@ -79,11 +79,7 @@ fn handler(object: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldErr
 fn port(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.port");
     match &action["port"] {
-        Value::String(name) => {
-            if let Some(message) = names::port_name(name) {
-                errors.push(FieldError::invalid(path, &json!(name), &message));
-            }
-        }
+        Value::String(name) => checks::named(names::port_name_errors, name, path, errors),
         number => errors.extend(port_error(&path, number.as_i64().unwrap_or(0))),
     }
 }

@@ -3,33 +3,49 @@
 use std::collections::HashSet;
 
 use kontiki_rules::names;
-use kontiki_schema::status::FieldError;
+use kontiki_schema::status::{FieldError, truncated};
 use serde_json::{Value, json};
 
 use super::{certificates, environment};
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::field_rules::required;
-use crate::catalog::json_fields;
+use crate::catalog::{checks, json_fields};
 
+const CLAIM_NAME_SIZE_MAX: usize = 253;
 const HOST_PATH_TYPES: [&str; 8] =
     ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
-/// Validates the volumes and returns their names.
+/// Validates the volumes and returns the names of the valid ones.
 pub(super) fn volumes<'a>(volumes: &'a [Value], path: &str, errors: &mut Vec<FieldError>) -> HashSet<&'a str> {
-    let mut seen = HashSet::new();
+    let mut valid = HashSet::new();
     for (index, volume) in volumes.iter().enumerate() {
-        let path = format!("{path}[{index}]");
-        let name = json_fields::text(volume, "/name");
-        if name.is_empty() {
-            errors.push(FieldError::required(format!("{path}.name"), ""));
-        } else if let Some(message) = names::dns1123_label(name) {
-            errors.push(FieldError::invalid(format!("{path}.name"), &json!(name), &message));
-        } else if !seen.insert(name) {
+        let (path, name, earlier) = (format!("{path}[{index}]"), json_fields::text(volume, "/name"), errors.len());
+        source(volume, &path, errors);
+        checks::required_name(names::dns1123_label, name, format!("{path}.name"), errors);
+        if valid.contains(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }
-        source(volume, &path, errors);
+        if errors.len() == earlier {
+            valid.insert(name);
+        }
     }
-    seen
+    valid
+}
+
+/// The claim of an ephemeral volume is named after pod and volume.
+pub(super) fn claim_names(pod: &Value, errors: &mut Vec<FieldError>) {
+    let owner = json_fields::text(pod, "/metadata/name");
+    for (index, volume) in json_fields::items(pod, "/spec/volumes").iter().enumerate() {
+        let name = json_fields::text(volume, "/name");
+        if owner.is_empty() || name.is_empty() || !volume["ephemeral"].is_object() {
+            continue;
+        }
+        let claim = format!("{}-{name}", truncated(owner, CLAIM_NAME_SIZE_MAX));
+        if let Some(message) = names::dns1123_subdomain(&claim) {
+            let detail = format!("PVC name {claim:?}: {message}");
+            errors.push(FieldError::invalid(format!("spec.volumes[{index}].name"), &json!(name), &detail));
+        }
+    }
 }
 
 fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -120,6 +136,9 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(path, &json!(file), "conflicting duplicate paths"));
         }
         let path = format!("{path}.sources[{index}]");
+        if json_fields::entries(source, "").count() > 1 {
+            errors.push(FieldError::forbidden(&path, "may not specify more than 1 volume type per source"));
+        }
         pod_fields(&source["downwardAPI"], &format!("{path}.downwardAPI"), errors);
         for kind in ["secret", "configMap"] {
             if source[kind].is_object() {
@@ -136,7 +155,7 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if source["serviceAccountToken"].is_object() {
             let token = &source["serviceAccountToken"];
             let path = format!("{path}.serviceAccountToken");
-            required(token, "path", &path, errors);
+            file_path(token, &path, errors);
             let seconds = json_fields::integer(token, "/expirationSeconds").unwrap_or(3600);
             if seconds < 600 {
                 let detail = "may not specify a duration less than 10 minutes";
@@ -149,8 +168,7 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates files with fields of the pod. Upstream's messages leave out which file it is.
 fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for file in json_fields::items(source, "/items") {
-        required(file, "path", path, errors);
-        relative_path(file, "path", path, errors);
+        file_path(file, path, errors);
         match (file["fieldRef"].is_object(), file["resourceFieldRef"].is_object()) {
             (true, true) => {
                 let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
@@ -178,9 +196,18 @@ fn items(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, item) in json_fields::items(source, "/items").iter().enumerate() {
         let path = format!("{path}.items[{index}]");
         required(item, "key", &path, errors);
-        required(item, "path", &path, errors);
-        relative_path(item, "path", &path, errors);
+        file_path(item, &path, errors);
         mode(item, "mode", &path, errors);
+    }
+}
+
+/// Names that start with `..` are reserved for the atomic update of a volume's files.
+fn file_path(file: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    required(file, "path", path, errors);
+    relative_path(file, "path", path, errors);
+    let text = json_fields::text(file, "/path");
+    if text.starts_with("..") && !text.starts_with("../") {
+        errors.push(FieldError::invalid(format!("{path}.path"), &json!(text), "must not start with '..'"));
     }
 }
 
@@ -247,5 +274,17 @@ mod tests {
                 {path: d, fieldRef: {fieldPath: nothing}}]}}, {configMap: {name: c, items: [{key: k, path: a}]}},
               {serviceAccountToken: {path: token}}]}}]}}",
         ));
+    }
+
+    #[test]
+    fn a_projected_source_has_one_type_and_no_reserved_path() {
+        let sources = "[{serviceAccountToken: {path: ..data}}, {secret: {name: s}, configMap: {name: c}}]";
+        let spec = format!(
+            "{{volumes: [{{name: v, projected: {{sources: {sources}}}}}], containers: [{{name: a, image: b}}]}}"
+        );
+        expect![[r#"
+            template.spec.volumes[0].projected.sources[0].serviceAccountToken.path: Invalid value: "..data": must not start with '..'
+            template.spec.volumes[0].projected.sources[1]: Forbidden: may not specify more than 1 volume type per source"#]]
+        .assert_eq(&invalid(kind("", "podtemplates"), &format!("{{template: {{spec: {spec}}}}}")));
     }
 }
