@@ -28,6 +28,7 @@ use crate::informers::resource::{Key, Resource, Target};
 mod failure_policy;
 mod indexes;
 mod ownership;
+mod retired;
 mod retries;
 mod tracking;
 mod ttl;
@@ -200,8 +201,9 @@ impl Jobs {
         set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
 
-        if status != old {
-            plan.then([status_write(job, &status)]);
+        let retired = retired::update(&view, &work);
+        if status != old || retired.is_some() {
+            plan.then([status_write(job, &status, retired)]);
         }
         plan.then(events);
         plan.then(tracking::release(&view, &status, &tally));
@@ -274,7 +276,7 @@ fn clean_up(view: &View<'_>) -> Plan {
     plan
 }
 
-fn status_write(job: &Job, status: &JobStatus) -> Step {
+fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step {
     let JobStatus {
         active,
         completed_indexes,
@@ -294,7 +296,7 @@ fn status_write(job: &Job, status: &JobStatus) -> Step {
         "succeeded": uncounted.and_then(|u| u.succeeded.as_ref()),
         "failed": uncounted.and_then(|u| u.failed.as_ref()),
     });
-    let patch = json!({"status": {
+    let mut patch = json!({"status": {
         "active": active,
         "completedIndexes": completed_indexes,
         "completionTime": completion_time,
@@ -307,6 +309,9 @@ fn status_write(job: &Job, status: &JobStatus) -> Step {
         "terminating": terminating,
         "uncountedTerminatedPods": uncounted,
     }});
+    if let Some(names) = retired {
+        patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
+    }
     let patch = object::guarded(job, patch);
     Action::Patch { target: object::target(&KIND, job), subresource: Some("status"), patch }.into()
 }

@@ -382,3 +382,49 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
     );
     assert_eq!(released["ownerReferences"], json!([]));
 }
+
+/// The Job as it is after the plan's write of the status.
+fn written(mut job: Value, plan: &Plan) -> Value {
+    let Some(Action::Patch { patch, subresource: Some("status"), .. }) = plan.actions().next() else {
+        panic!("the status comes first: {plan:?}")
+    };
+    job["status"] = patch["status"].clone();
+    job["metadata"]["annotations"] = patch["metadata"]["annotations"].clone();
+    job
+}
+
+#[test]
+fn a_replacement_does_not_get_the_name_of_the_lost_pod() {
+    let created = |plan: Plan| {
+        let Some(Action::Create { object, .. }) = plan.actions().last() else { panic!("no pod: {plan:?}") };
+        object["metadata"]["name"].as_str().unwrap().to_owned()
+    };
+    for mode in ["NonIndexed", "Indexed"] {
+        for cause in ["evicted", "failed", "suspended"] {
+            let mut job = job(json!({"completionMode": mode}));
+            let first = created(planned([job.clone()]));
+            let mut lost = pod(&first, if cause == "failed" { "Failed" } else { "Running" });
+            lost["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
+            lost["metadata"]["deletionTimestamp"] = json!((cause == "evicted").then(|| stamp(-1)));
+            job["spec"]["suspend"] = json!(cause == "suspended");
+            job = written(job.clone(), &planned([job, lost.clone()]));
+            job["spec"]["suspend"] = json!(false);
+            let replacement = created(planned([job.clone()]));
+            assert_ne!(replacement, first, "{mode}, {cause}");
+
+            // A leader that still sees the pod chooses the same name.
+            lost["status"] = pod(&first, "Failed")["status"].take();
+            assert_eq!(created(planned_at([job, counted(lost)], at(600))), replacement, "{mode}, {cause}");
+        }
+    }
+}
+
+#[test]
+fn more_lost_pods_than_a_job_remembers_are_written_once() {
+    let lost = (0..300).map(|number| pod(&format!("sum-{number:05}"), "Failed"));
+    let job = job(json!({"parallelism": 300, "completions": 300, "backoffLimit": 1000}));
+    let job = written(job.clone(), &planned(lost.clone().chain([job])));
+    let names = job["metadata"]["annotations"][retired::ANNOTATION].as_str().unwrap();
+    assert_eq!(names.split(',').count(), crate::controllers::limits::RETIRED_POD_NAMES_MAX);
+    assert!(summary(&planned(lost.chain([job]))).iter().all(|action| !action.starts_with("status")));
+}

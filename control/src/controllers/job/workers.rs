@@ -11,7 +11,7 @@ use kontiki_rules::backoff::Backoff;
 use super::indexes::{self, ANNOTATION, Indexes};
 use super::retries::{self, Failures};
 use super::tracking::Tally;
-use super::{FINALIZER, KIND, View, outcome_events};
+use super::{FINALIZER, KIND, View, outcome_events, retired};
 use crate::controllers::plan::{Plan, Step};
 use crate::controllers::pods;
 use crate::controllers::pods::names::Suffixes;
@@ -149,11 +149,15 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
 }
 
 fn create(view: &View<'_>, count: usize) -> Vec<Step> {
-    let namespace = view.job.namespace();
-    let suffixes = Suffixes::new(view.job.name(), view.job.uid());
-    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
-    let names = suffixes.fresh(seen, count, |name| pods::is_taken(view.cluster, namespace, name));
+    let names = fresh_names(view, view.job.name(), count);
     names.iter().map(|name| pods::create(&new_pod(view, name), outcome_events(view.job))).collect()
+}
+
+fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
+    let namespace = view.job.namespace();
+    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
+    let is_taken = |name: &str| pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name);
+    Suffixes::new(prefix, view.job.uid()).fresh(seen, count, is_taken)
 }
 
 /// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up instead.
@@ -180,10 +184,7 @@ fn create_indexed(view: &View<'_>, tally: &Tally, count: usize, backoff: &Backof
 
 fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
     let job = view.job;
-    let suffixes = Suffixes::new(&format!("{}-{index}", job.name()), job.uid());
-    let namespace = job.namespace();
-    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
-    let names = suffixes.fresh(seen, 1, |name| pods::is_taken(view.cluster, namespace, name));
+    let names = fresh_names(view, &format!("{}-{index}", job.name()), 1);
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
     pod.metadata.annotations.get_or_insert_default().insert(ANNOTATION.into(), index.to_string());
     pod.metadata.labels.get_or_insert_default().insert(ANNOTATION.into(), index.to_string());

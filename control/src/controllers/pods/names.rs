@@ -5,7 +5,7 @@
 //! the API rejects the duplicates. With random suffixes, they would create twice as many pods as wanted.
 //!
 //! Replicas and daemons also avoid the names of pods that have just been removed, for which clients may still wait. A new
-//! leader does not know those, and may create a surplus pod that it then deletes. Jobs do not take that risk.
+//! leader does not know those, and may create a surplus pod that it then deletes. Jobs store such names instead.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use sha2::{Digest, Sha256};
@@ -26,6 +26,11 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> Stri
     let text = serde_json::to_vec(template).expect("a template can be written as JSON");
     let digest = Sha256::new().chain_update(text).chain_update(collisions.to_be_bytes()).finalize();
     digest.iter().take(HASH_LENGTH).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
+}
+
+/// The five characters at the end of a generated name.
+pub(crate) fn suffix(name: &str) -> Option<&str> {
+    name.rsplit('-').next().filter(|suffix| suffix.len() == LENGTH)
 }
 
 /// Name generator for the pods of one owner.
