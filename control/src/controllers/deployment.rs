@@ -36,7 +36,13 @@ impl Controller for Deployments {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Deployment(change) => keys.push(change.object().key()),
-            Changed::ReplicaSet(change) => keys.extend(owner(change.object().as_ref())),
+            Changed::ReplicaSet(change) => {
+                keys.extend(change.old.iter().chain(&change.new).filter_map(|set| owner(set)));
+                if let Some(orphan) = change.new.as_ref().filter(|set| set.controller().is_none()) {
+                    let deployments = cluster.deployments.in_namespace(orphan.namespace());
+                    keys.extend(deployments.filter(|it| selector(it)(orphan)).map(|it| it.key()));
+                }
+            }
             // A Recreate rollout waits for the last old pod.
             Changed::Pod(change) if change.new.is_none() => {
                 let pod = change.object();
@@ -62,13 +68,17 @@ fn owner(set: &ReplicaSet) -> Option<Key> {
 }
 
 fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Timestamp) -> Plan {
-    let (owned, orphans) = sets(cluster, deployment);
+    let (owned, claims) = sets(cluster, deployment);
+    if !claims.is_empty() && !deployment.is_terminating() {
+        // An orphan may have the current template, so that no new ReplicaSet is needed.
+        let mut plan = Plan::nothing();
+        plan.then(claims);
+        return plan;
+    }
     let sets = Revisions::of(deployment, owned);
     let goal = goal(deployment);
     let mut plan = Plan::nothing();
     if !deployment.is_terminating() {
-        let us = object::controller_reference(&KIND, deployment);
-        plan.then(orphans.iter().map(|set| patch(set, json!({"metadata": {"ownerReferences": [us]}})).into()));
         plan.then(roll(cluster, deployment, &sets, &goal, attempt));
         plan.then(forget(deployment, &sets, &goal));
     }
@@ -91,21 +101,26 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     plan
 }
 
-/// The Deployment's ReplicaSets, and matching ones without an owner.
-fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Vec<Arc<ReplicaSet>>) {
-    let selector = LabelSelector::of_object(&deployment.spec.selector);
-    let is_selected = |set: &ReplicaSet| {
-        selector.as_ref().is_some_and(|selector| !selector.is_empty() && selector.matches(|key| set.label(key)))
-    };
-    let (mut owned, mut orphans) = (Vec::new(), Vec::new());
-    for set in cluster.replica_sets.in_namespace(deployment.namespace()).filter(|set| is_selected(set)) {
+fn selector(deployment: &Deployment) -> impl Fn(&ReplicaSet) -> bool {
+    let selector = LabelSelector::of_object(&deployment.spec.selector).filter(|selector| !selector.is_empty());
+    move |set| selector.as_ref().is_some_and(|selector| selector.matches(|key| set.label(key)))
+}
+
+/// The Deployment's ReplicaSets, and the writes that adopt matching orphans and release sets that no longer match.
+fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Vec<Step>) {
+    let (is_selected, us) = (selector(deployment), object::controller_reference(&KIND, deployment));
+    let (mut owned, mut claims) = (Vec::new(), Vec::new());
+    for set in cluster.replica_sets.in_namespace(deployment.namespace()) {
+        let others = set.owners().iter().filter(|owner| owner.uid != us.uid);
+        let own_by = |owners: Vec<_>| patch(set, json!({"metadata": {"ownerReferences": owners}})).into();
         match set.controller() {
-            Some(owner) if owner.uid == deployment.uid() => owned.push(Arc::clone(set)),
-            None if !set.is_terminating() => orphans.push(Arc::clone(set)),
+            Some(owner) if owner.uid == us.uid && is_selected(set) => owned.push(Arc::clone(set)),
+            Some(owner) if owner.uid == us.uid => claims.push(own_by(others.collect())),
+            None if !set.is_terminating() && is_selected(set) => claims.push(own_by(others.chain([&us]).collect())),
             Some(_) | None => {}
         }
     }
-    (owned, orphans)
+    (owned, claims)
 }
 
 fn goal(deployment: &Deployment) -> Goal {
@@ -196,11 +211,13 @@ fn create(
     Step { action, outcome_events: Some(outcome_events) }
 }
 
-/// Scales a ReplicaSet, unless it has that size already.
-fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> Option<[Step; 2]> {
+/// Scales a ReplicaSet, and records for how many replicas. Until then, the rollout waits, even if the size stays.
+fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> Option<Vec<Step>> {
     let current = i64::from(set.spec.replicas.unwrap_or(1));
     if current == size {
-        return None;
+        let is_stale = size > 0 && revisions::scaled_for(set).0.is_some_and(|desired| desired != goal.replicas);
+        let record = || json!({"metadata": {"annotations": revisions::scale_annotations(goal)}});
+        return is_stale.then(|| vec![patch(set, record()).into()]);
     }
     let direction = if size > current { "up" } else { "down" };
     let event = EventRecord {
@@ -211,7 +228,7 @@ fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> O
         message: format!("Scaled {direction} replica set {} from {current} to {size}", set.name()),
     };
     let wanted = json!({"metadata": {"annotations": revisions::scale_annotations(goal)}, "spec": {"replicas": size}});
-    Some([patch(set, wanted).into(), event.into()])
+    Some(vec![patch(set, wanted).into(), event.into()])
 }
 
 fn patch(set: &ReplicaSet, patch: serde_json::Value) -> Action {

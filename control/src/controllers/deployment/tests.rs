@@ -141,3 +141,42 @@ fn a_replica_set_with_canonical_quantities_is_still_the_new_one() {
     cluster.put(set, now());
     assert_eq!(settle(&mut cluster, 101), [""; 0]);
 }
+
+/// A settled Deployment of four replicas, and its ReplicaSet as JSON.
+fn with_set() -> (Cluster, Value) {
+    let mut cluster = Cluster::default().with([deployment(4, "one")]);
+    settle(&mut cluster, 2);
+    let mut set = json!(cluster.replica_sets.iter().next().unwrap().as_ref());
+    set["metadata"]["resourceVersion"] = "100".into();
+    (cluster, set)
+}
+
+#[test]
+fn a_rollout_goes_on_after_a_scaling_that_changes_no_size() {
+    let (_, mut set) = with_set();
+    set["metadata"]["annotations"]["deployment.kubernetes.io/desired-replicas"] = "3".into();
+    let mut cluster = Cluster::default().with([deployment(4, "two"), set]);
+    assert!(settle(&mut cluster, 101).contains(&r#"scale "one" to 0"#.to_owned()));
+}
+
+#[test]
+fn an_orphan_is_adopted_instead_of_replaced_and_keeps_its_other_owners() {
+    let (_, mut set) = with_set();
+    set["metadata"]["name"] = "orphan".into();
+    set["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Secret", "name": "s", "uid": "uid-s"}]);
+    let mut cluster = Cluster::default().with([deployment(4, "one"), set]);
+    assert_eq!(settle(&mut cluster, 101), [""; 0]);
+    let owners = cluster.replica_sets.get(&Key::new("a", "orphan")).unwrap().owners();
+    assert_eq!(Vec::from_iter(owners.iter().map(|owner| &owner.name)), ["s", "web"]);
+}
+
+#[test]
+fn a_set_whose_labels_no_longer_match_is_released() {
+    let (mut cluster, mut set) = with_set();
+    let key = Key::new("a", set["metadata"]["name"].as_str().unwrap());
+    set["metadata"]["labels"]["app"] = "other".into();
+    cluster.put(set, now());
+    let plan = Deployments.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
+    plan.actions().for_each(|action| drop(apply(&mut cluster, action, 101)));
+    assert_eq!(cluster.replica_sets.get(&key).unwrap().owners(), []);
+}
