@@ -130,14 +130,16 @@ fn patch(claim: &PersistentVolumeClaim, subresource: Option<&'static str>, chang
     Action::Patch { target: object::target(&CLAIM, claim), subresource, patch: object::guarded(claim, change) }
 }
 
-/// Sets the phase, and what the claim has got: the access modes and capacity of its volume.
+/// Sets the phase, and what the claim has got: the access modes, capacity and attributes class of its volume.
 fn status(claim: &PersistentVolumeClaim, phase: &str, volume: Option<&PersistentVolume>) -> Option<Step> {
     let old = json!(claim.status);
     let spec = volume.and_then(|volume| volume.spec.as_ref());
     let mut wanted = json!({"phase": phase, "accessModes": spec.and_then(|spec| spec.access_modes.as_ref())});
-    // The capacity of a bound claim may differ while it is being expanded.
+    // Those of a bound claim may differ while its volume is being expanded or modified.
     if volume.is_none() || old["phase"] != phase {
         wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));
+        wanted["currentVolumeAttributesClassName"] =
+            json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
     }
     let change = object::status_patch(&old, wanted)?;
     Some(patch(claim, Some("status"), json!({"status": change})).into())

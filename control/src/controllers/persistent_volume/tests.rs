@@ -140,6 +140,14 @@ fn both_sides_of_a_binding_refer_to_each_other() {
 }
 
 #[test]
+fn a_bound_claim_has_the_attributes_class_of_its_volume() {
+    let gold = json!({"volumeAttributesClassName": "gold"});
+    let mut simulation = Simulation::new([claim("data", &gold), volume("disk", "2Gi", &gold)]);
+    settle(&mut simulation);
+    assert_eq!(simulation.get(&CLAIM, &data()).unwrap()["status"]["currentVolumeAttributesClassName"], "gold");
+}
+
+#[test]
 fn two_claims_never_share_a_volume() {
     let volume = volume("disk", "2Gi", &json!({}));
     let cluster = Cluster::default().with([claim("one", &json!({})), claim("two", &json!({})), volume]);

@@ -96,8 +96,7 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
         } else if !is_wanted && is_deleted(set, true) {
             owners.push(object::controller_reference(&Resource::POD, pod));
         }
-        let uids = |owners: &[OwnerReference]| owners.iter().map(|owner| owner.uid.clone()).collect::<Vec<_>>();
-        if uids(&owners) != uids(claim.owners()) {
+        if owners != claim.owners() {
             let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
             let patch = object::guarded(claim.as_ref(), json!({"metadata": {"ownerReferences": owners}}));
             steps.push(Action::Patch { target, subresource: None, patch }.into());

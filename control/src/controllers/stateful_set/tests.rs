@@ -130,6 +130,21 @@ fn scaling_down_removes_the_highest_pod_first_and_hands_its_claim_to_the_garbage
 }
 
 #[test]
+fn the_set_becomes_the_controller_of_a_claim_that_it_merely_owned() {
+    let template = json!({"metadata": {"name": "data"}, "spec": {}});
+    let spec =
+        json!({"volumeClaimTemplates": [template], "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+    let claim = Key::new("a", "data-db-0");
+    let mut owners = json!(simulation.cluster.claims.get(&claim).unwrap().owners());
+    owners[0]["controller"] = false.into();
+    simulation.edit(&Resource::PERSISTENT_VOLUME_CLAIM, &claim, &json!({"metadata": {"ownerReferences": owners}}));
+    settle(&mut simulation);
+    assert!(simulation.cluster.claims.get(&claim).unwrap().controller().is_some());
+}
+
+#[test]
 fn a_template_that_returns_gets_its_old_revision() {
     let mut simulation = Simulation::new([set(&json!({"replicas": 1, "revisionHistoryLimit": 1}))]);
     let mut revisions = Vec::new();

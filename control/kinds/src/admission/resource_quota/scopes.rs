@@ -32,7 +32,11 @@ fn matches_pod(selector: &Value, spec: &Value) -> bool {
 }
 
 fn matches_claim(selector: &Value, claim: &Value) -> bool {
-    let classes = ["/spec/volumeAttributesClassName", "/status/currentVolumeAttributesClassName"];
+    let classes = [
+        "/spec/volumeAttributesClassName",
+        "/status/currentVolumeAttributesClassName",
+        "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
+    ];
     text(selector, "/scopeName") == "VolumeAttributesClass"
         && has_value(selector, &classes.map(|pointer| text(claim, pointer)))
 }
