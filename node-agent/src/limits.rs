@@ -74,6 +74,8 @@ pub const GRACE_AFTER_WAIT_S: i64 = 2;
 pub const PROBE_ATTEMPTS: u32 = 3;
 /// Redirects that an HTTP probe follows before it fails.
 pub const PROBE_REDIRECTS_MAX: usize = 10;
+/// What the warning about a redirect shows of its body.
+pub const PROBE_BODY_BYTES_MAX: usize = 512;
 /// A larger response to a gRPC health check fails the probe.
 pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
 /// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.

@@ -130,7 +130,7 @@ fn permission(method: &Method, path: &str) -> (&'static str, &'static [&'static 
     match (method.as_str(), path.split('/').nth(1).unwrap_or_default()) {
         ("GET", "metrics") => ("get", &["metrics"]),
         ("GET", "stats") => ("get", &["stats"]),
-        ("GET", "pods") => ("get", &["pods", "proxy"]),
+        ("GET", "pods" | "runningpods") => ("get", &["pods", "proxy"]),
         ("GET", "healthz") => ("get", &["healthz", "proxy"]),
         ("GET", "containerLogs") => ("get", &["proxy"]),
         ("DELETE", _) => ("delete", &["proxy"]),

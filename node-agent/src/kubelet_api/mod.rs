@@ -30,6 +30,7 @@ use axum::routing::{any, delete, get};
 use futures::FutureExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::{Gate, Place, Timeouts};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
@@ -46,6 +47,7 @@ use crate::limits::{
 };
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::pod_table::PodTable;
+use crate::pod::status::all_containers;
 use access::{Guest, Reviewer};
 use session::Sessions;
 
@@ -83,6 +85,8 @@ impl KubeletApi {
         let router = Router::new()
             .route("/healthz", get(|| async { "ok" }))
             .route("/pods", get(pods))
+            .route("/runningpods", get(running_pods))
+            .route("/runningpods/", get(running_pods))
             .route("/pods/{uid}/timeline", get(timeline))
             .route("/metrics", get(usage::metrics))
             .route("/metrics/{page}", get(usage::metrics))
@@ -205,9 +209,21 @@ async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -
 }
 
 async fn pods(State(served): State<Served>) -> Response {
-    let list =
-        serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": served.pod_table.all()});
-    axum::Json(list).into_response()
+    pod_list(&served.pod_table.all())
+}
+
+async fn running_pods(State(served): State<Served>) -> Response {
+    let mut pods = served.pod_table.all();
+    pods.retain(|pod| {
+        let mut states = pod.status.iter().flat_map(all_containers).filter_map(|container| container.state.as_ref());
+        states.any(|state| state.running.is_some())
+    });
+    pod_list(&pods)
+}
+
+fn pod_list(pods: &[Pod]) -> Response {
+    axum::Json(serde_json::json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": pods}))
+        .into_response()
 }
 
 async fn timeline(State(served): State<Served>, Path(uid): Path<String>) -> Response {

@@ -152,6 +152,8 @@ async fn without_a_review_only_api_servers_and_administrators_have_access() {
     let as_server =
         async |path: &str| get(&authority, dir.path(), "kube-apiserver-kubelet-client", "x", port, path).await;
     assert_eq!(as_server("/healthz").await, (200, "ok".to_owned()));
+    assert!(as_server("/pods").await.1.contains(r#""uid":"u""#));
+    assert!(as_server("/runningpods/").await.1.ends_with(r#""items":[]}"#), "no container of the pod runs");
     assert_eq!(as_server("/containerLogs/ns/p/c").await, (200, "p\ntcp://10.96.0.1:443\n".to_owned()));
     assert_eq!(as_server("/containerLogs/ns/p/c?tailLines=1&follow=true").await.1, "tcp://10.96.0.1:443\n");
     let waiting = "container \"d\" in pod \"p\" is waiting to start: ContainerCreating".to_owned();

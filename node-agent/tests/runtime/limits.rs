@@ -98,6 +98,10 @@ fn limits_reach_the_kernel() {
         if has_controller(&node, "memory") {
             assert_eq!(control("memory.max", ("memory", "memory.limit_in_bytes")), "67108864");
             assert_eq!(control("cgroup.procs", ("memory", "cgroup.procs")), started.pid.to_string());
+            // Monitoring need not be root.
+            let root = Path::new(if is_unified() { "/sys/fs/cgroup" } else { "/sys/fs/cgroup/memory" });
+            let pods = std::fs::metadata(root.join(&node.config.cgroup_parent).join("kubepods")).unwrap();
+            assert_eq!(std::os::unix::fs::MetadataExt::mode(&pods) & 0o777, 0o755);
         }
         if has_controller(&node, "cpu") && is_unified() {
             assert_eq!(

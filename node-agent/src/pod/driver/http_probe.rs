@@ -1,8 +1,8 @@
 //! HTTP requests and TCP connections to pods, for probes and lifecycle hooks.
 
 use http::header::{HOST, LOCATION, REFERER};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use http_body_util::Empty;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, TCPSocketAction};
@@ -12,7 +12,7 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::limits::PROBE_REDIRECTS_MAX;
+use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_REDIRECTS_MAX};
 use crate::pod::probe_url::Url;
 
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
@@ -22,9 +22,12 @@ pub(crate) async fn probe(
     pod_ip: &str,
     container: &Container,
 ) -> Result<Option<String>, String> {
-    match follow(action, first_url(action, pod_ip, container)?, "probe").await? {
+    let response = follow(action, first_url(action, pod_ip, container)?, "probe").await?;
+    match response.status() {
         status if status.is_success() => Ok(None),
-        status if status.is_redirection() => Ok(Some("Probe terminated redirects".to_owned())),
+        status if status.is_redirection() => {
+            Ok(Some(format!("Probe terminated redirects, Response body: {}", response.body())))
+        }
         status => Err(format!("HTTP probe failed with statuscode: {}", status.as_u16())),
     }
 }
@@ -48,8 +51,8 @@ fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Res
     Ok(Url::new(scheme, host, port(&action.port, container)?, action.path.as_deref().unwrap_or_default()))
 }
 
-/// Follows redirects on the same host, as Go's client does, and returns the last status.
-async fn follow(action: &HTTPGetAction, mut url: Url, purpose: &str) -> Result<StatusCode, String> {
+/// Follows redirects on the same host, as Go's client does, and returns the last response.
+async fn follow(action: &HTTPGetAction, mut url: Url, purpose: &str) -> Result<Response<String>, String> {
     let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
     let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
     for _ in 0..PROBE_REDIRECTS_MAX {
@@ -58,12 +61,12 @@ async fn follow(action: &HTTPGetAction, mut url: Url, purpose: &str) -> Result<S
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
         let Some(location) = response.headers().get(LOCATION).filter(|location| is_redirect && !location.is_empty())
         else {
-            return Ok(response.status());
+            return Ok(response);
         };
         let malformed = |why| failed(format!("failed to parse Location header {location:?}: {why}"));
         let (next, is_absolute) = url.join(location.as_bytes()).map_err(malformed)?;
         if next.host != url.host {
-            return Ok(response.status());
+            return Ok(response);
         }
         host = host.filter(|_| !is_absolute);
         let is_downgrade = url.scheme == "https" && next.scheme == "http";
@@ -82,7 +85,7 @@ async fn get(
     mut headers: HeaderMap,
     host: Option<HeaderValue>,
     referer: Option<HeaderValue>,
-) -> Result<Response<Incoming>, String> {
+) -> Result<Response<String>, String> {
     let port = match url.scheme.as_str() {
         "http" => url.port.unwrap_or(80),
         "https" => url.port.unwrap_or(443),
@@ -130,13 +133,18 @@ pub(crate) fn user_agent(purpose: &str) -> String {
     format!("kube-{purpose}/kontiki")
 }
 
+/// Only the body of a redirect is read, for its warning.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<bytes::Bytes>>,
-) -> Result<Response<Incoming>, String> {
+) -> Result<Response<String>, String> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let response = sender.send_request(request);
+    let response = async {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let text = if head.status.is_redirection() { start_of(body).await } else { String::new() };
+        Ok::<_, hyper::Error>(Response::from_parts(head, text))
+    };
     tokio::pin!(response);
     let response = tokio::select! {
         response = &mut response => response,
@@ -144,6 +152,17 @@ async fn exchange(
         _ = connection => response.await,
     };
     response.map_err(|error| error.to_string())
+}
+
+async fn start_of(mut body: Incoming) -> String {
+    let mut bytes = Vec::new();
+    while bytes.len() < PROBE_BODY_BYTES_MAX
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes.extend(frame.into_data().unwrap_or_default());
+    }
+    bytes.truncate(PROBE_BODY_BYTES_MAX);
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 pub(crate) async fn connect(action: &TCPSocketAction, pod_ip: &str, container: &Container) -> Result<(), String> {
@@ -186,7 +205,10 @@ mod tests {
                 let mut head = [0; 1024];
                 let length = socket.read(&mut head).await.unwrap();
                 last = String::from_utf8_lossy(&head[..length]).into_owned();
-                socket.write_all(format!("HTTP/1.1 {response}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await.unwrap();
+                socket
+                    .write_all(format!("HTTP/1.1 {response}\r\ncontent-length: 4\r\n\r\nbody").as_bytes())
+                    .await
+                    .unwrap();
             }
             last
         };
@@ -210,6 +232,12 @@ mod tests {
             let (result, _) = check(HTTPGetAction::default(), responses).await;
             assert_eq!(result.map(|warning| warning.is_some()), expected.map_err(str::to_owned), "{responses:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_warning_about_a_redirect_has_its_body() {
+        let (result, _) = check(HTTPGetAction::default(), &["302 Found\r\nlocation: http://elsewhere.example/"]).await;
+        assert_eq!(result.unwrap().unwrap(), "Probe terminated redirects, Response body: body");
     }
 
     #[tokio::test]

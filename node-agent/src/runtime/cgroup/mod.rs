@@ -156,6 +156,15 @@ fn set(warnings: &mut Vec<String>, path: PathBuf, value: &str) {
     }
 }
 
+fn make_directory(path: &Path) -> io::Result<()> {
+    match std::fs::create_dir(path) {
+        // Overrides the umask: programs that are not root read their limits too.
+        Ok(()) => std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 /// Removes a cgroup and its descendants, deepest first. Succeeds if it does not exist.
 fn remove_tree(path: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(path) {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set};
+use super::{CgroupDriver, freeze, keyed_value, make_directory, open, remove_tree, set};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 use crate::runtime::sys;
 
@@ -89,7 +89,11 @@ impl V1 {
 impl CgroupDriver for V1 {
     fn create(&self, path: &Path, limits: &CgroupLimits) -> io::Result<Vec<String>> {
         for root in self.legacy.iter().chain(&self.mounts.unified) {
-            std::fs::create_dir_all(root.join(path))?;
+            let mut directory = root.clone();
+            for name in path {
+                directory.push(name);
+                make_directory(&directory)?;
+            }
         }
         Ok(self.set_limits(path, limits))
     }

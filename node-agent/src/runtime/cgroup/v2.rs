@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, keyed_value, open, remove_tree, set, weight_from_shares};
+use super::{CgroupDriver, freeze, keyed_value, make_directory, open, remove_tree, set, weight_from_shares};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
@@ -126,15 +126,6 @@ impl V2 {
         if let (Some(pids), true) = (pids, has("pids")) {
             set(warnings, directory.join("pids.max"), &pids.to_string());
         }
-    }
-}
-
-fn make_directory(path: &Path) -> io::Result<()> {
-    match std::fs::create_dir(path) {
-        // Overrides the umask: programs that are not root read their limits too.
-        Ok(()) => std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o755)),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        Err(error) => Err(error),
     }
 }
 

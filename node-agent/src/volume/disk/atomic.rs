@@ -71,8 +71,8 @@ fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -
         let path = Path::new(path);
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = version.make(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
-        // Members of the fsGroup have the owner's permissions.
-        let mode = if group.is_some() { mode | ((mode & 0o700) >> 3) } else { *mode };
+        // As with a kubelet, the owner and members of the fsGroup can read, whatever the mode.
+        let mode = if group.is_some() { mode | 0o440 } else { *mode };
         parent.write_new_file(name, bytes, mode, *owner, group)?;
     }
     Ok(())

@@ -25,6 +25,15 @@ fn files_are_symlinks_through_the_data_link() {
 }
 
 #[test]
+fn the_fs_group_can_read_but_not_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let (volume, group) = (dir.path().join("v"), std::fs::metadata(dir.path()).unwrap().gid());
+    let token = FileContent { bytes: Vec::new(), mode: 0o600, owner: None };
+    write(&volume, &Contents::from([("token".to_owned(), token)]), Some(group)).unwrap();
+    assert_eq!(std::fs::metadata(volume.join("token")).unwrap().mode() & 0o777, 0o640);
+}
+
+#[test]
 fn an_update_replaces_the_version_and_removes_old_files() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("v");
