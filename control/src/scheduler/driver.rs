@@ -344,7 +344,8 @@ impl Driver {
         }
         self.record_event(pod, true, "FailedScheduling", message.clone());
         let known = pods::condition(pod, "PodScheduled");
-        let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message));
+        let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
+            && known.is_some_and(|c| c.observed_generation == pod.metadata.generation);
         if is_known && nominated.as_deref() == nominated_node(pod) {
             return;
         }
@@ -353,6 +354,7 @@ impl Driver {
             status: "False".into(),
             reason: Some("Unschedulable".into()),
             message: Some(message),
+            observed_generation: pod.metadata.generation,
             ..PodCondition::default()
         };
         let conditions = pods::with_condition(pod, condition, now);

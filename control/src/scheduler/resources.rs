@@ -119,9 +119,21 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
     let Some(spec) = &pod.spec else { return Resources::default() };
     let inits = spec.init_containers.iter().flatten().map(|init| (init.restart_policy.as_deref(), request(init)));
     let mut total = peak(spec.containers.iter().map(&request), inits, Quantities::add, Quantities::raise_to);
-    total.0.extend(Quantities::parse(spec.resources.as_ref().and_then(|own| own.requests.as_ref())).0);
+    total.0.extend(own_request(pod).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()
+}
+
+/// What the pod itself has or is to get, whichever is more.
+fn own_request(pod: &Pod) -> Quantities {
+    let mut wanted = Quantities::parse(pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
+    if let Some(status) = pod.status.as_ref().filter(|_| !wanted.0.is_empty()) {
+        let mut has = Quantities::parse(status.resources.as_ref().and_then(|resources| resources.requests.as_ref()));
+        has.raise_to(&Quantities::parse(status.allocated_resources.as_ref()));
+        has.0.retain(|name, _| wanted.0.contains_key(name));
+        wanted.raise_to(&has);
+    }
+    wanted
 }
 
 /// What the containers of a running pod have, by name. During a resize, it differs from what they are to get.
@@ -208,6 +220,11 @@ mod tests {
             let pod = json!({"spec": {"containers": [cpu(wanted)]}, "status": {"containerStatuses": [status]}});
             let pod: Pod = serde_json::from_value(pod).unwrap();
             assert_eq!(Request::of(&pod).amounts.get("cpu"), expected, "{wanted} {present} {allocated}");
+
+            let status = json!({"resources": {"requests": {"cpu": present}}, "allocatedResources": {"cpu": allocated}});
+            let pod = json!({"spec": {"containers": [], "resources": {"requests": {"cpu": wanted}}}, "status": status});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(Request::of(&pod).amounts.get("cpu"), expected, "the pod's own {wanted} {present} {allocated}");
         }
     }
 

@@ -30,11 +30,15 @@ pub struct Amounts {
 impl Amounts {
     /// A container without limits gets those of its pod, so that it finds them in its cgroup.
     pub fn of_container(spec: &PodSpec, container: &Container) -> Self {
-        let (pod, own) = (Self::of(spec.resources.as_ref()), Self::of(container.resources.as_ref()));
+        Self::of(container.resources.as_ref()).within(&Self::of(spec.resources.as_ref()))
+    }
+
+    /// With the pod's limits in place of missing ones.
+    pub(crate) fn within(self, pod: &Self) -> Self {
         Self {
-            cpu_limit_milli: own.cpu_limit_milli.or(pod.cpu_limit_milli),
-            memory_limit_bytes: own.memory_limit_bytes.or(pod.memory_limit_bytes),
-            ..own
+            cpu_limit_milli: self.cpu_limit_milli.or(pod.cpu_limit_milli),
+            memory_limit_bytes: self.memory_limit_bytes.or(pod.memory_limit_bytes),
+            ..self
         }
     }
 
@@ -92,6 +96,30 @@ pub fn pod_limits(spec: &PodSpec) -> CgroupLimits {
 /// container too. `spec.resources` replaces the sum.
 pub fn pod_amounts(spec: &PodSpec) -> Amounts {
     let overhead = Amounts::of(Some(&ResourceRequirements { requests: spec.overhead.clone(), ..Default::default() }));
+    with_overhead(spec, &overhead)
+}
+
+/// The pod's total as its status shows it. It has no overhead, since it is compared with `spec.resources`.
+pub(crate) fn reported_total(spec: &PodSpec) -> ResourceRequirements {
+    let list = |own: Option<&BTreeMap<String, Quantity>>, cpu_milli: Option<u64>, memory_bytes: Option<u64>| {
+        let cores =
+            |milli: u64| if milli.is_multiple_of(1000) { (milli / 1000).to_string() } else { format!("{milli}m") };
+        let sums = [("cpu", cpu_milli.map(cores)), ("memory", memory_bytes.map(quantity::binary))];
+        let amount = |(name, sum): (&str, Option<String>)| {
+            let own = own.and_then(|own| own.get(name)).cloned();
+            Some((name.to_owned(), own.or(sum.map(Quantity))?))
+        };
+        Some(BTreeMap::from_iter(sums.into_iter().filter_map(amount))).filter(|list| !list.is_empty())
+    };
+    let (own, sum) = (spec.resources.as_ref(), with_overhead(spec, &Amounts::default()));
+    ResourceRequirements {
+        requests: list(own.and_then(|own| own.requests.as_ref()), sum.cpu_request_milli, sum.memory_request_bytes),
+        limits: list(own.and_then(|own| own.limits.as_ref()), sum.cpu_limit_milli, sum.memory_limit_bytes),
+        claims: None,
+    }
+}
+
+fn with_overhead(spec: &PodSpec, overhead: &Amounts) -> Amounts {
     let of = |pick: fn(&Amounts) -> Option<u64>, overhead: Option<u64>, needs_all: bool| -> Option<u64> {
         let value = |container: &Container| pick(&Amounts::of(container.resources.as_ref()));
         let own = pick(&Amounts::of(spec.resources.as_ref()));
@@ -150,11 +178,33 @@ pub fn oom_score_adj(spec: &PodSpec, amounts: &Amounts, node_memory_bytes: u64) 
         QosClass::Guaranteed => -997,
         QosClass::BestEffort => 1000,
         QosClass::Burstable => {
-            let request = amounts.memory_request_bytes.unwrap_or(0);
+            let request = amounts.memory_request_bytes.unwrap_or(0).saturating_add(unclaimed_memory(spec));
             let share = request.saturating_mul(1000).checked_div(node_memory_bytes).unwrap_or(0);
             i32::try_from(1000_u64.saturating_sub(share)).unwrap_or(999).clamp(3, 999)
         }
     }
+}
+
+/// Each container's share of the memory that the pod requests beyond its containers.
+fn unclaimed_memory(spec: &PodSpec) -> u64 {
+    let Some(own) = Amounts::of(spec.resources.as_ref()).memory_request_bytes else { return 0 };
+    let claimed = total(spec, memory_request);
+    own.saturating_sub(claimed).checked_div(all_containers(spec).count() as u64).unwrap_or(0)
+}
+
+fn memory_request(container: &Container) -> Option<u64> {
+    Amounts::of(container.resources.as_ref()).memory_request_bytes
+}
+
+/// A sidecar must not be killed before the containers that it serves, so it counts with the request of the smallest one.
+pub(crate) fn for_oom_score(spec: &PodSpec, container: &Container) -> Amounts {
+    let mut amounts = Amounts::of(container.resources.as_ref());
+    let is_init = spec.init_containers.iter().flatten().any(|init| init.name == container.name);
+    if is_init && container.restart_policy.as_deref() == Some("Always") {
+        let smallest = spec.containers.iter().map(memory_request).min().flatten();
+        amounts.memory_request_bytes = amounts.memory_request_bytes.max(smallest);
+    }
+    amounts
 }
 
 #[cfg(test)]
@@ -246,6 +296,18 @@ mod tests {
             let best_effort = PodSpec { priority_class_name: Some(class.to_owned()), ..with(json!({})) };
             assert_eq!(oom_score_adj(&best_effort, &half, 1024), score, "{class}");
         }
+    }
+
+    #[test]
+    fn sidecars_and_the_pods_own_request_lower_the_out_of_memory_score() {
+        let main = json!({"name": "c", "resources": {"requests": {"memory": "200"}}});
+        let mut spec = spec(json!([main]), json!([{"name": "s", "restartPolicy": "Always"}]));
+        let of_sidecar = |spec: &PodSpec| {
+            oom_score_adj(spec, &for_oom_score(spec, &spec.init_containers.as_ref().unwrap()[0]), 1000)
+        };
+        assert_eq!(of_sidecar(&spec), 800);
+        spec.resources = serde_json::from_value(json!({"requests": {"memory": "400"}})).unwrap();
+        assert_eq!(of_sidecar(&spec), 700);
     }
 
     #[test]

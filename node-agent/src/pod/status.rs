@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
-use super::resources::qos_class;
+use super::resources::{qos_class, reported_total};
 use super::restart::ContainerKind;
 use super::termination::Termination;
 use crate::limits::POD_TERMINATION_MESSAGES_BYTES_MAX;
@@ -53,6 +53,8 @@ pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[St
             .filter(|ips: &Vec<_>| !ips.is_empty()),
         start_time: Some(Time(machine.start_time)),
         qos_class: Some(qos_class(machine.spec()).name().to_owned()),
+        allocated_resources: reported_total(machine.spec()).requests,
+        resources: Some(machine.total_resources()).filter(|total| *total != ResourceRequirements::default()),
         init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
         container_statuses: Some(by_name(ContainerKind::Main)),
         ephemeral_container_statuses: some(by_name(ContainerKind::Ephemeral)),
@@ -154,10 +156,8 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
             message: None,
         });
     }
-    // The scheduler sets PodScheduled, unless the pod was bound without one.
-    if conditions_of(machine.pod.status.as_ref()).iter().all(|condition| condition.type_ != "PodScheduled") {
-        own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
-    }
+    // The binding has set it too, but without the generation.
+    own.push(OwnCondition { type_: "PodScheduled", is_true: true, reason: None, message: None });
     own
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::status::TRANSIENT;
 
 /// The fields that are replaced as a whole.
-const REPLACED: [&str; 11] = [
+const REPLACED: [&str; 13] = [
     "observedGeneration",
     "phase",
     "reason",
@@ -18,6 +18,8 @@ const REPLACED: [&str; 11] = [
     "podIP",
     "startTime",
     "qosClass",
+    "allocatedResources",
+    "resources",
     "initContainerStatuses",
     "containerStatuses",
     "ephemeralContainerStatuses",

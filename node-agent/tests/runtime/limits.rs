@@ -76,7 +76,9 @@ fn limits_change_while_a_container_runs() {
             let tiny = CgroupLimits { memory_bytes: Some(4096), ..CgroupLimits::default() };
             let refused = node.runtime.resize("resized", CgroupLimits::default(), vec![(id, tiny)]).await;
             let why = refused.unwrap_err().to_string();
-            assert!(why.starts_with("the memory limit of 4096 bytes is below the "), "{why}");
+            assert!(why.contains("container memory limit (4096) below current usage"), "{why}");
+            let why = node.runtime.resize("resized", tiny, Vec::new()).await.unwrap_err().to_string();
+            assert!(why.contains("pod memory limit (4096) below current usage"), "{why}");
         }
     });
 }

@@ -23,8 +23,8 @@ pub(crate) fn of_pod(spec: &Value, list: &str) -> Amounts {
     total(spec, list, |container| amounts(&container["resources"][list]))
 }
 
-/// Like [`of_pod`], for a pod that may be running. During a resize, each container counts with what it has or with what it
-/// is to get, whichever is more.
+/// Like [`of_pod`], for a pod that may be running. During a resize, the pod and each container count with what they have or
+/// are to get, whichever is more.
 #[must_use]
 pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     let mut present: HashMap<&str, Amounts> = HashMap::new();
@@ -41,7 +41,7 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
     let is_infeasible = items(pod, "/status/conditions")
         .iter()
         .any(|condition| condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible");
-    total(&pod["spec"], list, |container| {
+    let mut sum = total(&pod["spec"], list, |container| {
         let wanted = amounts(&container["resources"][list]);
         match present.get(text(container, "/name")) {
             Some(has) if is_infeasible => has.clone(),
@@ -52,13 +52,20 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
             }
             None => wanted,
         }
-    })
+    });
+    let mut has = amounts(&pod["status"]["resources"][list]);
+    if list == "requests" {
+        raise(&mut has, &amounts(&pod["status"]["allocatedResources"]));
+    }
+    has.retain(|name, _| !pod["spec"]["resources"][list][name].is_null());
+    raise(&mut sum, &has);
+    sum
 }
 
-/// What the containers request at the same time, whatever the pod itself declares.
+/// The `requests` or `limits` of the containers that run at the same time, whatever the pod itself declares.
 #[must_use]
-pub(crate) fn requests_of_containers(spec: &Value) -> Amounts {
-    peak(spec, |container| amounts(&container["resources"]["requests"]))
+pub(crate) fn of_containers(spec: &Value, list: &str) -> Amounts {
+    peak(spec, |container| amounts(&container["resources"][list]))
 }
 
 fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
@@ -77,6 +84,9 @@ fn peak(spec: &Value, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
 pub(super) fn add(sum: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let total = sum.entry(name.clone()).or_insert(Quantity { nanos: 0, format: amount.format });
+        if total.nanos == 0 {
+            total.format = amount.format;
+        }
         total.nanos = total.nanos.saturating_add(amount.nanos);
     }
 }
@@ -124,5 +134,7 @@ mod tests {
         assert_eq!(cpu("1", "1", "2", "Deferred"), "2");
         assert_eq!(cpu("1", "2", "1", "Deferred"), "2");
         assert_eq!(cpu("3", "1", "2", "Infeasible"), "2");
+        let shrinking = "{spec: {resources: {requests: {cpu: 1}}}, status: {resources: {requests: {cpu: 2}}}}";
+        assert_eq!(of_running_pod(&object(shrinking), "requests")["cpu"].to_string(), "2");
     }
 }

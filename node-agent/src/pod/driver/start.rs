@@ -258,7 +258,7 @@ fn assemble(
             .map(|path| PathBuf::from("/").join(path))
             .collect(),
         rlimits: Vec::new(),
-        oom_score_adj: Some(resources::oom_score_adj(spec, &amounts, memory_bytes)),
+        oom_score_adj: Some(resources::oom_score_adj(spec, &resources::for_oom_score(spec, container), memory_bytes)),
         host_pid: spec.host_pid == Some(true),
         pid_namespace_of: start.target.clone(),
         limits: resources::container_limits(&amounts),

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{ContainerUser, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::pod::backoff::{Backoff, Retry};
+use crate::pod::resources::Amounts;
 use crate::pod::restart::ContainerKind;
 use crate::pod::termination::Termination;
 
@@ -84,6 +85,8 @@ pub struct ContainerRecord {
     pub restarts_for_update: bool,
     /// What the latest instance has. `None` if a previous agent did not report it.
     pub resources: Option<ResourceRequirements>,
+    /// The pod's own amounts when the instance got its resources. They stand in for limits that it lacks.
+    pub inherited: Amounts,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +121,7 @@ impl ContainerRecord {
             restart_grace_s: None,
             restarts_for_update: false,
             resources: None,
+            inherited: Amounts::default(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! In-place resizes: gives running containers the resources in their spec, or restarts them if their policy says so.
+//! In-place resizes: gives a pod and its running containers the resources in their spec, or restarts containers if their
+//! policy says so.
 //!
 //! The agent passes on a changed spec only once the node has room for it.
 
@@ -7,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Machine, Next, Sandbox, Step};
 use crate::pod::backoff::Retry;
-use crate::pod::resources::{Amounts, pod_amounts};
+use crate::pod::resources::{Amounts, pod_amounts, reported_total};
 use crate::pod::restart::ContainerKind;
 
 /// Progress of the pod's resizes.
@@ -18,22 +19,37 @@ pub struct Resizing {
     /// Why the latest attempt failed.
     pub error: Option<String>,
     /// What the pod as a whole has.
-    pod: Amounts,
+    pod: Total,
     in_flight: Option<Target>,
     retry: Retry,
+}
+
+/// The resources of a whole pod.
+#[derive(Debug, Default)]
+struct Total {
+    amounts: Amounts,
+    reported: ResourceRequirements,
+}
+
+impl Total {
+    fn of(spec: &PodSpec) -> Self {
+        Self { amounts: pod_amounts(spec), reported: reported_total(spec) }
+    }
 }
 
 /// What a [`Step::Resize`] asks for.
 #[derive(Debug)]
 struct Target {
-    pod: Amounts,
+    pod: Total,
+    /// The pod's own amounts, which containers inherit.
+    own: Amounts,
     /// With the instance that is resized.
     containers: Vec<(usize, Option<u32>, ResourceRequirements)>,
 }
 
 impl Resizing {
     pub fn of(spec: &PodSpec) -> Self {
-        Self { pod: pod_amounts(spec), ..Self::default() }
+        Self { pod: Total::of(spec), ..Self::default() }
     }
 
     /// Starts over with a new sandbox, which has what the spec says.
@@ -62,8 +78,7 @@ impl Machine {
         if self.containers.iter().any(|record| record.is_running() && record.restarts_for_update) {
             return;
         }
-        let pod = pod_amounts(self.spec());
-        if different.is_empty() && pod == self.resizing.pod {
+        if different.is_empty() && !self.is_pod_resized() {
             self.resizing.error = None;
             return;
         }
@@ -74,13 +89,30 @@ impl Machine {
             let resources = self.container_spec(*container).resources.clone().unwrap_or_default();
             (*container, self.containers[*container].attempt, resources)
         };
-        self.resizing.in_flight = Some(Target { pod, containers: different.iter().map(target).collect() });
+        let containers = different.iter().map(target).collect();
+        self.resizing.in_flight = Some(Target { pod: Total::of(self.spec()), own: self.own_amounts(), containers });
         next.steps.push(Step::Resize { containers: different });
     }
 
     /// Whether a resize has begun and is not complete.
     pub fn is_resizing(&self) -> bool {
-        self.resizing.is_in_flight() || (0..self.containers.len()).any(|container| self.is_resized(container))
+        let is_any_resized = (0..self.containers.len()).any(|container| self.is_resized(container));
+        self.resizing.is_in_flight() || is_any_resized || self.is_pod_resized()
+    }
+
+    /// Whether the pod's cgroup has other resources than its spec says.
+    fn is_pod_resized(&self) -> bool {
+        matches!(self.sandbox, Sandbox::Ready) && pod_amounts(self.spec()) != self.resizing.pod.amounts
+    }
+
+    /// What the pod as a whole has, or will start with.
+    pub(crate) fn total_resources(&self) -> ResourceRequirements {
+        if self.is_pod_resized() { self.resizing.pod.reported.clone() } else { reported_total(self.spec()) }
+    }
+
+    /// `spec.resources`.
+    pub(super) fn own_amounts(&self) -> Amounts {
+        Amounts::of(self.spec().resources.as_ref())
     }
 
     /// Whether the container runs with other resources than its spec says.
@@ -90,8 +122,9 @@ impl Machine {
     }
 
     fn present_and_wanted(&self, container: usize) -> Option<(Amounts, Amounts)> {
-        let present = Amounts::of(Some(self.containers[container].resources.as_ref()?));
-        let wanted = Amounts::of(self.container_spec(container).resources.as_ref());
+        let record = &self.containers[container];
+        let present = Amounts::of(Some(record.resources.as_ref()?)).within(&record.inherited);
+        let wanted = Amounts::of_container(self.spec(), self.container_spec(container));
         (present != wanted).then_some((present, wanted))
     }
 
@@ -130,7 +163,7 @@ impl Machine {
         for (container, attempt, resources) in target.containers {
             let record = &mut self.containers[container];
             if record.attempt == attempt {
-                record.resources = Some(resources);
+                (record.resources, record.inherited) = (Some(resources), target.own);
             }
         }
         self.note(None, false, "ResizeCompleted", "Pod resize completed".to_owned());

@@ -90,6 +90,7 @@ impl Machine {
         }
         .map(|phase| Finished { phase, reason: status.reason.clone(), message: status.message.clone() });
         self.ips = status.pod_ips.iter().flatten().map(|ip| ip.ip.clone()).collect();
+        let inherited = self.own_amounts();
         for reported in all_containers(status) {
             let Some(container) = self.find(&reported.name) else { continue };
             let record = &mut self.containers[container];
@@ -109,6 +110,7 @@ impl Machine {
                 .filter(|image| !image.id.is_empty());
             record.user.clone_from(&reported.user);
             record.resources.clone_from(&reported.resources);
+            record.inherited = inherited;
             record.is_started = reported.started == Some(true);
             record.is_ready = reported.ready;
         }

@@ -98,9 +98,10 @@ impl Machine {
             return;
         }
         let resources = self.container_spec(container).resources.clone().unwrap_or_default();
+        let inherited = self.own_amounts();
         let record = &mut self.containers[container];
         let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
-        record.resources = Some(resources);
+        (record.resources, record.inherited) = (Some(resources), inherited);
         if record.ended().is_some() && record.start_retry == Default::default() && !record.restarts_for_update {
             record.crash_backoff.step(now);
         }

@@ -69,11 +69,12 @@ fn resize(
     limits: &CgroupLimits,
     containers: &[(String, CgroupLimits)],
 ) -> Result<(), String> {
-    for (id, limits) in containers {
-        let used = driver.usage(&pod.join(id)).unwrap_or_default().working_set_bytes;
-        // With less than it uses, the container would be killed.
+    let children = containers.iter().map(|(id, limits)| ("container", pod.join(id), limits));
+    for (what, cgroup, limits) in children.chain([("pod", pod.to_owned(), limits)]) {
+        let used = driver.usage(&cgroup).unwrap_or_default().working_set_bytes;
+        // With less than it uses, a container would be killed. Clients match upstream's words.
         if let Some(limit) = limits.memory_bytes.filter(|limit| *limit < used) {
-            return Err(format!("the memory limit of {limit} bytes is below the {used} bytes in use"));
+            return Err(format!("attempting to set {what} memory limit ({limit}) below current usage ({used})"));
         }
     }
     // A container cannot have more than its pod: the pod grows before its containers, and shrinks after them.

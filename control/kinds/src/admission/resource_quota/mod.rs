@@ -184,6 +184,13 @@ mod tests {
     }
 
     #[test]
+    fn usage_has_the_units_of_the_pods() {
+        let pod = |name: &str| pod(name, "600Mi").replace("cpu", "memory");
+        let refusal = admitted(&ResourceQuota, &quota("hard: {memory: 1Gi}").and("pods", &pod("a")), "pods", &pod("b"));
+        assert!(refusal.ends_with("requested: memory=600Mi, used: memory=600Mi, limited: memory=1Gi"), "{refusal}");
+    }
+
+    #[test]
     fn pods_share_a_quota() {
         let cluster = quota("hard: {cpu: 1, pods: 10}").and("pods", &pod("a", "400m")).and("pods", &pod("b", "400m"));
         assert!(admitted(&ResourceQuota, &cluster, "pods", &pod("c", "200m")).starts_with("metadata:"));

@@ -103,6 +103,37 @@ fn cpu_changes_while_the_container_runs() {
 }
 
 #[test]
+fn a_resize_of_the_whole_pod_reaches_the_containers_that_inherit_its_limits() {
+    let whole = |cpu: &str, memory: &str| {
+        let restart = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+        let limited = json!({"limits": {"cpu": "1", "memory": "1Mi"}});
+        let containers = json!([
+            {"name": "inherits", "image": "debian", "resizePolicy": restart},
+            {"name": "limited", "image": "debian", "resizePolicy": restart, "resources": limited},
+        ]);
+        let amounts = json!({"cpu": cpu, "memory": memory});
+        pod(json!({"containers": containers, "resources": {"requests": amounts, "limits": amounts}}))
+    };
+    let cpu = |replay: &Replay| {
+        let status = json!(status::of(&replay.machine, None, &[], at(9)));
+        format!("{} of {}", status["resources"]["limits"]["cpu"], status["allocatedResources"]["cpu"])
+    };
+    let mut replay = Replay::new(whole("2", "1Gi"));
+    replay.prepared(0).started(1, 0, 0).started(1, 1, 0);
+    replay.script.clear();
+    replay.see(2, Input::Pod(whole("3", "1Gi")));
+    assert_eq!((cpu(&replay).as_str(), replay.machine.is_resizing()), (r#""2" of "3""#, true));
+    replay.see(3, Input::Resized { error: None });
+    assert_eq!((cpu(&replay).as_str(), replay.machine.is_resizing()), (r#""3" of "3""#, false));
+    replay.see(4, Input::Pod(whole("3", "2Gi"))).script(expect![[r#"
+        2: Resize { containers: [0] }
+        3: "ResizeCompleted: Pod resize completed"
+        4: "Killing: Container inherits resize requires restart"
+        4: Stop { container: 0, grace_s: 30 }
+    "#]]);
+}
+
+#[test]
 fn a_container_restarts_for_a_resize_if_its_policy_says_so() {
     let mut replay = Replay::new(limited("OnFailure", "1", "1Gi"));
     replay.prepared(0).started(1, 0, 0);

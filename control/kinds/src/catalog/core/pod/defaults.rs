@@ -3,7 +3,6 @@
 use kontiki_rules::quantity;
 use serde_json::{Value, json};
 
-use crate::admission::pod_resources::requests_of_containers;
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::json_fields;
 use crate::catalog::json_fields::{items_mut, object_mut, set_default, set_default_zero};
@@ -45,20 +44,6 @@ pub(crate) fn pod_only(spec: &mut Value) {
             }
         }
     }
-    pod_requests(spec);
-}
-
-/// A pod with limits of its own requests what its containers do, or else these limits.
-fn pod_requests(spec: &mut Value) {
-    if json_fields::entries(spec, "/resources/limits").next().is_none() {
-        return;
-    }
-    for (name, amount) in requests_of_containers(spec) {
-        if let ("cpu" | "memory", Some(requests)) = (name.as_str(), object_mut(&mut spec["resources"], "requests")) {
-            set_default(requests, &name, amount.to_string());
-        }
-    }
-    requests_from_limits(spec);
 }
 
 /// `serviceAccount` is the deprecated alias of `serviceAccountName`, which takes precedence.

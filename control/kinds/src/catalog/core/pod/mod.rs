@@ -15,6 +15,7 @@ pub(crate) mod defaults;
 mod ephemeral;
 mod label_keys;
 mod overlaps;
+mod own_resources;
 pub(crate) mod qos;
 mod resize;
 mod table;
@@ -50,6 +51,7 @@ impl Strategy for Pod {
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
+        own_resources::complete(&mut object["spec"]);
         let mut status = json!({"phase": "Pending", "qosClass": qos::class(&object["spec"])});
         if json_fields::is_set(object, "/spec/schedulingGates") {
             status["conditions"] = json!([{
@@ -62,6 +64,14 @@ impl Strategy for Pod {
         }
         object["status"] = status;
         label_keys::resolve(object);
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "status");
+        // Older clients do not know the field.
+        if new["spec"]["resources"].is_null() {
+            keep_field(&mut new["spec"], &old["spec"], "resources");
+        }
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
@@ -124,6 +134,10 @@ impl Strategy for Pod {
         let period =
             requested.or_else(|| json_fields::integer(object, "/spec/terminationGracePeriodSeconds")).unwrap_or(0);
         if period < 0 { 1 } else { period }
+    }
+
+    fn is_deleted_gracefully(&self) -> bool {
+        true
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -1,10 +1,10 @@
-//! In-place resize: the subresource `resize` changes the CPU and memory of a running pod's containers.
+//! In-place resize: the subresource `resize` changes the CPU and memory of a running pod and its containers.
 
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use super::{is_mirror, qos};
-use crate::catalog::json_fields::{first_set, items, items_mut, keep_field, same, text};
+use super::{is_mirror, own_resources, qos};
+use crate::catalog::json_fields::{entries, first_set, items, items_mut, keep_field, same, text};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
@@ -12,7 +12,10 @@ const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 /// Takes from `sent` what a resize may change. Lists with other containers are taken as they are, for
 /// [`validate_change`] to reject.
 pub(super) fn replace(spec: &mut Value, sent: &Value) {
-    keep_field(spec, sent, "resources");
+    // Older clients do not know the field.
+    if !sent["resources"].is_null() {
+        keep_field(spec, sent, "resources");
+    }
     for list in LISTS {
         let sent_list = items(sent, &format!("/{list}"));
         if names(spec, list) != names(sent, list) {
@@ -24,6 +27,7 @@ pub(super) fn replace(spec: &mut Value, sent: &Value) {
             keep_field(container, sent, "resizePolicy");
         }
     }
+    own_resources::complete(spec);
 }
 
 fn names<'a>(spec: &'a Value, list: &str) -> Vec<&'a str> {
@@ -42,16 +46,12 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
     if class != qos::class(&new["spec"]) {
         errors.push(FieldError::invalid("spec", &json!(class), "Pod QOS Class may not change as a result of resizing"));
     }
-    // An agent that can resize a container reports its present resources.
-    let mut statuses = items(old, "/status/containerStatuses").iter();
-    if statuses
-        .find(|status| status["state"]["running"].is_object())
-        .is_some_and(|status| status["resources"].is_null())
-    {
+    if !is_supported(new, old) {
         errors.push(FieldError::forbidden("spec", "Pod running on node without support for resize"));
     }
-    if !same(&new["spec"]["resources"], &old["spec"]["resources"]) {
-        errors.push(FieldError::forbidden("spec.resources", "pod-level resources cannot be resized yet"));
+    errors.extend(removed(&new["spec"], &old["spec"], "spec", "pod-level resource"));
+    if !same(&fixed_amounts(&new["spec"]), &fixed_amounts(&old["spec"])) {
+        errors.push(FieldError::forbidden("spec", "only cpu and memory resources are mutable at pod-level"));
     }
     let order = order(&new["spec"], &old["spec"]);
     if !order.is_empty() {
@@ -65,6 +65,14 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
         }
     }
     errors
+}
+
+/// An agent that can resize a container, or a whole pod, reports its present resources.
+fn is_supported(new: &Value, old: &Value) -> bool {
+    let mut statuses = items(old, "/status/containerStatuses").iter();
+    let Some(running) = statuses.find(|status| status["state"]["running"].is_object()) else { return true };
+    let is_pod_resized = !same(&new["spec"]["resources"], &old["spec"]["resources"]);
+    running["resources"].is_object() && (!is_pod_resized || old["status"]["resources"].is_object())
 }
 
 /// Containers cannot be added, removed, renamed or reordered.
@@ -85,15 +93,26 @@ fn order(new: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
+/// `new` and `old` are containers, or specs of pods.
+fn removed(new: &Value, old: &Value, path: &str, what: &str) -> Vec<FieldError> {
+    let lacks_one =
+        |kind: &&str| entries(&old["resources"][kind], "").any(|(name, _)| new["resources"][kind][name].is_null());
+    let error =
+        |kind| FieldError::forbidden(format!("{path}.resources.{kind}"), &format!("{what} {kind} cannot be removed"));
+    ["requests", "limits"].into_iter().filter(lacks_one).map(error).collect()
+}
+
+/// The pod's own amounts that no resize may change.
+fn fixed_amounts(spec: &Value) -> Value {
+    let others = |kind: &str| {
+        let amounts = entries(&spec["resources"][kind], "").filter(|(name, _)| !RESIZABLE.contains(&name.as_str()));
+        Value::Object(amounts.map(|(name, amount)| (name.clone(), amount.clone())).collect())
+    };
+    json!({"requests": others("requests"), "limits": others("limits")})
+}
+
 fn container(new: &Value, old: &Value, list: &str, path: &str, errors: &mut Vec<FieldError>) {
-    for kind in ["requests", "limits"] {
-        let names = |container: &Value| container["resources"][kind].as_object().cloned().unwrap_or_default();
-        let (new, old) = (names(new), names(old));
-        if old.keys().any(|name| !new.contains_key(name)) {
-            let detail = format!("resource {kind} cannot be removed");
-            errors.push(FieldError::forbidden(format!("{path}.resources.{kind}"), &detail));
-        }
-    }
+    errors.extend(removed(new, old, path, "resource"));
     if !same(&fixed(new), &fixed(old)) {
         errors.push(if list == "containers" {
             FieldError::forbidden("spec", "only cpu and memory resources are mutable")
@@ -183,6 +202,32 @@ mod tests {
         for (new, expected) in table {
             expected.assert_eq(&resize(&old, &with(new)));
         }
+    }
+
+    #[test]
+    fn the_resources_of_a_whole_pod_can_change_if_its_agent_reports_them() {
+        let pods = kind("", "pods");
+        let resize = |reported: &str, new: &str| {
+            let pod = |resources: &str| {
+                let mut pod = object(&format!(
+                    "{{apiVersion: v1, kind: Pod, metadata: {{name: p, namespace: n, uid: u, resourceVersion: '1'}},
+                       spec: {{resources: {resources}, containers: [{{{CONTAINER}}}]}}, status: {{{reported}
+                       containerStatuses: [{{name: a, resources: {{}}, state: {{running: {{}}}}}}]}}}}"
+                ));
+                pods.strategy.default(&mut pod);
+                pod
+            };
+            let old = pod("{requests: {cpu: 1}, limits: {cpu: 2}}");
+            match update(pods, Some("n"), &old, pod(new), Target::Resize, &context()) {
+                Ok(Update::Write(pod)) => pod["spec"]["resources"]["limits"].to_string(),
+                Ok(other) => format!("{other:?}"),
+                Err(error) => error.message,
+            }
+        };
+        let (reported, larger) = ("resources: {requests: {cpu: 1}},", "{requests: {cpu: 1}, limits: {cpu: 3}}");
+        assert_eq!(resize(reported, larger), r#"{"cpu":"3"}"#);
+        assert!(resize("", larger).ends_with("Pod running on node without support for resize"));
+        assert!(resize(reported, "{requests: {cpu: 1}}").ends_with("pod-level resource limits cannot be removed"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use crate::admission::pod_resources::{amounts, requests_of_containers};
+use crate::admission::pod_resources::{amounts, of_containers};
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields;
 
@@ -53,7 +53,7 @@ pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::not_supported(format!("{path}.{list}[{name}]"), name, &["cpu", "memory"]));
         }
     }
-    for (name, needed) in requests_of_containers(spec) {
+    for (name, needed) in of_containers(spec, "requests") {
         if let Some(request) = requests.get(&name).filter(|request| request.nanos < needed.nanos) {
             let detail = format!("must be greater than or equal to aggregate container requests of {needed}");
             errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), &json!(request.to_string()), &detail));

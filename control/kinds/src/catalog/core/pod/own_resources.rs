@@ -1,0 +1,66 @@
+//! Defaults of `spec.resources`, the requests and limits of a whole pod.
+//!
+//! They are derived from the containers, so they are set after admission has completed those, and again at a resize.
+
+use serde_json::Value;
+
+use crate::admission::pod_resources::{Amounts, amounts, of_containers};
+use crate::catalog::json_fields::{items, object_mut, set_default};
+
+/// A missing request is that of the containers, or else the limit. A missing limit is that of the containers, if all have
+/// one, and at least the request.
+pub(super) fn complete(spec: &mut Value) {
+    let own = |list: &str| amounts(&spec["resources"][list]);
+    let (mut requests, mut limits) = (own("requests"), own("limits"));
+    if requests.is_empty() && limits.is_empty() {
+        return;
+    }
+    let (requested, limited) = (of_containers(spec, "requests"), of_containers(spec, "limits"));
+    for name in ["cpu", "memory"] {
+        let Some(request) = requests.get(name).or(requested.get(name)).or(limits.get(name)).copied() else { continue };
+        requests.insert(name.to_owned(), request);
+        let mut containers = items(spec, "/initContainers").iter().chain(items(spec, "/containers"));
+        let are_all_limited = containers.all(|container| !container["resources"]["limits"][name].is_null());
+        if let Some(sum) = limited.get(name).filter(|_| are_all_limited) {
+            limits.entry(name.to_owned()).or_insert(if request.nanos > sum.nanos { request } else { *sum });
+        }
+    }
+    // Huge pages are never overcommitted.
+    for (name, limit) in &limits {
+        requests.entry(name.clone()).or_insert(*limit);
+    }
+    add_missing(spec, "requests", &requests);
+    add_missing(spec, "limits", &limits);
+}
+
+fn add_missing(spec: &mut Value, list: &str, wanted: &Amounts) {
+    for (name, amount) in wanted {
+        if let Some(present) = object_mut(&mut spec["resources"], list) {
+            set_default(present, name, amount.to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::testing::object;
+
+    #[test]
+    fn missing_amounts_come_from_the_containers() {
+        let limited = "{resources: {requests: {cpu: 100m, memory: 1Mi}, limits: {cpu: 200m, memory: 2Mi}}}";
+        let table = [
+            ("{}", limited, "{}"),
+            ("{limits: {cpu: '1'}}", "{}", "{limits: {cpu: '1'}, requests: {cpu: 100m, memory: 1Mi}}"),
+            ("{requests: {cpu: '1'}}", limited, "{requests: {cpu: '1', memory: 2Mi}, limits: {cpu: '1', memory: 4Mi}}"),
+        ];
+        for (own, second, expected) in table {
+            let mut spec = object(&format!("{{resources: {own}, containers: [{limited}, {second}]}}"));
+            complete(&mut spec);
+            assert_eq!(spec["resources"], object(expected), "{own}");
+        }
+        let mut spec = object("{resources: {limits: {memory: 1Gi}}, containers: [{}]}");
+        complete(&mut spec);
+        assert_eq!(spec["resources"]["requests"], object("{memory: 1Gi}"));
+    }
+}
