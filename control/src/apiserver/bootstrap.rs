@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::json_fields::items;
 use kontiki_kinds::catalog::networking::ingress_class;
+use kontiki_kinds::catalog::scheduling::priority_class;
 use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Context, Kind, Ranges, User, kind};
 use kontiki_kinds::verbs::Target;
@@ -139,6 +140,10 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
     create_if_absent(api, core_kind("services"), Some("default"), service).await?;
     create_dns_service(api).await?;
     create_service_cidr(api).await?;
+    for (name, value) in priority_class::SYSTEM_CLASSES {
+        let class = json!({"metadata": {"name": name}, "value": value});
+        create_if_absent(api, kind("scheduling.k8s.io", "priorityclasses"), None, class).await?;
+    }
     let authentication = json!({
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
         "data": {

@@ -17,10 +17,16 @@ fn named_checks(cluster: &Cluster, client: &Client) {
     for path in ["/livez", "/healthz", "/livez/etcd", "/readyz/poststarthook/rbac/bootstrap-roles"] {
         assert_eq!(client.get(path), (200, "ok".to_owned()), "{path}");
     }
-    let verbose = "[+]ping ok\n[+]etcd excluded: ok\n[+]informer-sync ok\n[+]poststarthook/rbac/bootstrap-roles ok\n\
-                   [+]controllers ok\n[+]shutdown ok\nreadyz check passed\n";
+    let start = "[+]ping ok\n[+]log ok\n[+]etcd excluded: ok\n[+]informer-sync ok\n";
+    let end = "[+]controllers ok\n[+]shutdown ok\nreadyz check passed\n";
     // The server is not ready while a watch cache that has just been opened loads.
-    cluster.wait("all checks by name", || client.get("/readyz?verbose&exclude=etcd") == (200, verbose.to_owned()));
+    cluster.wait("all checks by name", || {
+        let (code, text) = client.get("/readyz?verbose&exclude=etcd");
+        code == 200
+            && text.starts_with(start)
+            && text.ends_with(end)
+            && text.contains("[+]autoregister-completion ok\n")
+    });
     assert_eq!(client.get("/livez/shutdown").0, 404);
 }
 

@@ -36,7 +36,7 @@ pub fn between(transcript: &Transcript, answers: &[String]) -> Vec<Difference> {
 }
 
 /// Leaves out where Kontiki differs on purpose:
-/// - It describes columns in its own words, and names the kind of each item in a list.
+/// - It describes columns in its own words.
 /// - It warns of kinds that it only stores.
 /// - It explains forbidden changes of pods by field, and shows invalid objects as JSON of the API, not as Go structs.
 /// - It has its own parser of expressions, and its own storage.
@@ -48,8 +48,6 @@ fn comparable(answer: &str) -> String {
         if line.starts_with("item: ") && line.ends_with(" <uid>") {
             // A random name has a random place in its list.
             lines.insert(1, "<uid>".to_owned());
-        } else if let Some(item) = line.strip_prefix("item: ") {
-            lines.push(item.rsplit(' ').next().unwrap_or_default().to_owned());
         } else if let Some(column) = line.strip_prefix("column: ") {
             let mut column: serde_json::Value = serde_json::from_str(column).unwrap_or_default();
             column["description"] = serde_json::Value::Null;

@@ -26,7 +26,19 @@ impl NamespaceState {
 /// # Errors
 /// 400 or 422 for an invalid object.
 pub fn create(kind: &Kind, namespace: Option<&str>, object: Value, ctx: &Context) -> Result<Value, ApiError> {
+    check_unversioned(&object)?;
     finish_create(kind, prepare_create(kind, namespace, object, ctx)?, ctx)
+}
+
+/// Upstream leaves this to its storage, so it comes after admission.
+///
+/// # Errors
+/// 500, like all errors of that storage, if a new object has a resource version.
+pub fn check_unversioned(body: &Value) -> Result<(), ApiError> {
+    if meta(body, "resourceVersion").parse::<u64>().is_ok_and(|version| version != 0) {
+        return Err(ApiError::new(500, "", "resourceVersion should not be set on objects to be created"));
+    }
+    Ok(())
 }
 
 /// The first half of a create: metadata and defaults.

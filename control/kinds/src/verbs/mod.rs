@@ -12,7 +12,7 @@ pub mod selector;
 pub mod table;
 mod update;
 
-pub use create::{NamespaceState, check_namespace, create, finish_create, prepare_create};
+pub use create::{NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create};
 pub use delete::{DeleteOptions, Deletion, delete};
 pub use update::{Target, Update, check_patched_uid, finish_update, prepare_update, update};
 

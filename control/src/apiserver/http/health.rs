@@ -29,11 +29,33 @@ const SHUTDOWN: &str = "shutdown";
 /// Upstream's names. Controllers and scheduler run in the server that leads the store, so they share its health.
 const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 
-/// The checks of an endpoint.
-fn checks(endpoint: &str) -> &'static [&'static str] {
+/// Upstream's names for the steps of its start, which scripts wait for. Here, all pass when the server has started.
+const START: [&str; 18] = [
+    "poststarthook/start-apiserver-admission-initializer",
+    "poststarthook/generic-apiserver-start-informers",
+    "poststarthook/storage-readiness",
+    "poststarthook/start-apiextensions-informers",
+    "poststarthook/start-apiextensions-controllers",
+    "poststarthook/crd-informer-synced",
+    "poststarthook/start-system-namespaces-controller",
+    "poststarthook/start-cluster-authentication-info-controller",
+    "poststarthook/start-service-ip-repair-controllers",
+    "poststarthook/scheduling/bootstrap-system-priority-classes",
+    "poststarthook/bootstrap-controller",
+    "poststarthook/start-kube-aggregator-informers",
+    "poststarthook/apiservice-status-local-available-controller",
+    "poststarthook/apiservice-status-remote-available-controller",
+    "poststarthook/apiservice-registration-controller",
+    "poststarthook/kube-apiserver-autoregistration",
+    "autoregister-completion",
+    "poststarthook/apiservice-openapi-controller",
+];
+
+/// The checks of an endpoint. `log` cannot fail, since logging drops lines rather than block.
+fn checks(endpoint: &str) -> Vec<&'static str> {
     match endpoint {
-        "readyz" => &["ping", ETCD, INFORMER_SYNC, ROLES, CONTROLLERS, SHUTDOWN],
-        _ => &["ping", ETCD, ROLES],
+        "readyz" => [&["ping", "log", ETCD, INFORMER_SYNC, ROLES][..], &START, &[CONTROLLERS, SHUTDOWN]].concat(),
+        _ => [&["ping", "log", ETCD, ROLES][..], &START].concat(),
     }
 }
 
@@ -48,8 +70,8 @@ impl HttpServer {
             let excluded = values("exclude");
             let mut results = Vec::new();
             for name in checks(endpoint) {
-                let result = if excluded.contains(name) { None } else { Some(self.check(name).await) };
-                results.push((*name, result));
+                let result = if excluded.contains(&name) { None } else { Some(self.check(name).await) };
+                results.push((name, result));
             }
             report(endpoint, &results, &excluded, !values("verbose").is_empty())
         } else if checks(endpoint).contains(&check) {
@@ -92,7 +114,8 @@ impl HttpServer {
                 Some(resource) => Err(format!("informer not started yet: {resource}")),
                 None => Ok(()),
             },
-            ROLES if !api.has_default_roles() => Err("not finished".to_owned()),
+            // Storing the roles takes the longest.
+            _ if (name == ROLES || START.contains(&name)) && !api.has_default_roles() => Err("not finished".to_owned()),
             CONTROLLERS => self.inner.controllers.check(Instant::now()),
             SHUTDOWN if self.inner.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
             _ => Ok(()),

@@ -15,7 +15,8 @@ pub(crate) enum Format {
     Yaml,
     /// API version (`v1` or `v1beta1`), and how much of the object each row contains.
     Table(&'static str, Include),
-    Partial(&'static str),
+    /// API version, and whether the items of a list name their kind.
+    Partial(&'static str, bool),
 }
 
 /// The encoding of a request body.
@@ -52,7 +53,10 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
             None if yaml => return Ok(Format::Yaml),
             None => return Ok(Format::Json),
             Some("Table") => return Ok(Format::Table(version, include)),
-            Some("PartialObjectMetadata" | "PartialObjectMetadataList") => return Ok(Format::Partial(version)),
+            Some("PartialObjectMetadata" | "PartialObjectMetadataList") => {
+                // Those who prefer protobuf expect items without, as it has them.
+                return Ok(Format::Partial(version, !accept.starts_with(protobuf::PROTOBUF)));
+            }
             Some(_) => {}
         }
     }

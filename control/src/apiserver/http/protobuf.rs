@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::respond;
 
-const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// Marks the response of a watch, whose body consists of events.
 #[derive(Clone, Copy, Debug)]

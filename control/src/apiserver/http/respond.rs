@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::json_fields::items_mut;
 use kontiki_kinds::verbs::table;
 use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
@@ -50,7 +51,9 @@ pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = json(code, &error.to_status());
     let after = error.details.as_ref().and_then(|d| d["retryAfterSeconds"].as_u64());
-    let after = after.or((error.code == 429 || error.code == 503).then_some(1));
+    // Clients repeat such requests by themselves. An eviction that its budget refuses has details, and must fail at once.
+    let is_passing = error.code == 503 || (error.code == 429 && error.details.is_none());
+    let after = after.or(is_passing.then_some(1));
     if let Some(seconds) = after {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
@@ -87,8 +90,8 @@ pub(crate) fn object(code: StatusCode, kind: &Kind, object: &Value, format: Form
             let list = std::slice::from_ref(object);
             json(code, &table::table(kind, version, metadata, list, include, &clock::now()))
         }
-        Format::Partial(version) if !foreign => json(code, &table::partial(object, version)),
-        Format::Json | Format::Table(..) | Format::Partial(_) => json(code, object),
+        Format::Partial(version, _) if !foreign => json(code, &table::partial(object, version)),
+        Format::Json | Format::Table(..) | Format::Partial(..) => json(code, object),
     }
 }
 
@@ -117,11 +120,17 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
         Format::Table(version, include) => {
             json(StatusCode::OK, &table::table(kind, version, metadata, &objects(), include, &clock::now()))
         }
-        Format::Partial(version) => json(StatusCode::OK, &table::partial_list(metadata, &objects(), version)),
+        Format::Partial(version, has_kinds) => {
+            let mut list = table::partial_list(metadata, &objects(), version);
+            if !has_kinds {
+                items_mut(&mut list, "items").for_each(drop_type);
+            }
+            json(StatusCode::OK, &list)
+        }
     })
 }
 
-/// Concatenates the encoded objects into a JSON list.
+/// Concatenates the encoded objects into a JSON list. As upstream, only custom resources repeat their kind in each item.
 fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
     let size: usize = list.items.iter().map(|entry| entry.json.len() + 1).sum();
     let mut out = Vec::with_capacity(size + 256);
@@ -131,14 +140,31 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
         kind.api_version()
     );
     out.extend_from_slice(head.as_bytes());
+    let typed_start = format!("{{\"kind\":\"{}\",\"apiVersion\":\"{}\",", &kind.kind, kind.api_version());
+    let is_custom = kind.strategy.custom().is_some();
     for (index, entry) in list.items.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }
-        out.extend_from_slice(&entry.json);
+        if is_custom {
+            out.extend_from_slice(&entry.json);
+        } else if let Some(rest) = entry.json.strip_prefix(typed_start.as_bytes()) {
+            out.push(b'{');
+            out.extend_from_slice(rest);
+        } else {
+            let mut object = entry.object();
+            drop_type(&mut object);
+            out.extend_from_slice(&encoded(&object));
+        }
     }
     out.extend_from_slice(b"]}\n");
     out.into()
+}
+
+fn drop_type(object: &mut Value) {
+    if let Value::Object(fields) = object {
+        fields.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
 }
 
 /// Adds `Warning` headers, which kubectl prints. Their total size is limited, because clients reject large headers.
@@ -156,5 +182,18 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
             response.headers_mut().append(HeaderName::from_static("warning"), value);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exhausted_disruption_budget_asks_for_no_retry() {
+        let mut refusal = ApiError::new(429, "TooManyRequests", "no disruption is allowed");
+        refusal.details = Some(json!({"causes": []}));
+        assert_eq!(failure(&refusal).headers().get(RETRY_AFTER), None);
+        assert_eq!(failure(&ApiError::too_many_requests(3)).headers()[RETRY_AFTER], "3");
     }
 }

@@ -185,18 +185,8 @@ impl WatchResponse {
         if initial_end {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        let object = match self.format {
-            Format::Table(version, _) => {
-                json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata,
-                       "columnDefinitions": [], "rows": []})
-            }
-            Format::Partial(version) => json!({
-                "kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata,
-            }),
-            Format::Json | Format::Yaml => {
-                json!({"kind": &self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata})
-            }
-        };
+        let empty = json!({"kind": &self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata});
+        let object = formatted(&self.kind, self.format, empty, &mut self.columns_sent);
         write_event(out, "BOOKMARK", &respond::encoded(&object));
         true
     }
@@ -213,17 +203,28 @@ async fn tick(interval: &mut Option<Interval>) {
 
 fn encode_object(kind: &Kind, format: Format, entry: &Entry, revision: i64, columns_sent: &mut bool) -> Bytes {
     let json = entry.json_at(revision);
-    let object = || -> Value { serde_json::from_slice(&json).expect("encoded by the cache") };
+    if let Format::Json | Format::Yaml = format {
+        return json;
+    }
+    respond::encoded(&formatted(
+        kind,
+        format,
+        serde_json::from_slice(&json).expect("encoded by the cache"),
+        columns_sent,
+    ))
+}
+
+fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool) -> Value {
     match format {
-        Format::Json | Format::Yaml => json,
-        Format::Partial(version) => respond::encoded(&table::partial(&object(), version)),
+        Format::Json | Format::Yaml => object,
+        Format::Partial(version, _) => table::partial(&object, version),
         Format::Table(version, include) => {
-            let metadata = json!({"resourceVersion": revision.to_string()});
-            let mut made = table::table(kind, version, metadata, &[object()], include, &clock::now());
+            let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+            let mut made = table::table(kind, version, metadata, &[object], include, &clock::now());
             if std::mem::replace(columns_sent, true) {
-                made["columnDefinitions"] = Value::Array(Vec::new());
+                made["columnDefinitions"] = Value::Null;
             }
-            respond::encoded(&made)
+            made
         }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, compo
         let served = candidates.iter().filter(|(verb, ..)| kind.verbs.iter().any(|served| served == verb));
         let mut operations: Map<String, Value> =
             served.map(|(_, method, action)| ((*method).to_owned(), operation(action, &body))).collect();
-        operations.insert("parameters".into(), parameters.clone());
+        add_parameters(&mut operations, parameters.clone());
         Value::Object(operations)
     };
     let collection = if kind.namespaced {
@@ -81,8 +81,15 @@ pub(super) fn add(paths: &mut Map<String, Value>, kind: &Kind, root: &str, compo
             };
             operations.insert(method.into(), operation(action, &body));
         }
-        operations.insert("parameters".into(), parameters.clone());
+        add_parameters(&mut operations, parameters.clone());
         paths.insert(format!("{item}/{}", &subresource.name), Value::Object(operations));
+    }
+}
+
+/// An empty list would not survive a round trip through Go's types.
+fn add_parameters(owner: &mut Map<String, Value>, parameters: Value) {
+    if parameters != json!([]) {
+        owner.insert("parameters".into(), parameters);
     }
 }
 
@@ -91,9 +98,11 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
     let mut operation = json!({
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": {"group": group, "kind": kind, "version": version},
-        "parameters": query_parameters(action),
         "responses": {"200": {"description": "OK", "content": {"application/json": {"schema": schema}}}},
     });
+    if let Value::Object(operation) = &mut operation {
+        add_parameters(operation, query_parameters(action));
+    }
     if let "post" | "put" = action {
         operation["requestBody"] = json!({"content": {"application/json": {"schema": schema}}, "required": true});
     }

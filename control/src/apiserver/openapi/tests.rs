@@ -182,3 +182,13 @@ fn v2_paths_announce_dry_runs() {
     assert_eq!(parameters.last().unwrap()["in"], "body");
     assert!(patch["consumes"].as_array().unwrap().contains(&json!("application/strategic-merge-patch+json")));
 }
+
+/// Go drops them when it writes the document again.
+#[test]
+fn no_list_is_empty() {
+    let documents = documents();
+    for path in documents.index()["paths"].as_object().unwrap().keys() {
+        let text = parsed(&documents, path).to_string();
+        assert_eq!(text.find("\":[]").map(|at| &text[text.floor_char_boundary(at - 40)..at]), None, "{path}");
+    }
+}

@@ -1,3 +1,3 @@
 //! Kinds of `scheduling.k8s.io`.
 
-pub(crate) mod priority_class;
+pub mod priority_class;
