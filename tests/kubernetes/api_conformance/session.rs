@@ -14,6 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// The user of `upstream.sh`.
 const RECORDED_USER: [(&str, &str); 3] =
     [("Impersonate-User", "admin"), ("Impersonate-Uid", "admin"), ("Impersonate-Group", "system:masters")];
+/// Upstream keeps the text of some of their fields, and takes other spaces in a later patch for a change.
+const RAW_JSON: [&str; 4] = ["_controllerrevisions", "_deviceclasses", "_resourceclaims", "_resourceclaimtemplates"];
+/// Upstream's admission reads from caches, and no request shows when they have a write.
+const RECORDING_PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Session<'a> {
     client: &'a kube::Client,
@@ -46,13 +50,19 @@ impl<'a> Session<'a> {
         let mut answers = Vec::new();
         for case in &transcript.cases {
             answers.push(self.answer(transcript, case).await);
+            if transcript.name == "admission" && std::env::var_os("KONTIKI_RECORD_FROM").is_some() {
+                tokio::time::sleep(RECORDING_PAUSE).await;
+            }
         }
         answers
     }
 
     async fn answer(&mut self, transcript: &Transcript, case: &Case) -> String {
         let path = self.filled(&case.path);
-        let body = transcript.body(case).map(|body| self.filled(&body));
+        let mut body = transcript.body(case).map(|body| self.filled(&body));
+        if RAW_JSON.iter().any(|resource| transcript.name.ends_with(resource)) {
+            body = body.map(as_go_writes);
+        }
         let mut headers = case.headers.clone();
         // These objects record who has created them.
         if transcript.name.ends_with("_certificatesigningrequests") {
@@ -136,4 +146,11 @@ impl<'a> Session<'a> {
             Err(_) => Response { code: 0, warnings: Vec::new(), body: "no answer in time".to_owned() },
         }
     }
+}
+
+/// JSON with sorted keys and without spaces. Other text stays.
+fn as_go_writes(body: String) -> String {
+    let Ok(mut value) = serde_json::from_str::<Value>(&body) else { return body };
+    value.sort_all_objects();
+    value.to_string()
 }
