@@ -10,7 +10,7 @@ use crate::{setup, suites};
 const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 1] = ["tests/containerd"];
+const PYTHON_SCRIPTS: [&str; 2] = ["tests/conformance", "tests/containerd"];
 const SHELL_SCRIPTS: [&str; 1] = ["xtask/src/vm/systemd.sh"];
 
 pub fn run_all() -> Result<(), Failure> {

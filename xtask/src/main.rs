@@ -9,6 +9,7 @@ mod aarch64;
 mod bench;
 mod ci;
 mod clients;
+mod conformance;
 mod containerd;
 mod dist;
 #[cfg(test)]
@@ -45,6 +46,8 @@ cargo xtask <command>
                    reboot; takes a package or a program other than this tree's
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
+  conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
+                   --beyond, further specs of five groups; with --program, against that program (needs Go)
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    run the criterion benchmarks and a short `kontiki bench`, and compare with the last run on this machine;
@@ -69,6 +72,7 @@ fn main() -> ExitCode {
         "vm-test" => vm::test(&rest),
         "systemd-test" => vm::systemd::test(&rest),
         "containerd-test" => containerd::test(&rest),
+        "conformance" => conformance::test(&rest),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),

@@ -1,0 +1,71 @@
+"""Builds Kubernetes' e2e suite, and the programs of its images, from upstream's Go module."""
+
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+VERSION = "1.37.2"
+MODULE = "k8s.io/kubernetes"
+PROGRAMS = [
+    "github.com/onsi/ginkgo/v2/ginkgo",
+    "k8s.io/sample-apiserver",
+    f"{MODULE}/cmd/kubectl",
+    f"{MODULE}/test/images/agnhost",
+    f"{MODULE}/test/images/nonewprivs",
+]
+# Skipping optimisation halves the build. The programs run in images without a C library of their own.
+COMPILER_FLAGS = [
+    "-mod=mod",
+    "-buildvcs=false",
+    "-gcflags=all=-l -dwarf=false",
+    "-gcflags=k8s.io/...=-N -l -dwarf=false",
+]
+ENVIRONMENT = {"CGO_ENABLED": "0", "GOGC": "400"}
+
+
+def sources(home: Path) -> Path:
+    """The directory of upstream's module."""
+    return Path(json.loads(go(home, "mod", "download", "-json", f"{MODULE}@v{VERSION}"))["Dir"])
+
+
+def build(home: Path) -> None:
+    """Fills `home/bin`, unless that is done."""
+    done, programs, module = home / "bin/done", home / "bin", home / "module"
+    if done.exists():
+        return
+    print("==> building upstream's suite (about 13 minutes of CPU the first time)", flush=True)
+    programs.mkdir(exist_ok=True)
+    module.mkdir(exist_ok=True)
+    upstream = sources(home)
+    (module / "go.mod").write_text(dependent_module(json.loads(go(home, "mod", "edit", "-json", upstream / "go.mod"))))
+    shutil.copyfile(upstream / "go.sum", module / "go.sum")
+    flags = [*COMPILER_FLAGS, linker_flags()]
+    go(module, "build", *flags, "-o", programs, *PROGRAMS)
+    go(module, "test", "-c", "-vet=off", *flags, "-o", programs / "e2e.test", f"{MODULE}/test/e2e")
+    subprocess.run(["gcc", "-static", "-o", programs / "pause", upstream / "build/pause/linux/pause.c"], check=True)
+    done.touch()
+
+
+def dependent_module(upstream: dict) -> str:
+    """A go.mod that requires upstream. Its own replaces its libraries with directories that are not published."""
+    published = {entry["Old"]["Path"]: "v0." + VERSION.partition(".")[2] for entry in upstream["Replace"]}
+    lines = ["module conformance", f"go {upstream['Go']}", f"require {MODULE} v{VERSION}"]
+    lines += [
+        f"require {entry['Path']} {published.get(entry['Path'], entry['Version'])}" for entry in upstream["Require"]
+    ]
+    lines += [f"replace {path} => {path} {version}" for path, version in published.items()]
+    return "\n".join(lines) + "\n"
+
+
+def linker_flags() -> str:
+    major, minor, _ = VERSION.split(".")
+    values = {"gitVersion": f"v{VERSION}", "gitMajor": major, "gitMinor": minor}
+    packages = ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"]
+    settings = [f"-X {package}.{name}={value}" for package in packages for name, value in values.items()]
+    return " ".join(["-ldflags=-s -w -X main.Version=stand-in", *settings])
+
+
+def go(directory: Path, *arguments) -> str:
+    return subprocess.check_output(["go", *arguments], cwd=directory, env=os.environ | ENVIRONMENT, text=True)
