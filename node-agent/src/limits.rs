@@ -74,8 +74,9 @@ pub const GRACE_AFTER_WAIT_S: i64 = 2;
 pub const PROBE_ATTEMPTS: u32 = 3;
 /// Redirects that an HTTP probe follows before it fails.
 pub const PROBE_REDIRECTS_MAX: usize = 10;
-/// What the warning about a redirect shows of its body.
+/// What the warning about a redirect shows of its body, and how long it waits for that.
 pub const PROBE_BODY_BYTES_MAX: usize = 512;
+pub const PROBE_BODY_TIMEOUT: Duration = Duration::from_millis(100);
 /// A larger response to a gRPC health check fails the probe.
 pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
 /// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.

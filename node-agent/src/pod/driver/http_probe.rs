@@ -12,7 +12,7 @@ use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_REDIRECTS_MAX};
+use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_BODY_TIMEOUT, PROBE_REDIRECTS_MAX};
 use crate::pod::probe_url::Url;
 
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same host. Returns a warning
@@ -156,11 +156,15 @@ async fn exchange(
 
 async fn start_of(mut body: Incoming) -> String {
     let mut bytes = Vec::new();
-    while bytes.len() < PROBE_BODY_BYTES_MAX
-        && let Some(Ok(frame)) = body.frame().await
-    {
-        bytes.extend(frame.into_data().unwrap_or_default());
-    }
+    let read = async {
+        while bytes.len() < PROBE_BODY_BYTES_MAX
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            bytes.extend(frame.into_data().unwrap_or_default());
+        }
+    };
+    // The probe has succeeded, even if the body never ends.
+    let _ = tokio::time::timeout(PROBE_BODY_TIMEOUT, read).await;
     bytes.truncate(PROBE_BODY_BYTES_MAX);
     String::from_utf8_lossy(&bytes).into_owned()
 }
