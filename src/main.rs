@@ -9,12 +9,14 @@
 
 mod check;
 mod completion;
+mod confirm;
 mod control;
 mod dev;
 mod etcd;
 mod image;
 mod joining;
 mod kubeconfig;
+mod local;
 mod logging;
 mod machine;
 mod man_pages;

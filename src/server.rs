@@ -26,7 +26,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::Join;
-use crate::{control, etcd, logging, machine, net, signals, store};
+use crate::{control, etcd, local, logging, machine, net, signals, store};
 use membership::Membership;
 pub use settings::DATA_DIR;
 
@@ -190,10 +190,8 @@ impl Arguments {
             None => std::path::absolute(membership.data_dir.join("admin.kubeconfig")).context("--data-dir")?,
         };
         let due = control::write_kubeconfig(control, &kubeconfig)?;
-        if let Some(store) = &membership.store {
-            let environment = membership.data_dir.join("etcdctl.env");
-            etcd::write_environment(&environment, endpoints, &store.files())?;
-        }
+        let files = membership.store.as_ref().map(membership::StoreCertificates::files);
+        etcd::write_environment(&membership.data_dir.join(local::ETCDCTL_ENV), endpoints, files.as_ref())?;
         let welcome = async {
             if membership.has_founded
                 && let Err(error) = welcome::print(control, &kubeconfig).await

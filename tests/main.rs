@@ -9,6 +9,7 @@
 
 mod compatibility;
 mod kubernetes;
+mod operations;
 mod program;
 mod store;
 mod support;

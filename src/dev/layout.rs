@@ -140,7 +140,7 @@ impl Layout {
         }
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
-        etcd::write_environment(&self.etcdctl(), &self.client_urls(), &store.files())?;
+        etcd::write_environment(&self.etcdctl(), &self.client_urls(), Some(&store.files()))?;
         let (pki, apis) = (self.pki()?, Vec::from_iter(self.servers.iter().map(Server::api_url)));
         for agent in &self.agents {
             let kubeconfig = pki.agent_kubeconfig_at(&agent.name, self.address_for_pods.as_slice(), &apis)?;

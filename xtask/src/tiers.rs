@@ -35,6 +35,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::unreadable::",
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",
+    "e2e operations::",
     // Floods, large amounts of data, and long runs under load.
     "control/kinds/kontiki_kinds catalog::tests::malformed::",
     "control/kontiki_control controllers::extremes::",

@@ -40,6 +40,21 @@ pub struct Access {
 }
 
 impl Access {
+    /// What etcdctl's environment variables say.
+    ///
+    /// # Errors
+    /// When they contradict each other.
+    pub fn from_environment() -> Result<Self> {
+        let command = <Self as clap::Args>::augment_args(clap::Command::new("etcdctl"));
+        Ok(clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(["etcdctl"])?)?)
+    }
+
+    /// `client` holds a certificate and its key.
+    #[must_use]
+    pub fn with_certificate(self, authority: PathBuf, client: PathBuf) -> Self {
+        Self { cacert: Some(authority), cert: Some(client.clone()), key: Some(client), ..self }
+    }
+
     /// Connects, and logs in if a user is set. `endpoint` is a URL, or `host:port` for plain TCP.
     ///
     /// # Errors

@@ -1,0 +1,84 @@
+//! The server on this machine, as the commands for operators reach it: through the files in its data directory.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use kontiki_control::pki::store::StoreFiles;
+use rustix::fs::{FlockOperation, flock};
+
+use crate::etcd::{self, Access, Connection};
+use crate::kubeconfig;
+use crate::server::DATA_DIR;
+
+/// The server writes these into its data directory.
+pub const ETCDCTL_ENV: &str = "etcdctl.env";
+pub const KUBECONFIG: &str = "admin.kubeconfig";
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Server {
+    /// Data directory of the server on this machine, or of `kontiki up`.
+    #[arg(long, global = true, value_name = "DIR", default_value = DATA_DIR, value_parser = server_dir)]
+    pub data_dir: PathBuf,
+}
+
+/// `kontiki up` keeps its server in a subdirectory.
+fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
+    let below = Path::new(text).join("server");
+    Ok(if below.join("format").exists() { below } else { text.into() })
+}
+
+impl Server {
+    /// Connects to the server's member. Certificates of the user's own come from `ETCDCTL_CACERT` and the like.
+    pub async fn store(&self) -> Result<Connection> {
+        let file = self.data_dir.join(ETCDCTL_ENV);
+        let text = std::fs::read_to_string(&file).with_context(|| self.absent(&file))?;
+        let endpoint = etcd::first_endpoint(&text).with_context(|| format!("{} has no endpoint", file.display()))?;
+        let files = StoreFiles::in_folder(&self.data_dir.join("pki"));
+        let access = Access::from_environment()?;
+        let is_certified = text.contains("ETCDCTL_CERT");
+        let access = if is_certified { access.with_certificate(files.authority, files.client) } else { access };
+        access.connect(endpoint).await.context("the server on this machine does not answer")
+    }
+
+    /// The administrator's access to the server's API.
+    pub async fn api_config(&self) -> Result<kube::Config> {
+        let file = self.data_dir.join(KUBECONFIG);
+        File::open(&file).with_context(|| self.absent(&file))?;
+        kubeconfig::load(Some(&file)).await
+    }
+
+    pub async fn api(&self) -> Result<kube::Client> {
+        kube::Client::try_from(self.api_config().await?).context("invalid kubeconfig")
+    }
+
+    fn absent(&self, file: &Path) -> String {
+        format!("cannot read {}: run this as root on a server, with its --data-dir", file.display())
+    }
+}
+
+/// Keeps servers, and commands that change a stopped one, out of an existing directory until the file is dropped.
+pub fn lock(data_dir: &Path) -> Result<File> {
+    let dir = File::open(data_dir).with_context(|| format!("cannot open {}", data_dir.display()))?;
+    match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(dir),
+        Err(rustix::io::Errno::WOULDBLOCK) => bail!(
+            "{} is in use by another process of Kontiki: stop it first, as with `systemctl stop kontiki`",
+            data_dir.display()
+        ),
+        Err(error) => Err(error).with_context(|| format!("cannot lock {}", data_dir.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_has_one_holder_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let _held = lock(dir.path()).unwrap();
+        assert!(lock(dir.path()).unwrap_err().to_string().contains("is in use"));
+    }
+}
