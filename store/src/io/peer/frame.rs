@@ -108,6 +108,8 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
         }
         stream.write_all(&out).await?;
         out.clear();
+        // TLS keeps what the socket has no room for until the next write, which may wait for the answer to this one.
+        stream.flush().await?;
     }
     stream.shutdown().await
 }
@@ -135,6 +137,16 @@ mod tests {
         }
         assert_eq!(reader.next().await.unwrap(), None);
         writer.await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_last_frame_does_not_stay_in_a_buffer() {
+        let (near, far) = tokio::io::duplex(1000);
+        let (queue, frames) = mpsc::channel(1);
+        tokio::spawn(write_frames(tokio::io::BufWriter::new(near), frames));
+        queue.send(Frame { tag: 7, number: 1, body: Bytes::new() }).await.unwrap();
+        let mut reader = FrameReader::new(far);
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(60), reader.next()).await.is_ok());
     }
 
     #[tokio::test]
