@@ -145,6 +145,8 @@ impl Api {
                 Ok(WatchStart { watcher, initial })
             }
             Some(revision) => {
+                // Upstream waits in silence here, which after a restore leaves its clients blind.
+                cache.check_reached(revision).await?;
                 let watcher = Watcher::after(cache.clone(), namespace, labels, fields, revision)?;
                 Ok(WatchStart { watcher, initial: Vec::new() })
             }

@@ -22,6 +22,14 @@ pub struct WatchBatch {
     pub is_created: bool,
 }
 
+/// What the store has said about itself in the last response.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StorePosition {
+    pub cluster_id: u64,
+    /// Of the member that answered, which may lag.
+    pub revision: i64,
+}
+
 /// Why a watch ended.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchError {
@@ -37,6 +45,7 @@ pub enum WatchError {
 pub struct StoreWatch {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: tonic::Streaming<pb::WatchResponse>,
+    pub position: StorePosition,
 }
 
 impl StoreWatch {
@@ -62,7 +71,7 @@ impl StoreWatch {
         request.metadata_mut().insert("hasleader", tonic::metadata::MetadataValue::from_static("true"));
         let opening = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, client.watch(request));
         let opened = opening.await.map_err(|_| StoreFailure::Unavailable("the watch was not opened in time".into()))?;
-        Ok(Self { requests, responses: opened?.into_inner() })
+        Ok(Self { requests, responses: opened?.into_inner(), position: StorePosition::default() })
     }
 
     /// Requests a progress notification. If the queue is full, an earlier request is still pending.
@@ -88,6 +97,7 @@ impl StoreWatch {
             return Err(WatchError::Ended(response.cancel_reason));
         }
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
+        self.position = StorePosition { cluster_id: response.header.as_ref().map_or(0, |h| h.cluster_id), revision };
         if response.created {
             // The header's revision may be ahead of events that are still being replayed.
             return Ok(WatchBatch { events: Vec::new(), complete_to: None, is_progress: false, is_created: true });

@@ -58,8 +58,8 @@ impl HttpServer {
         let format = response_format(call)?;
         let start = match self.inner.api.watch(kind, namespace, &options).await {
             Ok(start) => start,
-            // Clients expect this error as an event.
-            Err(error) if error.code == 410 => return Ok(streamed(Body::from(error_event(&error)))),
+            // Clients expect these errors as events: their resource version is too old, or too large.
+            Err(error) if matches!(error.code, 410 | 504) => return Ok(streamed(Body::from(error_event(&error)))),
             Err(error) => return Err(error),
         };
         let mut initial = start.initial;
@@ -84,7 +84,10 @@ impl HttpServer {
             columns_sent: false,
             done: false,
         };
-        Ok(streamed(Body::from_stream(chunks(response))))
+        let mut response = streamed(Body::from_stream(chunks(response)));
+        let age_ms = u64::try_from(self.inner.api.cache(kind).history_age().as_millis()).unwrap_or(u64::MAX);
+        response.headers_mut().insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
+        Ok(response)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Keeps a cache up to date: lists once, then watches. Resumes a broken watch, and lists again if its revision has been
-//! compacted.
+//! compacted, or the store has been restored.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -10,13 +10,16 @@ use std::time::{Duration, Instant};
 
 use kontiki_api::mvccpb;
 use kontiki_rules::backoff::Backoff;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Change, Entry, WatchCache};
-use crate::apiserver::etcd::{StoreFailure, StoreWatch, Stored, WatchError};
+use crate::apiserver::etcd::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
+use crate::encryption::Keys;
 use crate::limits;
 
 /// What to do after a watch has ended.
+#[derive(Clone, Copy)]
 enum Next {
     /// Watch from the next revision.
     Resume,
@@ -40,11 +43,13 @@ impl WatchCache {
         let _ended = EndGuard(&self);
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         let mut next = Next::Relist;
+        let mut keys = self.storage.encryption().subscribe();
         while !shutdown.is_cancelled() {
             let begun = Instant::now();
             let outcome = tokio::select! {
                 () = shutdown.cancelled() => return,
                 outcome = self.follow(next) => outcome,
+                () = self.may_read_more(&mut keys) => Ok(Next::Relist),
             };
             next = match outcome {
                 Ok(next) => next,
@@ -53,7 +58,7 @@ impl WatchCache {
                     if let StoreFailure::Conversion(_) = &failure {
                         self.obstacle.send_replace(Some(failure));
                     }
-                    if self.revision() > 0 { Next::Resume } else { Next::Relist }
+                    next
                 }
             };
             // Back off only while watches keep failing at once.
@@ -67,8 +72,32 @@ impl WatchCache {
         }
     }
 
+    /// For how long the cache has followed the store without a gap.
+    pub(crate) fn history_age(&self) -> Duration {
+        self.state.read().listed.map_or(Duration::ZERO, |(time, _)| time.elapsed())
+    }
+
+    /// Whether the store does not continue what the cache has. A watch from its revision would miss changes.
+    async fn is_restored(&self, store: StorePosition) -> Result<bool, StoreFailure> {
+        let is_other_cluster = self.state.read().listed.is_some_and(|(_, cluster_id)| cluster_id != store.cluster_id);
+        let reached = self.revision();
+        // A linearizable read tells a restored store from a member that lags.
+        Ok(is_other_cluster || (store.revision < reached && self.storage.revision().await? < reached))
+    }
+
+    /// Waits until the encryption keys have changed while there are unreadable objects.
+    async fn may_read_more(&self, keys: &mut watch::Receiver<Arc<Keys>>) {
+        while keys.changed().await.is_ok() {
+            // A first list may be under way with the earlier keys.
+            if self.revision() == 0 || !self.state.read().unreadable.is_empty() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Lists all objects at one revision.
-    async fn load(&self) -> Result<(), StoreFailure> {
+    async fn load(&self, cluster_id: u64) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
         let (mut items, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
         let mut start = prefix.clone();
@@ -92,7 +121,7 @@ impl WatchCache {
                 break;
             }
         }
-        self.replace(items, unreadable, revision);
+        self.replace(items, unreadable, revision, (Instant::now(), cluster_id));
         Ok(())
     }
 
@@ -110,7 +139,7 @@ impl WatchCache {
                 if !watch.next().await.is_ok_and(|first| first.is_created) {
                     return Ok(None);
                 }
-                self.load().await?;
+                self.load(watch.position.cluster_id).await?;
                 Ok(Some(watch))
             }
         }
@@ -152,6 +181,9 @@ impl WatchCache {
                     return Ok(Next::Resume);
                 }
             };
+            if batch.is_created && self.is_restored(watch.position).await? {
+                return Ok(Next::Relist);
+            }
             pending
                 .extend(batch.events.into_iter().filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)));
             let Some(complete_to) = batch.complete_to else { continue };

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
@@ -75,6 +75,8 @@ struct State {
     complete_after: i64,
     /// Incremented when a new list replaces the history, which invalidates all cursors.
     epoch: u64,
+    /// When that was, and from which of the store's clusters.
+    listed: Option<(Instant, u64)>,
 }
 
 /// Objects at a single revision.
@@ -187,6 +189,19 @@ impl WatchCache {
         if reached { Ok(()) } else { Err(ApiError::too_large_resource_version(revision, self.revision())) }
     }
 
+    /// Checks that the store has reached `revision`, which a client has from any server. 504 after a timeout.
+    pub(crate) async fn check_reached(&self, revision: i64) -> Result<(), ApiError> {
+        if self.revision() >= revision {
+            return Ok(());
+        }
+        // The cache of a quiet resource lags, and not every etcd reports its progress.
+        let in_store = async { self.storage.revision().await.is_ok_and(|current| current >= revision) };
+        tokio::select! {
+            reached = self.wait_for(revision) => reached,
+            true = in_store => Ok(()),
+        }
+    }
+
     async fn wait_until(&self, revision: i64, patience: Duration) -> bool {
         let mut reached = self.reached.subscribe();
         if *reached.borrow_and_update() >= revision {
@@ -296,8 +311,17 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(&self, items: BTreeMap<Box<str>, Arc<Entry>>, unreadable: BTreeSet<String>, revision: i64) {
+    fn replace(
+        &self,
+        items: BTreeMap<Box<str>, Arc<Entry>>,
+        unreadable: BTreeSet<String>,
+        revision: i64,
+        listed: (Instant, u64),
+    ) {
         let mut state = self.state.write();
+        let is_newer = |(key, old): (&str, &Entry)| items.get(key).is_some_and(|new| new.revision < old.revision);
+        let is_restored = revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
+        state.listed = Some(listed);
         state.unreadable = unreadable;
         state.items = items;
         state.first_position += state.history.len() as u64;
@@ -306,6 +330,10 @@ impl WatchCache {
         state.complete_after = revision;
         state.epoch += 1;
         self.reached.send_modify(|reached| *reached = revision);
+        if is_restored {
+            tracing::warn!(resource = &self.kind.resource, revision, "the store has been restored to an earlier state");
+            self.storage.restores().send_replace(());
+        }
     }
 }
 

@@ -26,6 +26,7 @@ use super::table::{Changes, Table};
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
+use crate::client::resumption::for_watcher;
 use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY, WATCH_TIMEOUT_S};
 use crate::network::host::Damage;
 use crate::network::pod_rules::{OwnPod, Secured};
@@ -111,7 +112,7 @@ pub(crate) async fn follow(
 }
 
 fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Change> {
-    watch(Api::<NetworkPolicy>::all(client.clone()), watcher::Config::default(), move |policy, exists| {
+    watch(Api::<NetworkPolicy>::all(for_watcher(client)), watcher::Config::default(), move |policy, exists| {
         let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy))) {
             Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
             Err(panic) => (Policy::closed(&policy), Some(panic.into())),
@@ -126,14 +127,14 @@ fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Cha
 
 fn watch_other_pods(client: &Client, node_name: &str) -> BoxStream<'static, Change> {
     let config = watcher::Config::default().fields(&format!("spec.nodeName!=,spec.nodeName!={node_name}"));
-    watch(Api::<Pod>::all(client.clone()), config, |pod, _| Listed {
+    watch(Api::<Pod>::all(for_watcher(client)), config, |pod, _| Listed {
         key: pod.uid().unwrap_or_default(),
         value: Value::Pod(objects::Pod::elsewhere(&pod)),
     })
 }
 
 fn watch_namespaces(client: &Client) -> BoxStream<'static, Change> {
-    watch(Api::<Namespace>::all(client.clone()), watcher::Config::default(), |namespace, _| Listed {
+    watch(Api::<Namespace>::all(for_watcher(client)), watcher::Config::default(), |namespace, _| Listed {
         key: namespace.name_any(),
         value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
     })

@@ -23,6 +23,7 @@ use super::table::{self, Hop, Mode, OwnNode, PublicKey, Routes, routes};
 use super::{LINK, Network, Networks};
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::{ApiBackoff, retry};
+use crate::client::resumption::for_watcher;
 use crate::limits::{
     LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK, WATCH_TIMEOUT_S,
 };
@@ -45,7 +46,7 @@ pub(crate) async fn follow(
     mut damage: Damage,
 ) {
     let watched = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
-    let events = watcher(Api::<Node>::all(client.clone()), watched).backoff(ApiBackoff::default());
+    let events = watcher(Api::<Node>::all(for_watcher(&client)), watched).backoff(ApiBackoff::default());
     let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
     let (mut nodes, mut listed) = (None, Nodes::new());
     let mut keeper = Keeper::new(config, own, pods);

@@ -19,6 +19,7 @@ use super::objects::Objects;
 use super::router::Router;
 use super::routes::GatewayPorts;
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::resumption::for_watcher;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY, WATCH_TIMEOUT_S};
 use crate::network::host::Damage;
 
@@ -107,10 +108,10 @@ impl Services {
     ) {
         let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
         let name = router.node_name().to_owned();
-        let node = watcher::watch_object(Api::<Node>::all(client.clone()), &name).default_backoff();
+        let node = watcher::watch_object(Api::<Node>::all(for_watcher(&client)), &name).default_backoff();
         let mut node = std::pin::pin!(node.filter_map(async |node| node.ok().flatten()));
-        let services = watcher(Api::<Service>::all(client.clone()), config()).backoff(ApiBackoff::default());
-        let slices = watcher(Api::<EndpointSlice>::all(client.clone()), config()).backoff(ApiBackoff::default());
+        let services = watcher(Api::<Service>::all(for_watcher(&client)), config()).backoff(ApiBackoff::default());
+        let slices = watcher(Api::<EndpointSlice>::all(for_watcher(&client)), config()).backoff(ApiBackoff::default());
         let services = services.map(|event| event.map(|event| Change::Service(Box::new(event))));
         let events = stream::select(services, slices.map(|event| event.map(|event| Change::Slice(Box::new(event)))));
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));

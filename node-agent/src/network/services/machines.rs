@@ -15,6 +15,7 @@ use kube::{Api, Client, ResourceExt as _};
 use super::ServiceName;
 use super::objects::Objects;
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::resumption::for_watcher;
 use crate::limits::{NODES_PER_PAGE, WATCH_TIMEOUT_S};
 use crate::network::routes::objects::Node;
 
@@ -31,7 +32,7 @@ impl Nodes {
     pub(super) fn watch(&mut self, client: &Client) {
         self.events.get_or_insert_with(|| {
             let config = watcher::Config::default().timeout(WATCH_TIMEOUT_S).page_size(NODES_PER_PAGE);
-            let events = watcher(Api::<Node>::all(client.clone()), config).backoff(ApiBackoff::default());
+            let events = watcher(Api::<Node>::all(for_watcher(client)), config).backoff(ApiBackoff::default());
             let log = |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
             events.filter_map(move |event| ready(event.inspect_err(log).ok())).boxed()
         });

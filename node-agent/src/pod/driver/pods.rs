@@ -23,6 +23,7 @@ use super::leftovers;
 use super::quarantine;
 use super::worker::{Message, Worker};
 use crate::client::api_backoff::ApiBackoff;
+use crate::client::resumption::for_watcher;
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
 use crate::network::pod_rules::OwnPod;
 use crate::node::eviction::driver::Order;
@@ -81,7 +82,7 @@ impl Pods {
     /// Processes events of the API and the runtime. Never returns.
     pub(crate) async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}")).timeout(WATCH_TIMEOUT_S);
-        let mut watch = watcher(Api::<Pod>::all(client), config).backoff(ApiBackoff::default()).boxed();
+        let mut watch = watcher(Api::<Pod>::all(for_watcher(&client)), config).backoff(ApiBackoff::default()).boxed();
         loop {
             tokio::select! {
                 event = watch.try_next() => match event {
@@ -116,6 +117,9 @@ impl Pods {
             Event::Init => self.listed.clear(),
             Event::InitApply(pod) => {
                 self.listed.extend(pod.metadata.uid.clone());
+                if let Some(uid) = pod.metadata.uid.as_deref().filter(|_| self.has_outdated_status(&pod)) {
+                    self.send(uid, Message::StatusOverwritten).await;
+                }
                 self.apply(pod).await;
             }
             Event::InitDone => self.finish_list().await,
@@ -129,6 +133,16 @@ impl Pods {
                 self.send(&uid, Message::Gone).await;
             }
         }
+    }
+
+    /// A restored cluster has the status from the time of its backup.
+    fn has_outdated_status(&self, pod: &Pod) -> bool {
+        let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
+        let known = self.context.pod_table.find(namespace.unwrap_or_default(), name.unwrap_or_default());
+        known.zip(pod.status.as_ref()).is_some_and(|((_, own), listed)| {
+            let own = own.borrow();
+            own.phase != listed.phase || own.container_statuses != listed.container_statuses
+        })
     }
 
     async fn apply(&mut self, mut pod: Pod) {

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::mirror;
+use crate::client::resumption::for_watcher;
 use crate::limits::{INGRESS_LISTEN_RETRY, SERVICE_EVENTS_AT_ONCE};
 use crate::network::ingress::gateway::GatewayPort;
 use crate::network::ingress::server::{self, Proxy, Rules, gateway_tls};
@@ -35,7 +36,7 @@ struct Open {
 pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
     services.complete().await;
     let (secrets, changes) =
-        mirror(Api::<Secret>::namespaced(client, SECRET_NAMESPACE), &format!("type={SECRET_TYPE}"));
+        mirror(Api::<Secret>::namespaced(for_watcher(&client), SECRET_NAMESPACE), &format!("type={SECRET_TYPE}"));
     let mut changes = std::pin::pin!(changes.ready_chunks(SERVICE_EVENTS_AT_ONCE));
     let (mut ports, mut has_failed) = (BTreeMap::<(ServiceName, u16), Open>::new(), false);
     loop {

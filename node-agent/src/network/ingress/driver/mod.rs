@@ -34,6 +34,7 @@ use super::trusted::TrustedProxies;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
+use crate::client::resumption::for_watcher;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
@@ -110,8 +111,8 @@ async fn follow(
     table: &watch::Sender<Arc<Table>>,
     mut problems: Problems,
 ) {
-    let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(client.clone()), "");
-    let (classes, class_changes) = mirror(Api::<IngressClass>::all(client), "");
+    let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(for_watcher(&client)), "");
+    let (classes, class_changes) = mirror(Api::<IngressClass>::all(for_watcher(&client)), "");
     let changes = stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
     while changes.next().await.is_some() {
