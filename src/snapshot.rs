@@ -165,7 +165,14 @@ impl Progress {
     }
 }
 
+fn refuse_backup(path: &Path) -> Result<()> {
+    let is_backup = File::open(path).is_ok_and(|file| crate::backup::is_backup(&file));
+    ensure!(!is_backup, "{} is a backup, not a snapshot: use `kontiki backup`", path.display());
+    Ok(())
+}
+
 fn print_status(arguments: &StatusOf) -> Result<()> {
+    refuse_backup(&arguments.file)?;
     let path = arguments.file.display();
     let file = File::open(&arguments.file).with_context(|| format!("{path}"))?;
     let status = status::status(&Db::open(&file).with_context(|| format!("{path}"))?)?;
@@ -198,7 +205,7 @@ fn table(head: [&str; 5], row: &[String; 5]) -> String {
 }
 
 /// `20 kB`, `1.5 MB`: decimal units, at least two digits.
-fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
@@ -216,6 +223,7 @@ fn size(bytes: u64) -> String {
 }
 
 fn restore_to(arguments: &RestoreTo) -> Result<()> {
+    refuse_backup(&arguments.file)?;
     if arguments.mark_compacted != (arguments.bump_revision > 0) {
         bail!("--mark-compacted required if --bump-revision > 0");
     }

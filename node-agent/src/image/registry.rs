@@ -6,10 +6,10 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 pub(super) mod config;
+pub(super) mod connector;
 pub(super) mod proxy;
 
 mod challenge;
-mod connector;
 mod embargoes;
 mod response;
 mod tls;

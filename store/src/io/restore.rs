@@ -28,7 +28,7 @@ use super::random::SystemRandom;
 use super::wal::{Wal, WalOptions};
 use crate::bolt::import::{self, Changes, ImportError, Imported};
 use crate::bolt::trailer::{self, TrailerError};
-use crate::bolt::{BoltError, Db};
+use crate::bolt::{BoltError, Db, Source};
 use crate::cluster::join::{ListedMember, MemberList};
 use crate::config::identity::{Place, place_among};
 use crate::consensus::codec;
@@ -93,21 +93,26 @@ pub enum RestoreError {
 /// # Errors
 /// When the snapshot is unusable or a directory is not empty. Partial results are removed.
 pub fn restore(restore: &Restore) -> Result<Restored, RestoreError> {
-    let Restore { data_dir, wal_dir, snapshot, .. } = restore;
-    if !is_free(data_dir) {
-        return Err(RestoreError::DataDir(data_dir.clone()));
-    }
-    if let Some(dir) = wal_dir.as_ref().filter(|dir| dir.exists()) {
-        return Err(RestoreError::WalDir(dir.clone()));
-    }
+    check_directories(restore)?;
+    let snapshot = &restore.snapshot;
     let file = File::open(snapshot).map_err(at(snapshot))?;
     // bbolt locks a database while it is open; reading it then would not yield a consistent copy.
     if rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
         return Err(RestoreError::InUse(snapshot.clone()));
     }
-    let sum = if restore.skip_hash_check { trailer::sum(&file)? } else { trailer::verify(&file)? };
+    restore_from(restore, &file)
+}
+
+/// Like [`restore`], with `snapshot` in place of the file.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored, RestoreError> {
+    check_directories(restore)?;
+    let Restore { data_dir, wal_dir, .. } = restore;
+    let sum = if restore.skip_hash_check { trailer::sum(snapshot)? } else { trailer::verify(snapshot)? };
     let place = place_among(&restore.name, restore.peers.clone(), &token(&restore.token, &sum));
-    let db = Db::open(&file)?;
+    let db = Db::open(snapshot)?;
     let existed = data_dir.exists();
     let building = data_dir.join("member.restoring");
     DirBuilder::new().recursive(true).mode(0o700).create(&building).map_err(at(&building))?;
@@ -121,6 +126,13 @@ pub fn restore(restore: &Restore) -> Result<Restored, RestoreError> {
         }
     }
     Ok(Restored { imported: built?, place })
+}
+
+fn check_directories(Restore { data_dir, wal_dir, .. }: &Restore) -> Result<(), RestoreError> {
+    if !is_free(data_dir) {
+        return Err(RestoreError::DataDir(data_dir.clone()));
+    }
+    wal_dir.as_ref().filter(|dir| dir.exists()).map_or(Ok(()), |dir| Err(RestoreError::WalDir(dir.clone())))
 }
 
 /// The token from which the ids are derived: the same on every member that restores the same snapshot.
@@ -141,7 +153,12 @@ fn is_free(dir: &Path) -> bool {
     }
 }
 
-fn build(restore: &Restore, place: &Place, db: &Db<'_, File>, building: &Path) -> Result<Imported, RestoreError> {
+fn build(
+    restore: &Restore,
+    place: &Place,
+    db: &Db<'_, dyn Source + '_>,
+    building: &Path,
+) -> Result<Imported, RestoreError> {
     let first = first_entry(&place.peers);
     let state_dir = building.join("state");
     let imported = build_state(restore, &place.peers, db, &state_dir, first)?;
@@ -172,7 +189,7 @@ fn first_entry(peers: &BTreeMap<MemberId, Peer>) -> EntryId {
 fn build_state(
     restore: &Restore,
     peers: &BTreeMap<MemberId, Peer>,
-    db: &Db<'_, File>,
+    db: &Db<'_, dyn Source + '_>,
     dir: &Path,
     first: EntryId,
 ) -> Result<Imported, RestoreError> {

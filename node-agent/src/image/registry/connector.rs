@@ -33,19 +33,25 @@ trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 #[derive(Clone, Debug)]
-pub(super) struct Connector {
+pub struct Connector {
     proxies: Arc<Proxies>,
     tls: Arc<ClientConfig>,
     proxy_tls: Arc<ClientConfig>,
 }
 
-pub(super) struct Link {
+pub struct Link {
     io: Box<dyn Io>,
     /// Whether the other end is a proxy that reads the requests, and so needs whole URLs.
     is_forwarded: bool,
 }
 
 impl Connector {
+    /// For other servers than registries, such as S3.
+    #[must_use]
+    pub fn trusting_the_system(proxies: Proxies) -> Self {
+        Self::new(&Tls::default(), Arc::new(proxies))
+    }
+
     pub(super) fn new(tls: &Tls, proxies: Arc<Proxies>) -> Self {
         Self { proxies, tls: tls.client_config(), proxy_tls: tls.without_identity().client_config() }
     }

@@ -1,0 +1,197 @@
+//! `kontiki backup`: saves, lists and restores backups. Servers take them on a [`schedule`].
+//!
+//! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot alone is not enough:
+//! some keys are only in the data directory. The commands default to the [`settings`] that the server records there.
+
+mod catalog;
+mod chunks;
+mod credentials;
+mod file;
+mod limits;
+mod list;
+mod restore;
+mod s3;
+mod save;
+mod schedule;
+mod settings;
+mod swap;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use kontiki_store::edge::{self, EdgeConfig};
+use kontiki_store::member::Member;
+use serde::{Deserialize, Serialize};
+
+use crate::confirm::Confirm;
+use crate::recover::stopped::Stopped;
+use crate::snapshot::size;
+use crate::{local, net};
+use catalog::{Name, Reason};
+pub use file::is_backup;
+use limits::LARGE_BYTES;
+use save::Order;
+pub use schedule::Schedule;
+pub use settings::Destination;
+use settings::Record;
+pub use swap::finish_restore;
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    server: local::Server,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Command {
+    /// Save the store and the keys of the server on this machine. Manual backups are never pruned.
+    Save(Save),
+    /// List the backups in the directory and in S3, oldest first.
+    List(list::Arguments),
+    /// Make this machine the only server of a new cluster with the data of a backup.
+    Restore(restore::Arguments),
+}
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+struct Save {
+    /// The file to write, or its directory [default: a new one in --backup-dir, which also goes to S3].
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    destination: Destination,
+    #[command(flatten)]
+    confirm: Confirm,
+}
+
+/// The state of a server's backups.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Summary {
+    pub newest_unix_s: Option<u64>,
+    /// `None` without a schedule.
+    pub interval_s: Option<u64>,
+    /// Why the last scheduled backup, or its upload, has failed.
+    pub last_error: Option<String>,
+}
+
+/// Reads no backup, only the names in their directory.
+pub fn summary(data_dir: &Path) -> Summary {
+    let record = match Record::load(data_dir) {
+        Ok(record) => record,
+        Err(error) => return Summary { last_error: Some(format!("{error:#}")), ..Summary::default() },
+    };
+    let names = catalog::in_directory(&record.destination.directory(data_dir)).unwrap_or_default();
+    // Servers may share the directory.
+    let is_own = |name: &&Name| record.member.as_ref().is_none_or(|member| name.is_of(member));
+    let newest_unix_s = names.iter().filter(is_own).map(|name| name.unix_s).max();
+    Summary { newest_unix_s, interval_s: record.interval_s, last_error: record.last_error }
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let (runtime, server) = (net::current_thread()?, &arguments.server);
+    match &arguments.command {
+        Command::Save(arguments) => runtime.block_on(arguments.run(server)),
+        Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
+        Command::Restore(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
+    }
+}
+
+impl Save {
+    async fn run(&self, server: &local::Server) -> Result<()> {
+        let data_dir = &server.data_dir;
+        let record = Record::load(data_dir)?;
+        let destination = self.destination.or(&record.destination);
+        let member = record.member.map_or_else(net::host_name, Ok)?;
+        let directory = self.file.clone().unwrap_or_else(|| destination.directory(data_dir));
+        let name = Name::unused(Reason::Manual, &member, &directory);
+        let file = match &self.file {
+            Some(file) if !file.is_dir() => file.clone(),
+            _ => directory.join(name.to_string()),
+        };
+        ensure!(!file.starts_with("s3:"), "{} is not a file: pass it as --backup-s3", file.display());
+        if file.exists() {
+            self.confirm.ask(&format!("This replaces {}.", file.display()))?;
+        }
+        let passphrase = destination.passphrase()?;
+        let order = Order { data_dir, file: &file, member: &member, passphrase, progress: Progress::shown() };
+        match server.store().await {
+            Ok(store) => save_and_print(store, order).await?,
+            Err(unreachable) => {
+                let Ok(stopped) = Stopped::lock(data_dir, None) else { return Err(unreachable) };
+                eprintln!("The server is not running: saving the data that it has left.");
+                let member = stopped.start().await?;
+                let saved = save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await;
+                member.shutdown().await;
+                saved?;
+            }
+        }
+        if self.file.is_none() || self.destination.backup_s3.is_some() {
+            upload(&destination, &file, &name).await.context("the backup is saved, but has not reached S3")?;
+        }
+        Ok(())
+    }
+}
+
+async fn upload(destination: &Destination, file: &Path, name: &Name) -> Result<()> {
+    let Some(bucket) = destination.bucket()? else { return Ok(()) };
+    if destination.backup_passphrase_file.is_none() {
+        eprintln!("Warning: {}.", s3::UNENCRYPTED);
+    }
+    bucket.upload(file, &name.to_string(), Progress::shown()).await?;
+    println!("Uploaded {}", bucket.url(&name.to_string()));
+    Ok(())
+}
+
+async fn save_and_print(store: impl kontiki_control::pki::StoreTransport + Clone, order: Order<'_>) -> Result<()> {
+    let file = order.file;
+    let manifest = save::save(store, order).await?;
+    let encrypted = if manifest.encryption.is_some() { "encrypted" } else { "not encrypted" };
+    println!("Saved {} (revision {}, {}, {encrypted})", file.display(), manifest.revision, size(manifest.file_bytes()));
+    Ok(())
+}
+
+/// Saves a member that runs in this process, before `kontiki recover` changes it.
+pub async fn before_recovery(member: &Member, name: &str, data_dir: &Path, given: &Destination) -> Result<()> {
+    let destination = given.or(&Record::load(data_dir)?.destination);
+    let directory = destination.directory(data_dir);
+    let backup = Name::unused(Reason::Recover, name, &directory);
+    let (file, passphrase) = (&directory.join(backup.to_string()), destination.passphrase()?);
+    let order = Order { data_dir, file, member: name, passphrase, progress: Progress::shown() };
+    save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await?;
+    // Only on request: S3 may be as unreachable as the other servers.
+    if given.backup_s3.is_some() {
+        upload(&destination, file, &backup).await?;
+    }
+    Ok(())
+}
+
+/// Prints a line a second about a large file. The default prints nothing.
+#[derive(Default)]
+struct Progress {
+    last_shown: Option<Instant>,
+}
+
+impl Progress {
+    fn shown() -> Self {
+        Self { last_shown: Some(Instant::now()) }
+    }
+
+    fn show(&mut self, verb: &str, done: u64, all: u64) {
+        if all > LARGE_BYTES && self.last_shown.is_some_and(|last| last.elapsed() >= Duration::from_secs(1)) {
+            self.last_shown = Some(Instant::now());
+            eprintln!("{verb} {} of {}", size(done), size(all));
+        }
+    }
+
+    /// Notes are for people at a terminal, not for a server's log.
+    fn note(&self, text: &str) {
+        if self.last_shown.is_some() {
+            eprintln!("{text}");
+        }
+    }
+}

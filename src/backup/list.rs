@@ -1,0 +1,113 @@
+//! `kontiki backup list`. It reads only the headers of local files, and only the names of those in S3.
+
+use std::fs::File;
+use std::path::Path;
+
+use anyhow::Result;
+use kontiki_rules::text::escaped;
+use serde::Serialize;
+
+use super::catalog::{self, Name};
+use super::file::{Manifest, is_backup};
+use super::s3::Bucket;
+use super::settings::{Destination, Record};
+use crate::snapshot::size;
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    /// Output format.
+    #[arg(short, long, default_value = "table")]
+    output: Format,
+    #[command(flatten)]
+    destination: Destination,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum Format {
+    Table,
+    Json,
+}
+
+#[derive(Default, Serialize)]
+pub struct Entry {
+    pub name: String,
+    /// A path or a URL that `restore` accepts.
+    location: String,
+    /// RFC 3339.
+    time: String,
+    bytes: u64,
+    member: String,
+    revision: Option<i64>,
+    release: Option<String>,
+    encrypted: Option<bool>,
+    /// Why the header cannot be read.
+    error: Option<String>,
+}
+
+impl Arguments {
+    pub async fn run(&self, data_dir: &Path) -> Result<()> {
+        let destination = self.destination.or(&Record::load(data_dir)?.destination);
+        let directory = destination.directory(data_dir);
+        let mut entries = local(&directory)?;
+        let remote = async { remote(destination.bucket()?).await }.await;
+        // The local ones are shown even if S3 fails.
+        let outcome = remote.map(|remote| entries.extend(remote));
+        entries.sort_by(|a, b| a.time.cmp(&b.time));
+        match self.output {
+            Format::Json => println!("{}", serde_json::to_string_pretty(&entries)?),
+            Format::Table if entries.is_empty() => eprintln!("No backups in {}.", directory.display()),
+            Format::Table => print!("{}", table(&entries)),
+        }
+        outcome
+    }
+}
+
+/// The backups in a directory under any name, oldest first.
+pub fn local(directory: &Path) -> Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for file in catalog::files(directory)? {
+        let (path, name) = (directory.join(&file), Name::parse(&file));
+        if name.is_none() && (file.starts_with('.') || !File::open(&path).is_ok_and(|file| is_backup(&file))) {
+            continue;
+        }
+        let mut entry = name.as_ref().map(named).unwrap_or_default();
+        entry.bytes = path.metadata().map_or(0, |metadata| metadata.len());
+        match File::open(&path).map_err(anyhow::Error::from).and_then(|file| Manifest::read(&file)) {
+            Ok(Manifest { unix_s, member, revision, release, encryption, .. }) => {
+                (entry.time, entry.member) = (catalog::timestamp(unix_s).to_string(), member);
+                (entry.revision, entry.release) = (Some(revision), Some(release));
+                entry.encrypted = Some(encryption.is_some());
+            }
+            Err(error) => entry.error = Some(format!("{error:#}")),
+        }
+        entries.push(Entry { name: file, location: path.display().to_string(), ..entry });
+    }
+    entries.sort_by(|a, b| (&a.time, a.revision, &a.name).cmp(&(&b.time, b.revision, &b.name)));
+    Ok(entries)
+}
+
+async fn remote(bucket: Option<Bucket>) -> Result<Vec<Entry>> {
+    let Some(bucket) = bucket else { return Ok(Vec::new()) };
+    let entry = |(name, bytes): (Name, u64)| Entry { location: bucket.url(&name.to_string()), bytes, ..named(&name) };
+    Ok(bucket.list().await?.into_iter().map(entry).collect())
+}
+
+fn named(name: &Name) -> Entry {
+    let time = catalog::timestamp(name.unix_s).to_string();
+    Entry { name: name.to_string(), time, member: name.member.clone(), ..Entry::default() }
+}
+
+fn table(entries: &[Entry]) -> String {
+    let line = |[time, size, revision, encrypted, location]: [&str; 5]| {
+        format!("{time:20}  {size:>6}  {revision:>15}  {encrypted:9}  {}\n", escaped(location))
+    };
+    let mut text = line(["TIME", "SIZE", "REVISION", "ENCRYPTED", "BACKUP"]);
+    for entry in entries {
+        let revision = entry.revision.map_or("-".to_owned(), |revision| revision.to_string());
+        let encrypted = entry.encrypted.map_or("-", |encrypted| if encrypted { "yes" } else { "no" });
+        let error = entry.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+        text += &line([&entry.time, &size(entry.bytes), &revision, encrypted, &format!("{}{error}", entry.location)]);
+    }
+    text
+}
