@@ -10,6 +10,10 @@ use crate::command::Command;
 impl Shared {
     pub(super) async fn publish(self: Arc<Self>) {
         let me = (self.config.name.clone(), self.config.client_urls.clone());
+        // A command that runs a stopped member has neither, and leaves the server's in place.
+        if me.0.is_empty() && me.1.is_empty() {
+            return;
+        }
         loop {
             if self.read_barrier().await.is_ok() {
                 if self.reader.member_attributes(self.config.id).as_ref() == Some(&me) {
