@@ -23,6 +23,7 @@ mod process;
 mod programs;
 mod rootfs;
 mod runner;
+mod s3;
 mod schema_table;
 mod setup;
 mod suites;
@@ -46,6 +47,7 @@ cargo xtask <command>
                    reboot; takes a package or a program other than this tree's
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
+  s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   aarch64  check that the node agent compiles for aarch64
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
         "vm-test" => vm::test(&rest),
         "systemd-test" => vm::systemd::test(&rest),
         "containerd-test" => containerd::test(&rest),
+        "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),

@@ -38,6 +38,8 @@ pub const SYSTEMD: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, 
 /// Needed for `containerd-test`.
 pub const CONTAINERD: Needs =
     Needs { packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, RUNC, VENV]], pinned: &[DEBIAN_13, pinned::CONTAINERD] };
+/// Needed for `s3-test`.
+pub const S3: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, &[IP]], pinned: &[DEBIAN_13] };
 /// Needed for `conformance`.
 pub const CONFORMANCE: Needs = Needs { packages: &[COMPILERS, &[IP, MKE2FS, VENV]], pinned: &[] };
 /// Needed for all tests but those in the virtual machine.

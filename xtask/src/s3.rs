@@ -1,0 +1,46 @@
+//! `cargo xtask s3-test` saves and restores backups through a real S3 server: SeaweedFS, from conda-forge.
+//!
+//! The work is done in `tests/s3`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::process::{Failure, cache, on_path, path_with_tools, run, step, workspace};
+use crate::{programs, setup};
+
+/// `cargo xtask s3-test [PROGRAM]`
+pub fn test(rest: &[String]) -> Result<(), Failure> {
+    if rest.len() > 1 || rest.iter().any(|file| !Path::new(file).is_file()) {
+        return Err(Failure::new("usage: cargo xtask s3-test [PROGRAM]"));
+    }
+    if !setup::is_root() {
+        return Err(Failure::new("s3-test needs root"));
+    }
+    setup::ensure(setup::S3)?;
+    let mut path = path_with_tools();
+    if on_path("weed").is_none() {
+        path.push(":");
+        path.push(install_seaweedfs()?);
+    }
+    let program = match rest.first() {
+        Some(program) => PathBuf::from(program),
+        None => programs::kontiki(programs::build()?)?,
+    };
+    // All processes end with the script.
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash"]);
+    run(command.arg(workspace().join("tests/s3/seaweedfs.sh")).arg(program).env("PATH", path))
+}
+
+/// Returns the directory of its program.
+fn install_seaweedfs() -> Result<PathBuf, Failure> {
+    let prefix = cache().join("seaweedfs");
+    if !prefix.join("bin/weed").is_file() {
+        let micromamba = on_path("micromamba").ok_or(Failure::new("s3-test needs micromamba, or SeaweedFS' weed"))?;
+        step("installing SeaweedFS");
+        let mut command = Command::new(micromamba);
+        command.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        run(command.arg(&prefix).arg("seaweedfs"))?;
+    }
+    Ok(prefix.join("bin"))
+}
