@@ -21,6 +21,12 @@ pub(crate) fn unix_s() -> u64 {
     u64::try_from(Timestamp::now().as_second()).unwrap_or(0)
 }
 
+/// Unix time in milliseconds.
+#[must_use]
+pub(crate) fn unix_ms() -> u64 {
+    u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0)
+}
+
 #[must_use]
 pub(crate) fn new_uid() -> String {
     uuid::Uuid::new_v4().to_string()

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use kontiki_control::encryption::create_key;
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ClusterPki, ServerKeys, write_private};
@@ -134,16 +135,27 @@ impl Layout {
     /// Gives all servers the same keys, and writes the credentials of their clients.
     pub fn write_keys(&self) -> Result<()> {
         let folder = self.root.join("pki");
+        let folders = Vec::from_iter(self.servers.iter().map(|server| server.data_dir.join("pki")));
+        let held = folders.iter().map(|folder| ServerKeys::read(folder)).collect::<Result<Vec<_>, _>>()?;
+        // The servers' keys are newer if they have been rotated.
+        match held.iter().flatten().next() {
+            Some(keys) => keys.write(&folder)?,
+            None if !self.servers.iter().any(|server| server.data_dir.join("member").exists()) => create_key(&folder)?,
+            None => {}
+        }
         let keys = ServerKeys::open(&folder)?;
-        for server in &self.servers {
-            keys.write(&server.data_dir.join("pki"))?;
+        for (server, _) in folders.iter().zip(&held).filter(|(_, held)| held.is_none()) {
+            keys.write(server)?;
         }
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
         etcd::write_environment(&self.etcdctl(), &self.client_urls(), Some(&store.files()))?;
         let (pki, apis) = (self.pki()?, Vec::from_iter(self.servers.iter().map(Server::api_url)));
+        // No store runs yet. An epoch is the time of a deletion, and the servers have this machine's clock.
+        let epoch = k8s_openapi::jiff::Timestamp::now().as_millisecond().unsigned_abs();
         for agent in &self.agents {
-            let kubeconfig = pki.agent_kubeconfig_at(&agent.name, self.address_for_pods.as_slice(), &apis)?;
+            let identity = pki.issue_node(&agent.name, self.address_for_pods.as_slice(), epoch, None)?;
+            let kubeconfig = kontiki_control::pki::agent_kubeconfig(pki.ca_pem(), &agent.name, &identity, &apis);
             write_private(&agent.kubeconfig, &kubeconfig)?;
         }
         self.write_kubeconfig(None)
@@ -205,6 +217,10 @@ impl Layout {
         }
         if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network")) {
             words.pair("--pod-network", &self.pod_network);
+        }
+        if !arguments.server_flags.iter().any(|flag| flag.as_encoded_bytes().starts_with(b"--manifests")) {
+            // Those of the machine are for its real cluster.
+            words.pair("--manifests", self.root.join("manifests"));
         }
         words.pair("--node-grace", self.node_grace_s.to_string());
         words.flag("--end-with-parent");

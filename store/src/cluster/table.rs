@@ -33,6 +33,10 @@ impl MemberTable {
         self.removed.contains(&id)
     }
 
+    pub fn removed(&self) -> impl Iterator<Item = MemberId> {
+        self.removed.iter().copied()
+    }
+
     #[must_use]
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.get(id).is_some_and(|member| member.is_learner)

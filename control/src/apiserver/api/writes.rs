@@ -13,9 +13,10 @@ use serde_json::Value;
 
 use super::commit::{Commit, Committed};
 use super::{Api, ObjectKey};
-use crate::apiserver::conversion::is_outdated;
 use crate::apiserver::etcd::{Stored, Written};
+use crate::apiserver::revocation::records;
 use crate::clock;
+use crate::encryption::Sealed;
 use crate::limits;
 
 /// Who writes, and how.
@@ -191,7 +192,7 @@ impl Api {
             self.mutate(options, &write, &mut new).await?;
             let update = match verbs::finish_update(kind, &old, new, target)? {
                 // Storage migrations write objects as they are.
-                Update::Unchanged if is_outdated(kind, &stored) => Update::Write(old.clone()),
+                Update::Unchanged if self.inner.converter.is_outdated(kind, &stored) => Update::Write(old.clone()),
                 update => update,
             };
             // Also without a change, because the response shows the object.
@@ -206,7 +207,7 @@ impl Api {
                     if kind.group.is_empty() && kind.resource == "namespaces" {
                         self.remove_unreadable(key.name).await?;
                     }
-                    if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
+                    if let Written::Done(revision) = self.remove(key, revision).await? {
                         return Ok(at_revision(last, revision));
                     }
                 }
@@ -222,6 +223,16 @@ impl Api {
         Err(ApiError::stale(&kind.group, &kind.resource, key.name))
     }
 
+    /// Removes an object from the store. The certificates of a Node are revoked in the same transaction.
+    async fn remove(&self, key: ObjectKey<'_>, revision: i64) -> Result<Written, ApiError> {
+        let storage = &self.inner.storage;
+        if key.kind.group.is_empty() && key.kind.resource == "nodes" {
+            let revocation = records::end_epoch(storage, key.name).await?;
+            return Ok(storage.delete_if(key.storage_key(), revision, revocation).await?);
+        }
+        Ok(storage.delete(key.storage_key(), revision).await?)
+    }
+
     /// Encodes an object for the store, and checks its size.
     pub(super) async fn encode(&self, kind: &Kind, object: &Value) -> Result<bytes::Bytes, ApiError> {
         let bytes = self.inner.converter.encode(kind, object).await?;
@@ -230,6 +241,11 @@ impl Api {
             return Err(ApiError::new(413, "RequestEntityTooLarge", why));
         }
         Ok(bytes)
+    }
+
+    /// Encrypts an encoded object, if its kind is to be encrypted.
+    pub(super) async fn seal(&self, key: ObjectKey<'_>, plain: bytes::Bytes) -> Result<Sealed, ApiError> {
+        self.inner.storage.encryption().seal(key.kind, key.storage_key().as_bytes(), plain).await
     }
 
     /// Deletes an object, or marks it for deletion.
@@ -257,7 +273,7 @@ impl Api {
                     if deletion.dry_run {
                         return Ok(Removed::Deleted(last));
                     }
-                    if let Written::Done(revision) = self.inner.storage.delete(key.storage_key(), revision).await? {
+                    if let Written::Done(revision) = self.remove(key, revision).await? {
                         return Ok(Removed::Deleted(at_revision(last, revision)));
                     }
                 }
@@ -266,7 +282,9 @@ impl Api {
                         return Ok(Removed::Marked(new));
                     }
                     let bytes = self.inner.converter.encode(key.kind, &new).await?;
-                    let written = self.inner.storage.update(key.storage_key(), bytes, revision, &[], 0).await?;
+                    let (bytes, fence) = self.seal(key, bytes).await?;
+                    let storage = &self.inner.storage;
+                    let written = storage.update(key.storage_key(), bytes, revision, fence.as_slice(), 0).await?;
                     if let Written::Done(revision) = written {
                         return Ok(Removed::Marked(at_revision(new, revision)));
                     }

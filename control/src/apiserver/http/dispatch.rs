@@ -110,7 +110,11 @@ impl HttpServer {
             // Read the body before taking a seat. Otherwise clients that never finish their requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
             let _seat = self.inner.seats.take(&user, &attributes).await?;
-            return self.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await;
+            let response = self.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await?;
+            if what == "renew" {
+                self.confirm_certificate(&exchange.peer).await?;
+            }
+            return Ok(response);
         }
         let running = match &found {
             Route::Resource(path) => {
@@ -135,9 +139,12 @@ impl HttpServer {
         exchange: &Exchange,
     ) -> Result<(User, Option<Credentials>), ApiError> {
         let authenticated = match &exchange.peer {
-            Peer::Tls { certificates, .. } => {
-                self.authenticate(&parts.headers, certificates).await.map(|(user, found)| (user, Some(found)))
-            }
+            Peer::Tls { certificates, .. } => match self.check_certificate(&exchange.peer) {
+                Ok(()) => {
+                    self.authenticate(&parts.headers, certificates).await.map(|(user, found)| (user, Some(found)))
+                }
+                Err(refusal) => Err(refusal),
+            },
             Peer::InProcess(user) => Ok((user.clone(), None)),
         };
         let nobody = User::default();

@@ -21,7 +21,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{HttpServer, Peer, connect, respond, route};
+use crate::auth::authentication::certificate::Certificate;
 use crate::limits;
+use crate::pki::CurrentTls;
 
 const TIMEOUTS: Timeouts = Timeouts {
     first_request: limits::FIRST_REQUEST_TIMEOUT,
@@ -31,8 +33,12 @@ const TIMEOUTS: Timeouts = Timeouts {
 
 impl HttpServer {
     /// Serves HTTPS until `shutdown`, then gives requests in flight a moment to finish.
-    pub(crate) async fn serve(self, listener: TcpListener, tls: Arc<ServerConfig>, shutdown: CancellationToken) {
-        let acceptor = TlsAcceptor::from(tls);
+    pub(crate) async fn serve(
+        self,
+        listener: TcpListener,
+        tls: Arc<CurrentTls<ServerConfig>>,
+        shutdown: CancellationToken,
+    ) {
         let gate = Gate::new(Limits::of_process());
         let connections = TaskTracker::new();
         loop {
@@ -45,7 +51,7 @@ impl HttpServer {
                     // Close the connection at once if there is no room, rather than leave it in the kernel's queue.
                     let Some(place) = gate.enter(Some(peer.ip())) else { continue };
                     let upgrades = Upgrades { running: connections.clone(), shutdown: shutdown.clone() };
-                    connections.spawn(connection(self.clone(), acceptor.clone(), stream, place, upgrades));
+                    connections.spawn(connection(self.clone(), TlsAcceptor::from(tls.get()), stream, place, upgrades));
                 }
                 Err(error) => {
                     // Probably out of file descriptors. Retrying at once would fail again.
@@ -89,9 +95,12 @@ async fn connection(
         Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let peer = Peer::Tls { address: address.ip(), certificates: Arc::new(certificates) };
+    let chain = certificates.clone();
+    let leaf = certificates.first().and_then(|der| Certificate::from_der(der)).map(Arc::new);
+    let peer = Peer::Tls { address: address.ip(), certificates: Arc::new(certificates), leaf };
+    let pki = server.inner.access.join.pki.clone();
     let service = {
-        let place = place.clone();
+        let (server, peer, place) = (server.clone(), peer.clone(), place.clone());
         hyper::service::service_fn(move |request| {
             let response = handle(server.clone(), peer.clone(), place.clone(), upgrades.clone(), request);
             async move { Ok::<_, Infallible>(response.await) }
@@ -99,8 +108,16 @@ async fn connection(
     };
     let connection = builder().serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
-    if let Err(error) = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT).await {
-        tracing::debug!(%error, "connection failed");
+    tokio::select! {
+        // First, so that it knows the certificate as valid before any request does.
+        biased;
+        () = server.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
+        () = pki.distrusted(&chain) => {}
+        ended = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "connection failed");
+            }
+        }
     }
 }
 
@@ -117,7 +134,7 @@ async fn handle(
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
     let client = hyper::upgrade::on(&mut request);
     let mut response = match is_probe || place.may_work() {
-        true => server.handle(request.map(Body::new), peer).await,
+        true => server.clone().handle(request.map(Body::new), peer.clone()).await,
         false => overloaded(is_http2),
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -125,7 +142,10 @@ async fn handle(
         // The body is empty, but keeps the request open in the audit log and the metrics.
         let counted = (place.request(), std::mem::take(response.body_mut()));
         upgrades.running.spawn(async move {
-            splicing.await;
+            tokio::select! {
+                () = splicing => {}
+                () = server.certificate_ended(&peer) => {}
+            }
             drop(counted);
         });
     }

@@ -4,8 +4,10 @@
 //! and the keys of OpenID Connect providers.
 
 mod authenticator;
+pub mod certificate;
 pub mod jwks;
 pub mod provider;
+pub mod revoked;
 pub(crate) mod token;
 pub(crate) mod token_request;
 pub(crate) mod token_review;

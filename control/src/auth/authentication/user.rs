@@ -20,7 +20,7 @@ pub(crate) const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
 pub(crate) const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 pub(crate) const SCHEDULER: &str = "system:kube-scheduler";
 
-const NODE_PREFIX: &str = "system:node:";
+pub(crate) const NODE_PREFIX: &str = "system:node:";
 
 #[must_use]
 pub(crate) fn is_in(user: &User, group: &str) -> bool {

@@ -65,7 +65,7 @@ async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
 /// Status code and JSON body; `null` for other bodies.
 pub type Reply = (u16, Value);
 
-async fn client(kubeconfig: &str) -> Client {
+pub async fn client(kubeconfig: &str) -> Client {
     let config = Kubeconfig::from_yaml(kubeconfig).unwrap();
     let config = kube::Config::from_custom_kubeconfig(config, &KubeConfigOptions::default()).await.unwrap();
     Client::try_from(config).unwrap()
@@ -120,13 +120,17 @@ impl World {
         world
     }
 
+    pub fn storage(&self) -> Storage {
+        Storage::connect(std::slice::from_ref(&self.etcd.endpoint)).unwrap()
+    }
+
     /// Compacts the store's whole history.
     pub async fn compact(&self) {
-        let storage = Storage::connect(std::slice::from_ref(&self.etcd.endpoint)).unwrap();
+        let storage = self.storage();
         storage.compact(storage.revision().await.unwrap()).await.unwrap();
     }
 
-    fn url(&self, server: usize) -> [String; 1] {
+    pub fn url(&self, server: usize) -> [String; 1] {
         [format!("https://{}", self.servers[server].address())]
     }
 

@@ -1,0 +1,114 @@
+//! Each API server's copy of the [revoked certificates](crate::auth::authentication::revoked).
+//!
+//! It is loaded before the server listens, and follows the store by a watch. The [`records`] are no API objects, so no
+//! role can change them.
+
+pub mod records;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_api::mvccpb::event::EventType;
+use kontiki_schema::status::ApiError;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::etcd::{Storage, StoreFailure, StoreWatch, WatchError};
+use crate::auth::authentication::certificate::Certificate;
+use crate::auth::authentication::revoked::Revoked;
+use crate::{clock, limits};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Revocations(Arc<watch::Sender<Revoked>>);
+
+impl Revocations {
+    /// Waits until the store has answered. Returns the task that keeps the copy up to date until `shutdown`.
+    pub(crate) async fn load(&self, storage: Storage, shutdown: CancellationToken) -> impl Future<Output = ()> + use<> {
+        let this = self.clone();
+        let mut opened = this.open(&storage).await;
+        let following = async move {
+            loop {
+                let ended = this.follow(opened).await;
+                tracing::debug!(%ended, "the watch on revoked certificates ended");
+                storage.leave_current_endpoint();
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                opened = this.open(&storage).await;
+            }
+        };
+        async move {
+            shutdown.run_until_cancelled(following).await;
+        }
+    }
+
+    /// Returns a watch, and the revision up to which the copy has its events.
+    async fn open(&self, storage: &Storage) -> (StoreWatch, i64) {
+        loop {
+            match self.try_open(storage).await {
+                Ok(opened) => return opened,
+                Err(failure) => tracing::debug!(%failure, "cannot read the revoked certificates, retrying"),
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn try_open(&self, storage: &Storage) -> Result<(StoreWatch, i64), StoreFailure> {
+        // The watch comes first, because one from a past revision starts with a delay.
+        let mut watch = storage.watch(records::REVOKED, 0).await?;
+        watch.next().await.map_err(|ended| StoreFailure::Unavailable(ended.to_string()))?;
+        let (revoked, revision) = records::revoked(storage).await?;
+        self.0.send_replace(revoked);
+        Ok((watch, revision))
+    }
+
+    async fn follow(&self, (mut watch, listed): (StoreWatch, i64)) -> WatchError {
+        loop {
+            let events = match watch.next().await {
+                Ok(batch) => batch.events,
+                Err(ended) => return ended,
+            };
+            for event in events {
+                let is_put = event.r#type() == EventType::Put;
+                let Some(kv) = event.kv.filter(|kv| kv.mod_revision > listed) else { continue };
+                self.0.send_modify(|revoked| records::apply(revoked, &kv.key, is_put.then_some(&kv.value[..])));
+            }
+        }
+    }
+
+    /// TLS checks the expiry too, but a connection or a resumed session may outlive it.
+    ///
+    /// # Errors
+    /// 401 if the certificate is revoked or has expired.
+    pub(crate) fn check(&self, certificate: &Certificate, now_s: u64) -> Result<(), ApiError> {
+        self.0.borrow().check(certificate)?;
+        if certificate.expires_s < now_s {
+            return Err(ApiError::new(401, "Unauthorized", "the certificate has expired"));
+        }
+        Ok(())
+    }
+
+    /// Waits until a valid certificate is revoked or expires. One that is invalid already has nothing open, and its
+    /// holder is to learn why.
+    pub(crate) async fn ended(&self, certificate: &Certificate) {
+        let mut changes = self.0.subscribe();
+        let revoked = async {
+            // Neither fails, since the sender is ours.
+            let _ = changes.wait_for(|revoked| revoked.check(certificate).is_ok()).await;
+            let _ = changes.wait_for(|revoked| revoked.check(certificate).is_err()).await;
+        };
+        let left = certificate.expires_s.checked_sub(clock::unix_s());
+        let _ = tokio::time::timeout(left.map_or(Duration::MAX, |left| Duration::from_secs(left + 1)), revoked).await;
+    }
+}
+
+/// Deletes the records of expired certificates, while this server leads.
+pub(crate) async fn collect(storage: &Storage, term: &CancellationToken) {
+    // Sleeps first: a machine that has just started may not know the time yet.
+    while term.run_until_cancelled(tokio::time::sleep(limits::RECORD_COLLECTION_INTERVAL)).await.is_some() {
+        if let Some(Err(failure)) = term.run_until_cancelled(records::collect(storage, clock::unix_s())).await {
+            tracing::debug!(%failure, "cannot collect the records of expired certificates");
+        }
+    }
+}
