@@ -55,6 +55,13 @@ impl Access {
         Self { cacert: Some(authority), cert: Some(client.clone()), key: Some(client), ..self }
     }
 
+    /// The access with `user` as the value of `--user`. `None` if it has a user already, or if that one has no password.
+    #[must_use]
+    pub fn with_login(&self, user: &str) -> Option<Self> {
+        let access = Self { user: Some(user.to_owned()), ..self.clone() };
+        (self.user.is_none() && access.credentials().is_ok()).then_some(access)
+    }
+
     /// Connects, and logs in if a user is set. `endpoint` is a URL, or `host:port` for plain TCP.
     ///
     /// # Errors
