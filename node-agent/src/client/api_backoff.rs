@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kontiki_rules::backoff::Backoff;
 
+use crate::client::outage::warn_unless_outage;
 use crate::limits::{API_RETRY_FIRST, API_RETRY_MAX};
 
 /// An endless sequence of delays that double up to a limit. Starts short, because another API server may take over at
@@ -42,7 +43,7 @@ where
     loop {
         match attempt().await {
             Ok(value) => return value,
-            Err(error) => tracing::warn!(%error, "cannot {what}, retrying"),
+            Err(error) => warn_unless_outage!(%error, "cannot {what}, retrying"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

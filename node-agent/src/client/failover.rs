@@ -8,21 +8,25 @@
 //! A server that has lost power closes no connections. A timeout therefore ends all watches, so that they resume on the
 //! next server.
 
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use futures::{StreamExt as _, TryFutureExt as _};
 use http::{Method, Request, Response, StatusCode, request::Parts};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use kontiki_encodings::metrics::standard;
 use kube::client::Body;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::outage::Outage;
 use crate::agent::ClusterAccess;
 use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
 
@@ -30,39 +34,69 @@ use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailOverAfter(pub Duration);
 
+/// A server has said that the node's certificate is revoked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LockOut {
+    pub is_node_deleted: bool,
+    pub why: String,
+}
+
+impl LockOut {
+    /// From the body of a 401.
+    fn read(body: &[u8]) -> Option<Self> {
+        let status: serde_json::Value = serde_json::from_slice(body).ok()?;
+        let is_node_deleted = status["reason"] == kontiki_rules::NODE_DELETED;
+        let why = kontiki_rules::text::escaped(status["message"].as_str()?).into_owned();
+        (is_node_deleted || status["reason"] == kontiki_rules::REVOKED).then_some(Self { is_node_deleted, why })
+    }
+}
+
 type ResponseBody = UnsyncBoxBody<Bytes, kube::Error>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 struct Failover {
     state: Arc<Mutex<State>>,
+    lock_out: watch::Sender<Option<LockOut>>,
+}
+
+struct Server {
+    /// Host and port.
+    name: String,
+    client: kube::Client,
 }
 
 struct State {
     access: watch::Receiver<ClusterAccess>,
-    servers: Arc<[kube::Client]>,
+    servers: Arc<[Server]>,
     current: usize,
     /// Ends the open watches.
     watches: CancellationToken,
+    outage: Outage,
 }
 
-/// Creates a client for the servers of `access`.
+/// Creates a client for the servers of `access`. It reports to `lock_out`.
 ///
 /// # Panics
 /// If there are none.
-pub(crate) fn client(mut access: watch::Receiver<ClusterAccess>) -> Result<kube::Client, kube::Error> {
+pub(crate) fn client(
+    mut access: watch::Receiver<ClusterAccess>,
+    lock_out: watch::Sender<Option<LockOut>>,
+) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
-    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches: CancellationToken::new() }));
-    Ok(kube::Client::new(Failover { state }, "default"))
+    let (watches, outage) = Default::default();
+    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches, outage }));
+    Ok(kube::Client::new(Failover { state, lock_out }, "default"))
 }
 
-fn clients(access: &ClusterAccess) -> Result<Arc<[kube::Client]>, kube::Error> {
+fn clients(access: &ClusterAccess) -> Result<Arc<[Server]>, kube::Error> {
     assert!(!access.servers.is_empty(), "invariant: there is at least one API server");
     let single = |mut config: kube::Config| {
         config.connect_timeout = Some(API_CONNECT_TIMEOUT);
         // Failover replaces retries on the same server.
         config.default_retry = false;
-        kube::Client::try_from(config)
+        let name = config.cluster_url.authority().map(ToString::to_string).unwrap_or_default();
+        kube::Client::try_from(config).map(|client| Server { name, client })
     };
     access.servers.iter().cloned().map(single).collect()
 }
@@ -97,40 +131,68 @@ impl Failover {
         for _ in 0..servers.len() {
             let end = is_watch.then(|| self.state.lock().watches.clone());
             let at = self.state.lock().current % servers.len();
+            let (server, sent_at) = (&servers[at], Instant::now());
             let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-            let sending = servers[at].send(request).map_ok(|response| response.map(|body| until(end, body)));
-            match tokio::time::timeout(timeout, sending).await {
-                Ok(Ok(response)) if !is_unavailable(response.status()) => return Ok(response),
-                Ok(Ok(response)) => {
-                    self.fail_over(at);
-                    if !is_read {
-                        return Ok(response);
-                    }
-                    last = Some(Ok(response));
+            let answer = tokio::time::timeout(timeout, self.exchange(server, request)).await;
+            let code = answer.as_ref().ok().and_then(|answer| Some(answer.as_ref().ok()?.status()));
+            let duration_s = sent_at.elapsed().as_secs_f64();
+            standard::count_request(
+                &server.name,
+                parts.method.as_str(),
+                code.as_ref().map(StatusCode::as_str),
+                duration_s,
+            );
+            let (cause, may_retry, response) = match answer {
+                Ok(Ok(response)) if !is_unavailable(response.status()) => {
+                    self.answered(server, response.status(), is_read, sent_at);
+                    return Ok(response.map(|body| until(end, body)));
                 }
-                Ok(Err(error)) => {
-                    self.fail_over(at);
-                    if !is_read && !is_connect_failure(&error) {
-                        return Err(error.into());
-                    }
-                    last = Some(Err(error.into()));
-                }
+                Ok(Ok(response)) => (response.status().to_string(), is_read, Some(response)),
+                Ok(Err(error)) => (root_cause(&error), is_read || is_connect_failure(&error), None),
                 Err(_) => {
-                    self.fail_over(at);
                     std::mem::take(&mut self.state.lock().watches).cancel();
-                    let error: BoxError = format!("no response within {timeout:?}").into();
-                    if !is_read {
-                        return Err(error);
-                    }
-                    last = Some(Err(error));
+                    (format!("no response within {timeout:?}"), is_read, None)
                 }
+            };
+            self.fail_over(at);
+            self.state.lock().outage.failed(&server.name, &cause, sent_at, Instant::now());
+            let response = response.map(|response| response.map(|body| until(end, body)));
+            last = Some(response.ok_or_else(|| BoxError::from(format!("{}: {cause}", server.name))));
+            if !may_retry {
+                break;
             }
         }
         last.expect("invariant: there is at least one server")
     }
 
+    /// Sends a request, and notices a refusal of the node's certificate.
+    async fn exchange(&self, server: &Server, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+        let response = server.client.send(request).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let body = body.collect_bytes().await?;
+        if let Some(lock_out) = LockOut::read(&body) {
+            self.lock_out.send_replace(Some(lock_out));
+        }
+        Ok(Response::from_parts(head, Body::from(body)))
+    }
+
+    fn answered(&self, server: &Server, code: StatusCode, is_read: bool, sent_at: Instant) {
+        let outage = &mut self.state.lock().outage;
+        if code == StatusCode::UNAUTHORIZED {
+            let lock_out = self.lock_out.borrow();
+            let unexplained = "it does not accept the node's certificate; compare the clocks";
+            let cause = lock_out.as_ref().map_or(unexplained, |lock_out| &lock_out.why);
+            outage.failed(&server.name, cause, sent_at, Instant::now());
+        } else if !is_read {
+            outage.wrote(&server.name, sent_at, Instant::now());
+        }
+    }
+
     /// The current clients, rebuilt if `access` has changed.
-    fn servers(&self) -> Arc<[kube::Client]> {
+    fn servers(&self) -> Arc<[Server]> {
         let mut state = self.state.lock();
         // An error means that the sender is gone, so nothing changes any more.
         if state.access.has_changed().unwrap_or(false) {
@@ -163,6 +225,11 @@ fn until(end: Option<CancellationToken>, body: Body) -> ResponseBody {
 /// Whether the server is up but cannot serve, e.g. because the store has no leader.
 fn is_unavailable(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+}
+
+/// The outer errors only say which layer has failed.
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string()
 }
 
 /// Whether the request was certainly not sent.
@@ -205,7 +272,7 @@ mod tests {
     }
 
     fn client(servers: Vec<kube::Config>) -> Result<kube::Client, kube::Error> {
-        super::client(watch::channel(access(servers)).1)
+        super::client(watch::channel(access(servers)).1, watch::Sender::default())
     }
 
     fn access(servers: Vec<kube::Config>) -> ClusterAccess {
@@ -248,7 +315,7 @@ mod tests {
     #[tokio::test]
     async fn new_servers_are_used_for_the_next_request() {
         let (sender, receiver) = watch::channel(access(vec![config(closed_port().await)]));
-        let client = super::client(receiver).unwrap();
+        let client = super::client(receiver, watch::Sender::default()).unwrap();
         assert!(send(&client, Method::GET).await.is_err());
         sender.send_replace(access(vec![config(closed_port().await), config(server(OK).await)]));
         assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
@@ -256,7 +323,22 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_error_is_returned_if_all_servers_fail() {
-        let client = client(vec![config(closed_port().await), config(closed_port().await)]).unwrap();
-        assert!(send(&client, Method::GET).await.is_err());
+        let last = closed_port().await;
+        let client = client(vec![config(closed_port().await), config(last)]).unwrap();
+        let error = send(&client, Method::GET).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("127.0.0.1:{last}: Connection refused")), "{error}");
+    }
+
+    #[tokio::test]
+    async fn only_a_401_that_names_a_revocation_locks_the_node_out() {
+        for (reason, is_node_deleted) in [("Unauthorized", None), ("Revoked", Some(false)), ("NodeDeleted", Some(true))]
+        {
+            let status = format!(r#"{{"reason": "{reason}", "message": "why"}}"#);
+            let response = format!("HTTP/1.1 401 Unauthorized\r\ncontent-length: {}\r\n\r\n{status}", status.len());
+            let (servers, lock_out) = (vec![config(server(response.leak()).await)], watch::Sender::default());
+            let client = super::client(watch::channel(access(servers)).1, lock_out.clone()).unwrap();
+            assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::UNAUTHORIZED);
+            assert_eq!(lock_out.borrow().as_ref().map(|lock_out| lock_out.is_node_deleted), is_node_deleted);
+        }
     }
 }

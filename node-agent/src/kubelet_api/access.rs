@@ -1,8 +1,8 @@
 //! Who may use the agent's port.
 //!
-//! API servers and administrators are known by their certificates, and get in even while the cluster is down. For guests,
-//! such as Prometheus, an API server reviews the token and the permission on a subresource of the Node. Answers are not
-//! cached: guests scrape a few times a minute, and a revoked permission ends at once.
+//! API servers are known by their certificates, and need nobody's word. For guests, such as Prometheus or an
+//! administrator, an API server reviews the token or certificate, and the permission on a subresource of the Node. Answers
+//! are not cached: guests scrape a few times a minute, and a revoked certificate or permission ends at once.
 
 use std::sync::Arc;
 
@@ -10,6 +10,8 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -19,8 +21,9 @@ use kontiki_connections::Place;
 use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
-use crate::limits::{REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX};
+use crate::limits::{CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX};
 
 /// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second of k3s.
 const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
@@ -35,10 +38,34 @@ pub(crate) struct Reviewer {
 
 /// A connection whose requests are reviewed.
 pub(super) struct Guest {
-    /// From the certificate, if there is one.
-    pub(super) user: Option<UserInfo>,
-    pub(super) reviewer: Arc<Reviewer>,
-    pub(super) place: Arc<Place>,
+    certified: Option<(CertificateDer<'static>, UserInfo)>,
+    reviewer: Arc<Reviewer>,
+    place: Arc<Place>,
+    /// Cancelled by the first request whose response may go on for ever.
+    streaming: CancellationToken,
+}
+
+impl Guest {
+    pub(super) fn new(
+        certified: Option<(CertificateDer<'static>, UserInfo)>,
+        reviewer: Arc<Reviewer>,
+        place: Arc<Place>,
+    ) -> Self {
+        Self { certified, reviewer, place, streaming: CancellationToken::new() }
+    }
+
+    pub(super) fn is_streaming(&self) -> bool {
+        self.streaming.is_cancelled()
+    }
+
+    /// Waits until the certificate of a guest with a stream is revoked. An outage of the API ends no stream.
+    pub(super) async fn revoked(&self) {
+        let Some((certificate, _)) = &self.certified else { return std::future::pending().await };
+        self.streaming.cancelled().await;
+        while !matches!(self.reviewer.check_certificate(certificate).await, Err((StatusCode::UNAUTHORIZED, _))) {
+            tokio::time::sleep(CERTIFICATE_REVIEW_INTERVAL).await;
+        }
+    }
 }
 
 pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
@@ -49,18 +76,19 @@ pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     Some(UserInfo { username: Some(name), groups: Some(groups), ..UserInfo::default() })
 }
 
-/// Whether the client is an API server or an administrator.
-pub(super) fn is_trusted(user: &UserInfo) -> bool {
-    user.groups.iter().flatten().any(|group| group == "system:masters")
-        || user.username.as_deref().is_some_and(|name| API_SERVERS.contains(&name))
+pub(super) fn is_api_server(user: &UserInfo) -> bool {
+    user.username.as_deref().is_some_and(|name| API_SERVERS.contains(&name))
 }
 
 /// Passes on a guest's request if it is permitted.
 pub(super) async fn check(State(guest): State<Arc<Guest>>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    let verdict = tokio::time::timeout(REVIEW_TIMEOUT, guest.reviewer.decide(guest.user.clone(), &head)).await;
+    let verdict = tokio::time::timeout(REVIEW_TIMEOUT, guest.reviewer.decide(guest.certified.as_ref(), &head)).await;
     if let Err(refusal) = verdict.unwrap_or_else(|_| Err(unavailable())) {
         return refusal.into_response();
+    }
+    if permission(&head.method, head.uri.path()).1 == ["proxy"] {
+        guest.streaming.cancel();
     }
     let active = guest.place.request();
     // The connection is not idle while it follows a log.
@@ -76,9 +104,16 @@ impl Reviewer {
         Self { client, node_name: node_name.to_owned(), turns: Semaphore::new(REVIEWS_AT_ONCE) }
     }
 
-    async fn decide(&self, user: Option<UserInfo>, request: &Parts) -> Result<(), Refusal> {
-        let UserInfo { username, uid, groups, extra } = match user {
-            Some(user) => user,
+    async fn decide(
+        &self,
+        certified: Option<&(CertificateDer<'static>, UserInfo)>,
+        request: &Parts,
+    ) -> Result<(), Refusal> {
+        let UserInfo { username, uid, groups, extra } = match certified {
+            Some((certificate, user)) => {
+                self.check_certificate(certificate).await?;
+                user.clone()
+            }
             None => self.authenticate(request).await?,
         };
         let (verb, subresources) = permission(&request.method, request.uri.path());
@@ -95,6 +130,18 @@ impl Reviewer {
             StatusCode::FORBIDDEN,
             format!("Forbidden (user={user}, verb={verb}, resource=nodes, subresource={subresource})"),
         ))
+    }
+
+    async fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
+        let _turn = self.turns.acquire().await;
+        let review = json!({"certificate": STANDARD.encode(certificate)});
+        let request = http::Request::post("/kontiki/v1/review").body(review.to_string().into_bytes());
+        match self.client.request::<Value>(request.expect("invariant: the path is valid")).await {
+            Ok(answer) => answer["refusal"].as_str().map_or(Ok(()), |why| Err((StatusCode::UNAUTHORIZED, why.into()))),
+            // An older server, or Kubernetes' own, revokes nothing.
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(()),
+            Err(_) => Err(unavailable()),
+        }
     }
 
     async fn authenticate(&self, request: &Parts) -> Result<UserInfo, Refusal> {

@@ -20,6 +20,7 @@ mod usage;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -27,7 +28,6 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get};
-use futures::FutureExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
@@ -36,9 +36,12 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use crate::agent::{AgentError, ClusterAccess};
 use crate::io::files::Files;
@@ -65,6 +68,7 @@ struct Served {
     files: Files,
     sessions: Arc<dyn Sessions>,
     usage: Arc<UsageMonitor>,
+    access: watch::Receiver<ClusterAccess>,
 }
 
 impl KubeletApi {
@@ -97,7 +101,7 @@ impl KubeletApi {
             .route("/portForward/{namespace}/{pod}", any(streams::port_forward))
             .route("/connect/{namespace}/{pod}/{port}", get(streams::connect))
             .route("/volumes/{name}", delete(remove_volume))
-            .with_state(Served { pod_table, files, sessions, usage });
+            .with_state(Served { pod_table, files, sessions, usage, access: access.clone() });
         Ok(Self { listener, access, acceptor: TlsAcceptor::from(Arc::new(tls)), router, address })
     }
 
@@ -155,24 +159,62 @@ async fn serve_one(
         () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
     };
     let Ok(stream) = accepted else { return };
-    let user = stream.get_ref().1.peer_certificates().and_then(|chain| access::user_of(chain.first()?));
-    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first().cloned());
+    let user = certificate.as_ref().and_then(access::user_of);
     // Anyone can connect, but nobody may crowd out the API servers.
-    let (router, must_close) = if user.as_ref().is_some_and(access::is_trusted) {
-        (router, std::future::pending().boxed())
-    } else {
-        let Some(place) = guests.enter(address) else { return };
-        server.http1().max_buf_size(GUEST_BUFFER_BYTES as usize);
-        server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(GUEST_BUFFER_BYTES);
-        let guest = Guest { user, reviewer, place: place.clone() };
-        (router.layer(from_fn_with_state(Arc::new(guest), access::check)), place.must_close(GUEST_TIMEOUTS).boxed())
+    if user.as_ref().is_some_and(access::is_api_server) {
+        return serve_http(Either::Left(stream), router, None).await;
+    }
+    let Some(place) = guests.enter(address) else { return };
+    let guest = Arc::new(Guest::new(certificate.zip(user), reviewer, place.clone()));
+    let router = router.layer(from_fn_with_state(guest.clone(), access::check));
+    // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it can still be cut.
+    let (near, far) = tokio::io::duplex(GUEST_BUFFER_BYTES as usize);
+    let serving = async {
+        tokio::select! {
+            () = serve_http(Either::Right(far), router, Some(GUEST_BUFFER_BYTES)) => {}
+            () = place.clone().must_close(GUEST_TIMEOUTS) => return,
+        }
+        // Only a permitted upgrade goes on. Any other client has a moment to read the last response.
+        let _active = place.request();
+        tokio::time::sleep(if guest.is_streaming() { Duration::MAX } else { GUEST_TIMEOUTS.first_request }).await;
     };
-    let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
     tokio::select! {
-        ended = serving => if let Err(error) = ended {
-            tracing::debug!(%error, "a connection to the agent's server failed");
-        },
-        () = must_close => {}
+        () = serving => {}
+        () = relay(stream, near) => {}
+        () = guest.revoked() => {}
+    }
+}
+
+/// `buffer_bytes` is a guest's.
+async fn serve_http(stream: Either<TlsStream<TcpStream>, DuplexStream>, router: Router, buffer_bytes: Option<u32>) {
+    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    if let Some(bytes) = buffer_bytes {
+        server.http1().max_buf_size(bytes as usize);
+        server.http2().max_concurrent_streams(GUEST_STREAMS_MAX).initial_connection_window_size(bytes);
+    }
+    let serving = server.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
+    if let Err(error) = serving.await {
+        tracing::debug!(%error, "a connection to the agent's server failed");
+    }
+}
+
+/// Copies both ways, until the server has closed its end and the client has all that it wrote.
+async fn relay(client: impl AsyncRead + AsyncWrite, server: DuplexStream) {
+    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+        (tokio::io::split(client), tokio::io::split(server));
+    let inward = async {
+        let _ = tokio::io::copy(&mut from_client, &mut to_server).await;
+        let _ = to_server.shutdown().await;
+        std::future::pending().await
+    };
+    let outward = async {
+        let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
+        let _ = to_client.shutdown().await;
+    };
+    tokio::select! {
+        () = inward => {}
+        () = outward => {}
     }
 }
 

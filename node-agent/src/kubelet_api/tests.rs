@@ -112,7 +112,7 @@ async fn get(
 }
 
 #[tokio::test]
-async fn without_a_review_only_api_servers_and_administrators_have_access() {
+async fn without_a_review_only_api_servers_have_access() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new();
@@ -159,7 +159,6 @@ async fn without_a_review_only_api_servers_and_administrators_have_access() {
     let waiting = "container \"d\" in pod \"p\" is waiting to start: ContainerCreating".to_owned();
     assert_eq!(as_server("/containerLogs/ns/p/d").await, (400, waiting));
     assert_eq!(as_server("/containerLogs/ns/none/c").await.0, 404);
-    assert_eq!(get(&authority, dir.path(), "admin", "system:masters", port, "/healthz").await.0, 200);
     for (path, answer) in [
         ("/exec/ns/p/c?output=1", (400, "you must specify at least one command for the container")),
         ("/exec/ns/p/c?command=true", (400, "you must specify at least 1 of stdin, stdout, stderr")),
@@ -173,6 +172,7 @@ async fn without_a_review_only_api_servers_and_administrators_have_access() {
     for path in ["/healthz", "/pods", "/containerLogs/ns/p/c", "/exec/ns/p/c", "/connect/ns/p/80", "/anything"] {
         for (name, organization) in [
             ("system:node:m", "system:nodes"),
+            ("admin", "system:masters"),
             ("kube-apiserver", "x"),
             ("system:masters", "x"),
             ("system:serviceaccount:default:robot", "system:serviceaccounts"),

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::retry;
 use crate::client::failover::FailOverAfter;
+use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
 use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT};
 use crate::pod::machine::Note;
@@ -75,7 +76,7 @@ impl NodeLease {
             (wait, timeout) = match self.renew(timeout).await {
                 Ok(()) => (self.renew_interval, LEASE_RESPONSE_TIMEOUT),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot renew the node lease");
+                    warn_unless_outage!(%error, "cannot renew the node lease");
                     // All servers may just be slow, so retries wait longer for them.
                     ((wait / 8).max(API_RETRY_FIRST * 4).min(self.renew_interval), API_RESPONSE_TIMEOUT)
                 }

@@ -56,6 +56,11 @@ impl Runtime {
         Ok(recovered.into_iter().flatten().collect())
     }
 
+    /// Leaves the pods to another runtime in this process. The end of their connections is then no loss.
+    pub(crate) fn hand_over(&self) {
+        self.inner.pods.lock().values().for_each(|pod| pod.removing.store(true, Ordering::SeqCst));
+    }
+
     /// Kills the pod's processes and removes its mounts, cgroups, network, writable layers and state directory.
     /// Idempotent.
     pub async fn remove_sandbox(&self, pod_uid: &str) -> Result<(), RuntimeError> {

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Csi;
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
+use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
 use crate::device::Devices;
 use crate::io::grpc;
@@ -105,7 +106,7 @@ impl Csi {
                 announce_at = match self.contained(recorder, self.announce()).await.and(self.report_in_use().await) {
                     Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
                     Err(error) => {
-                        tracing::warn!(error, "cannot announce the CSI drivers, retrying");
+                        warn_unless_outage!(error, "cannot announce the CSI drivers, retrying");
                         Some(Instant::now() + API_RETRY_MAX)
                     }
                 };

@@ -26,6 +26,7 @@ use kube::{Api, Client, ResourceExt as _};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::client::outage::warn_unless_outage;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
 use crate::limits::{CSI_ATTACH_PATIENCE, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
@@ -136,7 +137,7 @@ impl Csi {
             if record.needs_attachment
                 && let Err(error) = self.report_in_use().await
             {
-                tracing::warn!(error, "cannot report that a volume is unmounted");
+                warn_unless_outage!(error, "cannot report that a volume is unmounted");
             }
         }
         Ok(())

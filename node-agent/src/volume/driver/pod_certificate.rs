@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
 use k8s_openapi::jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
+use crate::client::outage::warn_unless_outage;
 use crate::pod::driver::context::{ApiFailure, PodApi};
 use crate::volume::certificates::{self, Verdict};
 
@@ -41,7 +42,7 @@ impl Credential {
             if self.current.is_none() {
                 return Err(error);
             }
-            tracing::warn!(pod = pod.metadata.name, error, "cannot renew the pod's certificate");
+            warn_unless_outage!(pod = pod.metadata.name, error, "cannot renew the pod's certificate");
         }
         Ok(self.current.clone().unwrap_or_default().0)
     }

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Served;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::retry;
+use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
 use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::ingress::server::{self, Proxy};
@@ -120,7 +121,7 @@ impl Sockets {
         match annotate(&self.client, &self.node_name, sockets.as_deref()).await {
             Ok(()) => self.reported = Some((sockets, Instant::now())),
             Err(error) => {
-                tracing::warn!(%error, "cannot report where Ingresses are served, retrying");
+                warn_unless_outage!(%error, "cannot report where Ingresses are served, retrying");
                 self.reported = None;
             }
         }
