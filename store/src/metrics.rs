@@ -11,6 +11,7 @@ mod process;
 mod request;
 pub mod rpc;
 mod server;
+mod slow_requests;
 mod snapshot;
 mod state;
 mod text;

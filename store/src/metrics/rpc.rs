@@ -8,14 +8,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kontiki_api::DESCRIPTORS;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Counter, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Registry};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tonic::Code;
 
+use super::slow_requests::SlowRequests;
 use super::{WELL_FORMED, counter, counters, doubling, gauge, histogram, labelled};
+use crate::io::clock::Stopwatch;
 use crate::limits::CLIENT_VERSIONS_MAX;
 
 const CODES: [(Code, &str); 17] = [
@@ -135,9 +137,16 @@ pub struct RpcMetrics {
     pub defragmenting: IntGauge,
     requests: IntCounterVec,
     versions: RwLock<Vec<ClientVersion>>,
+    slow: Mutex<SlowRequests>,
+    uptime: Stopwatch,
 }
 
 impl RpcMetrics {
+    /// Whether to log a slow request, and how many were skipped before it.
+    pub(crate) fn admit_slow_request(&self) -> Option<u64> {
+        self.slow.lock().admit(self.uptime.elapsed())
+    }
+
     pub(super) fn new(registry: &Registry) -> Arc<Self> {
         let pool = DescriptorPool::decode(DESCRIPTORS).expect("the built-in descriptors are valid");
         let named = |service: &str, method: &str, kind| Method {
@@ -167,6 +176,8 @@ impl RpcMetrics {
                 "etcd_network_client_grpc_received_bytes_total",
                 "The total number of bytes received from grpc clients.",
             ),
+            slow: Mutex::default(),
+            uptime: Stopwatch::start(),
             defragmenting: gauge(
                 registry,
                 "etcd_disk_defrag_inflight",

@@ -180,8 +180,11 @@ impl Call {
         if method.path() == DEFRAGMENT {
             self.metrics.defragmenting.dec();
         }
-        if method.is_unary() && took > self.warn_unary {
-            tracing::warn!(method = method.path(), took = ?took, code = ?code, "request stats");
+        if method.is_unary()
+            && took > self.warn_unary
+            && let Some(skipped) = self.metrics.admit_slow_request()
+        {
+            tracing::warn!(method = method.path(), took = ?took, code = ?code, skipped, "request stats");
         }
     }
 }
