@@ -23,6 +23,7 @@ pub mod io;
 mod keyed_lock;
 mod kubelet_api;
 pub mod limits;
+pub mod metrics;
 pub mod network;
 pub mod node;
 pub mod pod;

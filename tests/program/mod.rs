@@ -1,5 +1,6 @@
 //! Suites that cover both the store and Kubernetes.
 
+mod alert_rules;
 mod bench;
 mod hostile_clients;
 mod python_clients;

@@ -2,7 +2,12 @@
 //!
 //! The encoder of the `prometheus` crate writes 2147483648 where tools made for etcd expect 2.147483648e+09.
 
+mod metric;
+pub mod standard;
+
 use std::fmt::Write as _;
+
+pub use metric::{Metric, exponential};
 
 /// How very large and very small numbers are written. Prometheus reads both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,6 +82,16 @@ impl Page {
         }
         self.sample("_sum", labels, None, sum);
         self.sample("_count", labels, None, count as f64);
+    }
+
+    /// Copies the families whose names have one of the `prefixes` from another page.
+    pub fn add_families(&mut self, text: &str, prefixes: &[&str]) {
+        for line in text.lines() {
+            let name = line.strip_prefix("# HELP ").or(line.strip_prefix("# TYPE ")).unwrap_or(line);
+            if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+                self.push(&[line, "\n"]);
+            }
+        }
     }
 
     #[must_use]

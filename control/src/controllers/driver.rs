@@ -18,6 +18,7 @@ use super::controller::Controller;
 use super::io::clock::Clock;
 use super::io::events::EventRecorder;
 use super::io::execute::{Executor, Outcome, Written};
+use super::metrics::QueueMetrics;
 use super::plan::{Attempt, EventRecord, Failure, Plan};
 use super::queue::WorkQueue;
 use super::shares::{Share, Shares};
@@ -29,14 +30,14 @@ use crate::tasks::{contained, contained_async};
 mod tests;
 
 /// Index of the controller, and a key of it.
-type WorkKey = (usize, Key);
+pub(super) type WorkKey = (usize, Key);
 
 pub(super) struct Driver {
     cluster: Cluster,
     controllers: Vec<Box<dyn Controller>>,
     /// One for each controller, with its identity.
     executors: Vec<Arc<Executor>>,
-    queue: WorkQueue<WorkKey>,
+    queue: WorkQueue<WorkKey, QueueMetrics>,
     clock: Clock,
     /// The outcome is `None` after a panic.
     running: JoinSet<(WorkKey, Vec<Share>, Option<Outcome>)>,
@@ -55,13 +56,14 @@ impl Driver {
         events: EventRecorder,
         clock: Clock,
     ) -> Self {
-        let (controllers, executors) =
+        let (controllers, executors): (Vec<_>, _) =
             controllers.into_iter().map(|(controller, executor)| (controller, Arc::new(executor))).unzip();
+        let metrics = QueueMetrics::new(controllers.iter().map(|controller| controller.name()).collect());
         Self {
             cluster,
             controllers,
             executors,
-            queue: WorkQueue::default(),
+            queue: WorkQueue::new(metrics),
             clock,
             running: JoinSet::new(),
             shares: Shares::default(),
@@ -169,6 +171,7 @@ impl Driver {
     }
 
     fn reconcile(&mut self, work: WorkKey, shares: Vec<Share>, attempt: &Attempt, now: Timestamp) {
+        self.queue.observer.started(&work);
         let (index, key) = &work;
         let controller = &self.controllers[*index];
         let plan = contained(|| controller.reconcile(&self.cluster, key, attempt, now)).unwrap_or_else(|| {

@@ -38,6 +38,7 @@ mod driver;
 mod extremes;
 pub(crate) mod io;
 mod limits;
+pub(crate) mod metrics;
 mod panics;
 pub(crate) mod plan;
 pub(crate) mod pods;

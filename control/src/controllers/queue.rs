@@ -24,8 +24,17 @@ struct Entry {
     attempt: Attempt,
 }
 
+/// Is told what becomes of the keys.
+pub(crate) trait Observer<K> {
+    fn queued(&mut self, _key: &K) {}
+    fn done(&mut self, _key: &K, _has_failed: bool) {}
+}
+
+impl<K> Observer<K> for () {}
+
 #[derive(Debug)]
-pub(crate) struct WorkQueue<K> {
+pub(crate) struct WorkQueue<K, O = ()> {
+    pub observer: O,
     ready: VecDeque<K>,
     entries: HashMap<K, Entry>,
     timers: BTreeSet<(Timestamp, K)>,
@@ -33,11 +42,15 @@ pub(crate) struct WorkQueue<K> {
 
 impl<K: Clone + Eq + Hash + Ord> Default for WorkQueue<K> {
     fn default() -> Self {
-        Self { ready: VecDeque::new(), entries: HashMap::new(), timers: BTreeSet::new() }
+        Self::new(())
     }
 }
 
-impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
+impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
+    pub(crate) fn new(observer: O) -> Self {
+        Self { observer, ready: VecDeque::new(), entries: HashMap::new(), timers: BTreeSet::new() }
+    }
+
     /// Queues a key.
     pub(crate) fn add(&mut self, key: K) {
         let entry = self.entries.entry(key.clone()).or_default();
@@ -45,6 +58,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
             entry.dirty = true;
         } else if !entry.queued {
             entry.queued = true;
+            self.observer.queued(&key);
             self.ready.push_back(key);
         }
     }
@@ -84,6 +98,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     pub(crate) fn done(&mut self, key: K, failure: Option<Failure>, now: Timestamp) {
         let Some(entry) = self.entries.get_mut(&key) else { return };
         entry.running = false;
+        self.observer.done(&key, failure.is_some());
         let dirty = std::mem::take(&mut entry.dirty);
         match failure {
             None => entry.attempt = Attempt::default(),

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
+use super::metrics::{self, Outcome};
 use super::preempt::{Preemption, preempt};
 use super::profile::Profiles;
 use super::queue::PendingQueue;
@@ -101,6 +102,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut watched: mpsc::Receiver<Watched>, shutdown: CancellationToken) {
         loop {
             let more = self.decide();
+            metrics::set_pending(self.queue.pending());
             // While nothing can be decided, a timer that is due would fire again and again.
             let timer = self.queue.next_timer().filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
             let timer = timer.map(|at| self.clock.instant(at));
@@ -132,6 +134,7 @@ impl Driver {
                             () = timer => {}
                         }
         }
+        metrics::PENDING.clear();
         self.running.shutdown().await;
     }
 
@@ -163,7 +166,10 @@ impl Driver {
     }
 
     fn decide_on(&mut self, pod: Arc<Pod>) {
-        match schedule(&self.view, &pod, &mut tie) {
+        let started = self.clock.now();
+        let decision = schedule(&self.view, &pod, &mut tie);
+        metrics::ALGORITHM.observe([], self.clock.now().duration_since(started).as_secs_f64());
+        match decision {
             Decision::Bind { node } => self.request_volumes(pod, node),
             Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
                 Some(claim) => self.read_claim(pod, &claim, message),
@@ -281,7 +287,7 @@ impl Driver {
         self.queue.binding_started(pod.namespace());
         let now = self.clock.now();
         let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
-        let client = self.client.clone();
+        let (client, clock, attempt) = (self.client.clone(), self.clock, self.queue.attempt(&pod.key()));
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
             let body = json!({
@@ -291,6 +297,8 @@ impl Driver {
                 "target": {"apiVersion": "v1", "kind": "Node", "name": node},
             });
             let result = request(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
+            let outcome = if result.is_ok() { Outcome::Scheduled } else { Outcome::Error };
+            metrics::attempted(&pod, attempt, outcome, clock.now());
             Done::Bound { pod, node, result }
         });
     }
@@ -320,6 +328,8 @@ impl Driver {
     fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
         let now = self.clock.now();
         let preemption = preempt(&self.view, pod, &mut tie);
+        metrics::PREEMPTIONS.add([], 1.0);
+        metrics::attempted(pod, self.queue.attempt(&pod.key()), Outcome::Unschedulable, self.clock.now());
         if self.view.node_count() > 0 {
             message = format!("{message} {}", preemption.message());
         }

@@ -19,6 +19,7 @@ pub(crate) mod filter;
 mod incoming;
 pub mod io;
 mod limits;
+pub(crate) mod metrics;
 mod neighbours;
 pub(crate) mod preempt;
 pub mod profile;

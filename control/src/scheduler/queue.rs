@@ -38,9 +38,28 @@ struct Entry {
     priority: i32,
     arrival: u64,
     added_at: Timestamp,
+    popped_at: Timestamp,
     failures: u32,
     backoff_until: Timestamp,
     state: State,
+}
+
+/// The last attempt to schedule a pod.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attempt {
+    pub added_at: Timestamp,
+    pub started_at: Timestamp,
+    /// Starts at 1.
+    pub number: u32,
+}
+
+/// Numbers of pods.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pending {
+    pub active: usize,
+    /// Includes those that wait for their claims.
+    pub backoff: usize,
+    pub unschedulable: usize,
 }
 
 /// Ready pods in the order in which they are scheduled.
@@ -82,6 +101,7 @@ impl PendingQueue {
             priority,
             arrival: self.arrivals,
             added_at: now,
+            popped_at: now,
             failures: 0,
             backoff_until: now,
             state,
@@ -93,6 +113,19 @@ impl PendingQueue {
     #[must_use]
     pub(crate) fn added_at(&self, key: &Key) -> Option<Timestamp> {
         self.entries.get(key).map(|entry| entry.added_at)
+    }
+
+    #[must_use]
+    pub(crate) fn attempt(&self, key: &Key) -> Option<Attempt> {
+        let entry = self.entries.get(key)?;
+        Some(Attempt { added_at: entry.added_at, started_at: entry.popped_at, number: entry.failures + 1 })
+    }
+
+    #[must_use]
+    pub(crate) fn pending(&self) -> Pending {
+        let active = self.ready.len() + self.passed_over.values().map(Line::len).sum::<usize>();
+        let unschedulable = self.unschedulable.len();
+        Pending { active, backoff: self.timers.len().saturating_sub(unschedulable), unschedulable }
     }
 
     pub(crate) fn remove(&mut self, key: &Key) {
@@ -117,6 +150,7 @@ impl PendingQueue {
         let resumed = self.passed_over.iter().filter(|(namespace, _)| self.has_room(namespace));
         let (_, key) = resumed.filter_map(|(_, pods)| pods.first()).chain(self.ready.first()).min().cloned()?;
         self.transition(&key, |_| State::InFlight);
+        self.entries.get_mut(&key)?.popped_at = now;
         Some(key)
     }
 

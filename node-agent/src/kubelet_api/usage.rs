@@ -9,11 +9,16 @@ use super::Served;
 use crate::node::usage::metrics;
 
 pub(super) async fn metrics(
-    State(Served { usage, pod_table, .. }): State<Served>,
+    State(Served { usage, pod_table, files, access, .. }): State<Served>,
     page: Option<Path<String>>,
 ) -> Response {
     let text = match page.as_ref().map(|page| page.as_str()) {
-        None => metrics::agent(&usage.sample(), &usage.node_name),
+        None => {
+            let mut page = metrics::agent(&usage.sample(), &usage.node_name);
+            crate::metrics::write(&mut page, &access.borrow().certificate);
+            crate::volume::driver::metrics::write(&mut page, &files, pod_table.all()).await;
+            page.into_text()
+        }
         Some("resource") => metrics::resource(&usage.sample()),
         Some("cadvisor") => metrics::cadvisor(&usage.sample(), |uid| usage.accounting().traffic(uid)),
         Some("probes") => metrics::probes(&pod_table.probe_counts()),

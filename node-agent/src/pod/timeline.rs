@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::{Input, Machine};
 
+/// The last stage: the API no longer shows the pod as pending.
+pub(crate) const REPORTED: &str = "reported";
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Timeline(pub Vec<(String, Timestamp)>);
 
@@ -34,7 +37,7 @@ pub fn stage(input: &Input, machine: &Machine) -> Option<String> {
         Input::SandboxReady { .. } => Some("sandbox ready".to_owned()),
         Input::ImageReady { container, .. } => Some(format!("{}: image ready", machine.containers[*container].name)),
         Input::Started { container, .. } => Some(format!("{}: running", machine.containers[*container].name)),
-        Input::Pod(pod) if pod.status.as_ref()?.phase.as_deref()? != "Pending" => Some("reported".to_owned()),
+        Input::Pod(pod) if pod.status.as_ref()?.phase.as_deref()? != "Pending" => Some(REPORTED.to_owned()),
         _ => None,
     }
 }

@@ -17,15 +17,17 @@ use crate::io::process::Usage;
 use crate::metrics::Metrics;
 
 pub(super) async fn text(State(edge): State<Edge>) -> Response {
-    let metrics = edge.member.metrics();
-    let text = metrics.scrapes.count(|| {
-        edge.refresh(metrics);
-        metrics.text()
-    });
+    let text = edge.member.metrics().scrapes.count(|| edge.metrics_text());
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
 impl Edge {
+    pub(super) fn metrics_text(&self) -> String {
+        let metrics = self.member.metrics();
+        self.refresh(metrics);
+        metrics.text()
+    }
+
     /// Sets the gauges to the current values.
     fn refresh(&self, metrics: &Metrics) {
         let whole = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);

@@ -120,6 +120,12 @@ pub fn metrics_router(member: Member, config: EdgeConfig) -> axum::Router {
     http::metrics_routes(Edge::new(member, config))
 }
 
+/// Makes the text of `/metrics`, for a program that serves it on another port.
+pub fn metrics_text(member: Member, config: EdgeConfig) -> impl Fn() -> String + Send + Sync + 'static {
+    let edge = Edge::new(member, config);
+    move || edge.metrics_text()
+}
+
 /// Only the gRPC services, as a router. Callers are subject to authentication.
 pub fn grpc(member: Member, config: EdgeConfig) -> Routes {
     Edge::new(member, config).grpc()

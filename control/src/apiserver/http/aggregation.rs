@@ -13,6 +13,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::Request;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{flag, text};
 use kontiki_schema::status::ApiError;
@@ -41,6 +42,20 @@ pub(super) struct Published {
     pub(super) resources: Value,
     /// The path and query of its OpenAPI v3 document, if it has one.
     pub(super) openapi_url: Option<String>,
+}
+
+static FAILED_CHECKS: Metric<1> = Metric::counter(
+    "aggregator_unavailable_apiservice_total",
+    "Times that an APIService became unavailable.",
+    ["name"],
+);
+
+pub(super) fn write_metrics(page: &mut Page, services: &ApiServices) {
+    page.family("aggregator_unavailable_apiservice", "1 if the server of an APIService does not answer.");
+    for (name, service) in services.iter().filter(|(_, service)| service.is_remote()) {
+        page.add(&[("name", name)], f64::from(u8::from(service.published().is_none())));
+    }
+    FAILED_CHECKS.write(page);
 }
 
 impl ApiService {

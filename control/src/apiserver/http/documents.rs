@@ -1,4 +1,4 @@
-//! Paths that are not resources: discovery, OpenAPI, the version, metrics and the keys that verify tokens.
+//! Paths that are not resources: discovery, OpenAPI, the version and the keys that verify tokens.
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Response, StatusCode};
-use kontiki_encodings::metrics::Page;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
@@ -14,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::discovery::Group;
 use super::route::Route;
-use super::{Call, HandlerResult, HttpServer, discovery, gzip, metrics, negotiate, respond};
+use super::{Call, HandlerResult, HttpServer, discovery, gzip, negotiate, respond};
 use crate::apiserver::openapi::{DocumentId, Encoding, OpenApi};
 use crate::auth::authentication::token;
 
@@ -85,15 +84,6 @@ impl HttpServer {
             Route::OpenApi(path) => self.openapi(call, DocumentId::V3(path.clone()), "application/json").await,
             Route::Unknown | Route::Resource(_) => Ok(page_not_found()),
         }
-    }
-
-    fn metrics(&self) -> Response<Body> {
-        let mut page = Page::default();
-        self.inner.requests.write(&mut page);
-        metrics::write_objects(&mut page, &self.inner.api.object_counts());
-        metrics::write_process(&mut page);
-        let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-        respond::bytes(StatusCode::OK, content_type, page.into_text().into())
     }
 
     /// Lists our own documents and those of aggregated servers, to which requests for them are forwarded.

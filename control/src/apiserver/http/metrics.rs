@@ -1,9 +1,9 @@
-//! `/metrics`: requests, stored objects and the process, in Prometheus' text format and with upstream's names.
+//! Counts requests, with upstream's names and labels.
 //!
 //! Each request finds its series by a hash of the labels, so it allocates nothing. The number of series is limited,
 //! because only served resources have one.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and uses the disk")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
@@ -24,6 +24,8 @@ const BUCKETS_S: [f64; 23] = [
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
 ];
+/// The buckets for service levels start at 50 ms.
+const SLI_BUCKETS_SKIPPED: usize = 2;
 
 #[derive(Default)]
 pub(super) struct RequestMetrics {
@@ -39,6 +41,7 @@ struct Series {
     /// Names and values, without `dry_run`.
     labels: [(&'static str, String); 7],
     is_dry_run: bool,
+    is_long: bool,
     long_running: AtomicI64,
     counts: Mutex<Counts>,
 }
@@ -174,7 +177,8 @@ impl RequestMetrics {
         }
         let new = || {
             let (long_running, counts) = (AtomicI64::new(0), Mutex::default());
-            Arc::new(Series { labels: labels.pairs(), is_dry_run: labels.is_dry_run, long_running, counts })
+            let is_long = matches!(labels.verb, "WATCH" | "CONNECT") || labels.subresource == "log";
+            Arc::new(Series { labels: labels.pairs(), is_dry_run: labels.is_dry_run, is_long, long_running, counts })
         };
         Some(series.entry(hash).or_insert_with(new).clone())
     }
@@ -200,7 +204,19 @@ impl RequestMetrics {
             }
         }
         page.family_of_kind("apiserver_request_duration_seconds", Kind::Histogram, "Duration of requests in seconds.");
-        all.iter().for_each(|series| series.write_duration(page));
+        all.iter().for_each(|series| series.write_histogram(page, &[series.dry_run()], 0));
+        let help = "Duration of requests in seconds, without long-running ones and dry runs.";
+        page.family_of_kind("apiserver_request_sli_duration_seconds", Kind::Histogram, help);
+        for series in all.iter().filter(|series| !series.is_long && !series.is_dry_run) {
+            series.write_histogram(page, &[], SLI_BUCKETS_SKIPPED);
+        }
+        page.family("apiserver_request_terminations_total", "Requests that were refused for overload, or timed out.");
+        // An eviction gets 429 from its budget.
+        for series in all.iter().filter(|series| !series.is_dry_run && series.labels[4].1 != "eviction") {
+            for (code, count) in series.counts.lock().codes.iter().filter(|(code, _)| matches!(code, 429 | 504)) {
+                page.add(&series.labels_after(&[("code", &code.to_string())]), *count as f64);
+            }
+        }
     }
 }
 
@@ -213,14 +229,18 @@ impl Series {
         ("dry_run", if self.is_dry_run { "All" } else { "" })
     }
 
-    fn write_duration(&self, page: &mut Page) {
+    fn write_histogram(&self, page: &mut Page, labels: &[(&str, &str)], buckets_skipped: usize) {
         let counts = self.counts.lock();
+        // Such as the watches of controllers, which have yet to end.
+        if counts.codes.is_empty() {
+            return;
+        }
         let cumulative = counts.buckets.iter().scan(0, |total, count| {
             *total += count;
             Some(*total)
         });
-        let buckets = BUCKETS_S.into_iter().zip(cumulative);
-        page.add_histogram(&self.labels_after(&[self.dry_run()]), buckets, counts.sum_s, counts.buckets.iter().sum());
+        let buckets = BUCKETS_S.into_iter().zip(cumulative).skip(buckets_skipped);
+        page.add_histogram(&self.labels_after(labels), buckets, counts.sum_s, counts.buckets.iter().sum());
     }
 
     fn record(&self, code: StatusCode, duration_s: f64) {
@@ -262,46 +282,6 @@ impl Drop for Running {
             series.record(code, self.started.elapsed().as_secs_f64());
         }
     }
-}
-
-/// The number of objects of each resource.
-pub(super) fn write_objects(page: &mut Page, counts: &BTreeMap<String, usize>) {
-    page.family("apiserver_storage_objects", "Stored objects by resource, of those that are in use.");
-    for (resource, count) in counts {
-        page.add(&[("resource", resource)], *count as f64);
-    }
-}
-
-/// The standard metrics of a process, from the files in `/proc`.
-pub(super) fn write_process(page: &mut Page) {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-    let files = ["/proc/self/stat", "/proc/self/status", "/proc/self/limits", "/proc/stat"].map(read);
-    let [stat, status, limits, machine] = &files;
-    for (name, help, value) in process(stat, status, limits, machine) {
-        page.family(name, help).add(&[], value);
-    }
-    page.family("process_open_fds", "Number of open file descriptors.").add(&[], open_files as f64);
-}
-
-fn process(stat: &str, status: &str, limits: &str, machine: &str) -> [(&'static str, &'static str, f64); 5] {
-    /// Linux counts in hundredths of a second for programs, whatever its own clock does.
-    const TICKS_PER_S: f64 = 100.0;
-    let number = |text: Option<&str>| text.and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0);
-    let after = |text: &'_ str, name: &str| -> f64 {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name));
-        number(rest.and_then(|rest| rest.split_whitespace().next()))
-    };
-    // The command may contain spaces. The third field follows it.
-    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    let ticks = |field: usize| number(fields.get(field - 3).copied()) / TICKS_PER_S;
-    [
-        ("process_cpu_seconds_total", "Total user and system CPU time in seconds.", ticks(14) + ticks(15)),
-        ("process_max_fds", "Maximum number of open file descriptors.", after(limits, "Max open files")),
-        ("process_resident_memory_bytes", "Resident memory size in bytes.", after(status, "VmRSS:") * 1024.0),
-        ("process_start_time_seconds", "Start time in Unix time.", after(machine, "btime") + ticks(22)),
-        ("process_virtual_memory_bytes", "Virtual memory size in bytes.", after(status, "VmSize:") * 1024.0),
-    ]
 }
 
 #[cfg(test)]
@@ -355,6 +335,7 @@ mod tests {
         assert!(active.len() == 1 && active[0].contains("verb=\"WATCH\"") && active[0].ends_with(" 1"), "{active:?}");
         drop(response);
         assert!(lines(&metrics, "apiserver_longrunning").is_empty());
+        assert!(lines(&metrics, "apiserver_request_sli").is_empty());
         assert_eq!(lines(&metrics, "apiserver_request_total").len(), 1);
     }
 
@@ -368,13 +349,5 @@ mod tests {
         }
         let total = lines(&metrics, "apiserver_request_total");
         assert!(total.len() == 1 && total[0].ends_with(" 3"), "{total:?}");
-    }
-
-    #[test]
-    fn the_process_is_described_by_proc() {
-        let stat = "7 (a b) c) S 1 1 1 0 -1 0 0 0 0 0 150 50 0 0 20 0 1 0 300 0 0";
-        let status = "Name:\tx\nVmSize:\t 8 kB\nVmRSS:\t 4 kB\n";
-        let found = process(stat, status, "Max open files   1024  4096  files\n", "cpu 1\nbtime 1000\n");
-        assert_eq!(found.map(|(_, _, value)| value), [2.0, 1024.0, 4096.0, 1003.0, 8192.0]);
     }
 }

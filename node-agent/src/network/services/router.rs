@@ -225,7 +225,10 @@ impl Router {
             Some(elements) => rules.lock().replace(&elements),
             None => rules.lock().change(&changes),
         };
+        #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+        let started = std::time::Instant::now();
         let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        crate::metrics::SERVICE_RULES.observe([], started.elapsed().as_secs_f64());
         if let Err(error) = &written {
             tracing::warn!(%error, "cannot change the rules of Services, retrying");
         }

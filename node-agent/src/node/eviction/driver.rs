@@ -168,6 +168,7 @@ impl Evictor {
         }
         let (pod, used) = ranking::choose(resource, &pods)?;
         let message = message::low_on(shortage, pod, used);
+        crate::metrics::EVICTIONS.add([resource.signal_name()], 1.0);
         self.evict(pod, Eviction { message, cause: Cause::Pressure }).await
     }
 

@@ -60,6 +60,11 @@ impl Resource {
         }
     }
 
+    /// The name of its first signal.
+    pub(crate) fn signal_name(self) -> &'static str {
+        Signal::ALL.into_iter().find(|(_, signal)| signal.resource() == self).map_or("", |(name, _)| name)
+    }
+
     pub fn pressure(self) -> Pressure {
         match self {
             Self::Memory => Pressure::Memory,

@@ -18,7 +18,7 @@ type Metric = (&'static str, &'static str, fn(&Account) -> f64);
 const CPU: Metric = ("cpu_usage_seconds_total", "CPU time in core-seconds", |of| of.usage.cpu_ns as f64 / 1e9);
 const WORKING_SET: Metric = ("memory_working_set_bytes", "Working set", |of| of.usage.working_set_bytes as f64);
 const START: Metric = ("start_time_seconds", "Start in Unix time", |of| of.started_at.as_millisecond() as f64 / 1e3);
-const CADVISOR: [Metric; 8] = [
+const CADVISOR: [Metric; 10] = [
     CPU,
     WORKING_SET,
     START,
@@ -28,6 +28,8 @@ const CADVISOR: [Metric; 8] = [
     }),
     ("memory_usage_bytes", "Memory with all cached files", |of| of.usage.memory_bytes as f64),
     ("memory_rss", "Anonymous memory in bytes", |of| of.usage.rss_bytes as f64),
+    ("memory_cache", "Files in memory, in bytes", |of| of.usage.cache_bytes as f64),
+    ("memory_swap", "Swap in bytes", |of| of.usage.swap_bytes as f64),
     ("threads", "Number of threads", |of| of.usage.processes as f64),
 ];
 
@@ -106,14 +108,14 @@ pub(crate) fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
     page.into_text()
 }
 
-/// `/metrics`
-pub(crate) fn agent(sample: &Sample, node_name: &str) -> String {
+/// The start of `/metrics`.
+pub(crate) fn agent(sample: &Sample, node_name: &str) -> Page {
     let mut page = Page::default();
     page.family("kubelet_node_name", "Always 1").add(&[("node", node_name)], 1.0);
     page.family("kubelet_running_pods", "Pods with a sandbox").add(&[], sample.pods.len() as f64);
     page.family("kubelet_running_containers", "Containers by state");
     page.add(&[("container_state", "running")], containers(sample).count() as f64);
-    page.into_text()
+    page
 }
 
 fn containers(sample: &Sample) -> impl Iterator<Item = (&PodAccount, &Account)> {

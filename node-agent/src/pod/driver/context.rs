@@ -16,6 +16,7 @@ use crate::agent::PodLimits;
 use crate::device::Devices;
 use crate::image::Images;
 use crate::io::files::Files;
+use crate::metrics::operation;
 use crate::network::pod_rules::PodRules;
 use crate::pod::downward_api::Facts;
 use crate::pod::name_resolution::NodeNames;
@@ -100,15 +101,15 @@ impl Containers for Runtime {
     }
 
     async fn create_sandbox(&self, plan: SandboxPlan) -> Result<Sandbox, RuntimeError> {
-        Self::create_sandbox(self, plan).await
+        operation("run_podsandbox", Self::create_sandbox(self, plan)).await
     }
 
     async fn start(&self, pod_uid: &str, plan: ContainerPlan) -> Result<Started, StartError> {
-        self.start_container(pod_uid, plan).await
+        operation("start_container", self.start_container(pod_uid, plan)).await
     }
 
     async fn stop(&self, pod_uid: &str, container: &str, grace: std::time::Duration) -> Result<(), RuntimeError> {
-        Self::stop(self, pod_uid, container, grace).await
+        operation("stop_container", Self::stop(self, pod_uid, container, grace)).await
     }
 
     async fn resize(
@@ -117,19 +118,19 @@ impl Containers for Runtime {
         limits: CgroupLimits,
         containers: Vec<(String, CgroupLimits)>,
     ) -> Result<(), RuntimeError> {
-        Self::resize(self, pod_uid, limits, containers).await
+        operation("update_container", Self::resize(self, pod_uid, limits, containers)).await
     }
 
     async fn run(&self, pod_uid: &str, container: &str, argv: Vec<String>) -> Result<CommandResult, RuntimeError> {
-        Self::run(self, pod_uid, container, argv).await
+        operation("exec_sync", Self::run(self, pod_uid, container, argv)).await
     }
 
     async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
-        Self::remove_container(self, container).await
+        operation("remove_container", Self::remove_container(self, container)).await
     }
 
     async fn remove_sandbox(&self, pod_uid: &str) -> Result<(), RuntimeError> {
-        Self::remove_sandbox(self, pod_uid).await
+        operation("remove_podsandbox", Self::remove_sandbox(self, pod_uid)).await
     }
 
     async fn ack(&self, container: &ContainerKey) -> Result<(), RuntimeError> {

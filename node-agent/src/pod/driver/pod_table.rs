@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::pod::probe::ProbeSeries;
-use crate::pod::timeline::Timeline;
+use crate::pod::timeline::{REPORTED, Timeline};
 
 #[derive(Debug, Default)]
 pub struct PodTable {
@@ -25,6 +26,8 @@ struct Entry {
     pod: Arc<Pod>,
     status: watch::Receiver<PodStatus>,
     timeline: Timeline,
+    /// Until a pod that arrived as pending has started.
+    pending_since: Option<Instant>,
     probes: HashMap<ProbeSeries, u64>,
 }
 
@@ -32,9 +35,10 @@ impl PodTable {
     /// Adds a pod and returns the channel for its status updates.
     pub fn insert(&self, pod: Arc<Pod>) -> watch::Sender<PodStatus> {
         let (sender, status) = watch::channel(pod.status.clone().unwrap_or_default());
-        self.pods
-            .write()
-            .insert(key(&pod), Entry { timeline: Timeline::of(&pod), pod, status, probes: HashMap::new() });
+        let is_pending = status.borrow().phase.as_deref().is_none_or(|phase| phase == "Pending");
+        #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+        let (timeline, pending_since) = (Timeline::of(&pod), is_pending.then(Instant::now));
+        self.pods.write().insert(key(&pod), Entry { timeline, pending_since, pod, status, probes: HashMap::new() });
         sender
     }
 
@@ -61,7 +65,12 @@ impl PodTable {
     }
 
     pub fn mark(&self, pod: &Pod, stage: &str, now: Timestamp) {
-        self.edit(pod, |entry| entry.timeline.mark(stage, now));
+        self.edit(pod, |entry| {
+            entry.timeline.mark(stage, now);
+            if let Some(since) = entry.pending_since.take_if(|_| stage == REPORTED) {
+                crate::metrics::POD_START.observe([], since.elapsed().as_secs_f64());
+            }
+        });
     }
 
     pub fn count_probe(&self, pod: &Pod, series: ProbeSeries) {

@@ -16,6 +16,9 @@ pub struct Usage {
     pub working_set_bytes: u64,
     /// Memory that does not belong to files.
     pub rss_bytes: u64,
+    /// Files in memory.
+    pub cache_bytes: u64,
+    pub swap_bytes: u64,
     pub processes: u64,
     /// Periods in which the CPU limit applied, and those in which it was reached.
     pub periods: u64,

@@ -165,7 +165,8 @@ impl CgroupDriver for V1 {
         let processes = self.control_file("pids", path, "pids.current").and_then(|file| number(&file));
         let cpu_stat = self.control_file("cpu", path, "cpu.stat").and_then(|file| std::fs::read_to_string(file).ok());
         let usage = Usage::new(cpu_ns, used, &stat, &keys).with_throttling(&cpu_stat.unwrap_or_default());
-        Some(Usage { processes: processes.unwrap_or(0), ..usage })
+        let [cache_bytes, swap_bytes] = ["total_cache", "total_swap"].map(|key| keyed_value(&stat, key).unwrap_or(0));
+        Some(Usage { processes: processes.unwrap_or(0), cache_bytes, swap_bytes, ..usage })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

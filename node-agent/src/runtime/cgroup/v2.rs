@@ -193,7 +193,10 @@ impl CgroupDriver for V2 {
         let stat = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
         let keys = MemoryKeys { inactive_file: "inactive_file", rss: "anon" };
         let processes = number(&directory.join("pids.current")).unwrap_or(0);
-        Some(Usage { processes, ..Usage::new(cpu_us * 1000, used, &stat, &keys).with_throttling(&cpu_stat) })
+        let cache_bytes = keyed_value(&stat, "file").unwrap_or(0);
+        let swap_bytes = number(&directory.join("memory.swap.current")).unwrap_or(0);
+        let usage = Usage::new(cpu_us * 1000, used, &stat, &keys).with_throttling(&cpu_stat);
+        Some(Usage { processes, cache_bytes, swap_bytes, ..usage })
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

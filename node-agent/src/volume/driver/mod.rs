@@ -1,8 +1,9 @@
 //! Prepares a pod's volumes, and refreshes them while it runs.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods, reason = "uses the disk and reads the clock")]
 
 mod image;
+pub(crate) mod metrics;
 mod persistent;
 mod pod_certificate;
 mod projected;
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use super::plan::{self, Place};
 use super::{disk, nfs};
 use crate::client::api_backoff::retry;
+use crate::client::outage::warn_unless_outage;
 use crate::io::blocking;
 use crate::io::files::Files;
 use crate::limits::VOLUMES_AT_ONCE;
@@ -70,7 +72,12 @@ async fn make_ready(
         return Ok(());
     }
     let message = |error| format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name);
-    prepare_volume(context, pod, volume, state).await.map_err(message)?;
+    let started = std::time::Instant::now();
+    let prepared = prepare_volume(context, pod, volume, state).await;
+    let status = if prepared.is_ok() { "success" } else { "fail-unknown" };
+    let labels = ["false", "volume_mount", status, metrics::plugin(volume)];
+    crate::metrics::STORAGE.observe(labels, started.elapsed().as_secs_f64());
+    prepared.map_err(message)?;
     state.lock().is_ready = true;
     Ok(())
 }
@@ -89,7 +96,7 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
     let volumes = volumes_of(&pod).iter().zip(&*states);
     for (volume, state) in volumes.filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume)) {
         if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
-            tracing::warn!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
+            warn_unless_outage!(pod = pod.metadata.name, volume = volume.name, error, "cannot refresh the volume");
         }
     }
 }

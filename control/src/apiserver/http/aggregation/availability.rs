@@ -82,6 +82,8 @@ impl HttpServer {
             if let Some(known) = self.inner.api_services.write().get_mut(&name)
                 && known.spec == service.spec
             {
+                let is_lost = failure.is_some() && !matches!(known.checked, Some(Err(_)));
+                super::FAILED_CHECKS.add([&name], f64::from(u8::from(is_lost)));
                 *known = Arc::new(ApiService { spec: service.spec.clone(), checked: Some(checked) });
             }
             if let Some(Err(error)) = contained_async(self.report_availability(&name, failure.as_deref())).await {
