@@ -120,7 +120,7 @@ pub fn await_output(command: &mut Command, expected: &str) {
 }
 
 #[track_caller]
-pub fn assert_has_current_format(dir: &str) {
+pub fn assert_has_format(dir: &str, expected: u16) {
     let format = fs::read_to_string(Path::new(dir).join("format")).unwrap();
-    assert_eq!(format.trim().parse(), Ok(kontiki_data_dir::format::NEWEST), "{dir}");
+    assert_eq!(format.trim().parse(), Ok(expected), "{dir}");
 }

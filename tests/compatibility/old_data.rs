@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use kontiki_data_dir::format::NEWEST;
+use kontiki_data_dir::format::{INITIAL, NEWEST};
 
-use super::fixture::{Fixture, assert_has_current_format, await_output};
+use super::fixture::{Fixture, assert_has_format, await_output};
 use crate::support::{KONTIKI, client, succeed, text};
 
 fn etcdctl(endpoint: &str, words: &str) -> Command {
@@ -39,7 +39,7 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
         for i in 1..=3 {
             await_output(&mut etcdctl(&fixture.url(i), "--user root:root get history"), "history\n5\n");
             fixture.compare(|query| output(etcdctl(&fixture.url(i), query)));
-            assert_has_current_format(&format!("/srv/m{i}"));
+            assert_has_format(&format!("/srv/m{i}"), INITIAL);
         }
         let refusal = |words| text(&etcdctl(&fixture.url(1), words).output().unwrap().stderr);
         assert!(refusal("--user alice:secret get history").contains("permission denied"));
@@ -74,13 +74,16 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
         fixture.start(&format!(
             "node-agent --node-name node-1 --kubeconfig /srv/agent.kubeconfig --data-dir /srv/agent \
              --address 127.0.0.1 --listen 127.0.0.1:0 --run-dir /run/kontiki-old-{id} --cgroup-parent kontiki-old-{id} \
-             --bridge kt{id:013} --pod-cidr 10.77.{format}.0/24 --lease-renew 3 --remove-pods-at-exit"
+             --bridge kt{id:013} --pod-cidr 10.77.{format}.0/24 --lease-renew 3 --remove-pods-at-exit \
+             --eviction-hard memory.available<100Mi"
         ));
         use_cluster(&fixture, "/srv/new.kubeconfig");
         let address = output(kubectl("/srv/new.kubeconfig", "get pod new --output jsonpath={.status.podIP}"));
         assert!(address.starts_with(&format!("10.77.{format}.")), "{address}");
         assert!(fixture.log().contains("is not the Node's spec.podCIDR"));
-        ["/srv/server", "/srv/agent"].into_iter().for_each(assert_has_current_format);
+        // Only encryption, which needs a request, keeps a server from going back to an older release.
+        assert_has_format("/srv/server", format.max(INITIAL));
+        assert_has_format("/srv/agent", INITIAL);
         fixture.stop();
         let _ = fs::remove_dir_all(format!("/run/kontiki-old-{id}"));
     }
@@ -95,7 +98,8 @@ fn a_development_cluster_starts_again() {
         fixture.start(&format!("dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"));
         await_output(&mut kubectl("/srv/dev/admin.kubeconfig", "get --raw /readyz"), "ok");
         use_cluster(&fixture, "/srv/dev/admin.kubeconfig");
-        ["/srv/dev", "/srv/dev/server-3", "/srv/dev/node-1"].into_iter().for_each(assert_has_current_format);
+        assert_has_format("/srv/dev/server-3", format.max(INITIAL));
+        ["/srv/dev", "/srv/dev/node-1"].into_iter().for_each(|dir| assert_has_format(dir, INITIAL));
     }
 }
 

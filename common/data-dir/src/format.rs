@@ -9,8 +9,9 @@ use std::{fs, io};
 use crate::durable;
 
 /// The newest format that this release reads. A new one needs a fixture in `tests/compatibility`.
-pub const NEWEST: u16 = 2;
-/// The format of a new directory, and of one without a version once it has been opened.
+pub const NEWEST: u16 = 3;
+/// The format of a new directory, and of one without a version once it has been opened. Only encryption needs a
+/// newer one.
 pub const INITIAL: u16 = 2;
 
 const FILE: &str = "format";

@@ -1,7 +1,7 @@
 //! The peer protocols and data formats that members understand, and how they agree on one of each.
 //!
 //! Two members use the newest protocol that both speak. A member moves to a newer data format only once all members
-//! read it, so a cluster upgrades one machine at a time, and can roll back until the last one has been upgraded. From
+//! read it, so a cluster upgrades one machine at a time, and can roll back until the format changes. From
 //! then on, the handshake keeps older releases away from data that they cannot read.
 
 use kontiki_data_dir::format;

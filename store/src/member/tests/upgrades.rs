@@ -17,6 +17,7 @@ async fn upgrade(cluster: &mut Cluster, id: MemberId) {
     let mut config = MemberConfig { format_max: FUTURE, ..cluster.config(id) };
     config.maintenance.version_check_time = Duration::from_millis(10);
     cluster.members.insert(id, Member::start(config).await.unwrap());
+    cluster.members[&id].request_format(FUTURE);
     until(async || cluster.members[&id].propose(put("upgraded", &id.to_string())).await.is_ok()).await;
 }
 
