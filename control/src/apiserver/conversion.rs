@@ -1,5 +1,5 @@
 //! Decodes stored objects to the API version that clients use, and encodes them for the store. Custom resources are
-//! converted by their definition's webhook, if it names one.
+//! converted by their definition's webhook, if it names one. Encrypted values are decrypted first.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +15,7 @@ use super::api::Webhooks;
 use super::etcd::{StoreFailure, Stored};
 use super::watch_cache::{Entry, complete, encode};
 use crate::clock;
+use crate::encryption::Encryption;
 use crate::limits;
 
 /// Cheap to clone.
@@ -22,9 +23,14 @@ use crate::limits;
 pub(crate) struct Converter {
     /// Set once there is a server, whose connections they use.
     webhooks: Arc<OnceLock<Arc<dyn Webhooks>>>,
+    encryption: Encryption,
 }
 
 impl Converter {
+    pub(crate) fn new(encryption: Encryption) -> Self {
+        Self { webhooks: Arc::default(), encryption }
+    }
+
     /// Sets what calls webhooks. Later calls have no effect.
     pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         // A second server over the same API calls the same webhooks.
@@ -39,9 +45,12 @@ impl Converter {
     /// Decodes an object and adds its `resourceVersion`. `None` if it is not a JSON object.
     ///
     /// # Errors
-    /// If its webhook fails.
+    /// If it cannot be decrypted, or its webhook fails.
     pub(crate) async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
-        let Some(mut object) = parse(&stored.value) else { return Ok(None) };
+        let plain = self.encryption.open(kind, stored).map_err(|why| {
+            StoreFailure::Undecryptable(format!("cannot read {}: {why}", String::from_utf8_lossy(&stored.key)))
+        })?;
+        let Some(mut object) = parse(&plain) else { return Ok(None) };
         if let Some(webhook) = webhook(kind) {
             self.convert(kind, webhook, &kind.api_version(), std::slice::from_mut(&mut object)).await?;
         }
@@ -53,12 +62,25 @@ impl Converter {
     /// # Errors
     /// If their webhook fails.
     pub(crate) async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
-        let objects = stored.iter().map(|stored| parse(&stored.value).unwrap_or_default());
-        let entry = |(object, stored): (Value, &Stored)| Entry::from_stored(kind, stored, object);
-        let Some(webhook) = webhook(kind) else { return Ok(objects.zip(stored).map(entry).collect()) };
+        let plain = Vec::from_iter(stored.iter().map(|stored| self.encryption.open(kind, stored).ok()));
+        let objects = plain.iter().map(|plain| plain.as_ref().and_then(|plain| parse(plain)).unwrap_or_default());
+        // A missing key is logged once, not for each object.
+        let entry = |(at, object): (usize, Value)| {
+            plain[at].as_ref().and_then(|_| Entry::from_stored(kind, &stored[at], object))
+        };
+        let Some(webhook) = webhook(kind) else { return Ok(objects.enumerate().map(entry).collect()) };
         let mut objects: Vec<Value> = objects.collect();
         self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
-        Ok(objects.into_iter().zip(stored).map(entry).collect())
+        Ok(objects.into_iter().enumerate().map(entry).collect())
+    }
+
+    /// Whether an object is stored with a key, or in an API version, with which its kind is no longer written.
+    #[must_use]
+    pub(crate) fn is_outdated(&self, kind: &Kind, stored: &Stored) -> bool {
+        let object = || parse(&self.encryption.open(kind, stored).ok()?);
+        let current = kind.strategy.custom().map(CustomResource::stored_api_version);
+        self.encryption.is_stale(kind, stored)
+            || current.is_some_and(|current| object().is_some_and(|object| object["apiVersion"] != current))
     }
 
     /// Encodes an object for the store.
@@ -136,11 +158,4 @@ impl Converter {
 
 fn webhook(kind: &Kind) -> Option<&ConversionWebhook> {
     kind.strategy.custom().and_then(CustomResource::webhook)
-}
-
-/// Whether an object is stored in an API version in which its kind is no longer stored.
-#[must_use]
-pub(crate) fn is_outdated(kind: &Kind, stored: &Stored) -> bool {
-    let current = kind.strategy.custom().map(CustomResource::stored_api_version);
-    current.is_some_and(|current| parse(&stored.value).is_some_and(|object| object["apiVersion"] != current))
 }

@@ -78,6 +78,8 @@ impl Api {
                 return Ok(Committed::DryRun(allocated.unwrap_or(object)));
             }
             let bytes = self.encode(key.kind, allocated.as_ref().unwrap_or(&object)).await?;
+            let (bytes, with_these_keys) = self.seal(key, bytes).await?;
+            preconditions.extend(with_these_keys);
             let ttl_s = key.kind.strategy.storage_ttl_s().unwrap_or(0);
             match self.inner.storage.update(key.storage_key(), bytes, expected, &preconditions, ttl_s).await? {
                 Written::Done(revision) => return Ok(Committed::Stored(allocated.unwrap_or(object), revision)),

@@ -123,6 +123,7 @@ impl Api {
     /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
     pub(crate) fn new(storage: Storage, ranges: Ranges, pod_security: pod_security::Settings, tasks: Tasks) -> Self {
+        let converter = Converter::new(storage.encryption().clone());
         let api = Self {
             inner: Arc::new(Inner {
                 storage,
@@ -132,7 +133,7 @@ impl Api {
                 tasks,
                 ranges,
                 pod_security,
-                converter: Converter::default(),
+                converter,
                 policy: Mutex::default(),
                 has_default_roles: AtomicBool::new(false),
                 fences: commit::Fences::default(),
@@ -266,8 +267,12 @@ impl Api {
         if cached {
             let cache = self.cache(key.kind);
             cache.wait_ready().await?;
-            let entry = cache.get(&key.cache_key()).ok_or_else(|| key.not_found())?;
-            return Ok(entry.object());
+            match cache.get(&key.cache_key()) {
+                Some(entry) => return Ok(entry.object()),
+                // It exists, and the store tells what is wrong with it.
+                None if cache.unreadable(key.namespace).contains(&key.cache_key()) => {}
+                None => return Err(key.not_found()),
+            }
         }
         Ok(self.read(key).await?.0)
     }

@@ -1,4 +1,5 @@
-//! Stored objects that clients could not decode, because something other than this API server wrote them.
+//! Stored objects that clients could not decode, because something other than this API server wrote them, or
+//! because their encryption key is missing.
 //!
 //! One of them would fail every list of its kind, so lists and watches leave them out. They can be read by name if they
 //! are JSON, repaired by a write, and deleted. A deletion removes them at once: no controller or agent sees them, so
@@ -11,7 +12,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::Stored;
+use crate::apiserver::etcd::{StoreFailure, Stored};
 use crate::apiserver::watch_cache::check_served;
 use crate::limits;
 
@@ -20,7 +21,10 @@ impl Api {
     /// has only its name.
     pub(super) async fn read_any(&self, key: ObjectKey<'_>) -> Result<(Value, Stored, bool), ApiError> {
         let stored = self.stored(key).await?;
-        let object = self.inner.converter.decode(key.kind, &stored).await?;
+        let object = match self.inner.converter.decode(key.kind, &stored).await {
+            Err(StoreFailure::Undecryptable(_)) => None,
+            decoded => decoded?,
+        };
         let is_readable = object.as_ref().is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
         let object = object.filter(|object| object["metadata"]["name"] == key.name).unwrap_or_else(|| {
             let mut metadata = json!({"name": key.name, "resourceVersion": stored.mod_revision.to_string()});

@@ -18,6 +18,9 @@ pub enum StoreFailure {
     /// A stored object cannot be converted to the requested API version, or a new one to that of the store.
     #[error("{0}")]
     Conversion(String),
+    /// A stored object is intact, perhaps, but this server cannot decrypt it.
+    #[error("{0}")]
+    Undecryptable(String),
     #[error("{0}")]
     Internal(String),
 }
@@ -47,7 +50,7 @@ impl From<StoreFailure> for ApiError {
             StoreFailure::Future => Self::internal(failure),
             StoreFailure::TooLarge(why) => Self::new(413, "RequestEntityTooLarge", why),
             StoreFailure::Conversion(why) => Self::new(500, "", why),
-            StoreFailure::Internal(why) => Self::internal(why),
+            StoreFailure::Undecryptable(why) | StoreFailure::Internal(why) => Self::internal(why),
         }
     }
 }

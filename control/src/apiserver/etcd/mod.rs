@@ -20,12 +20,15 @@ use kontiki_api::etcdserverpb::kv_client::KvClient;
 use parking_lot::Mutex;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
+use tonic::body::Body;
+use tonic::codegen::StdError;
 use tonic::transport::ClientTlsConfig;
 
 pub use endpoints::{StoreService, Transport, TransportError};
 pub use failure::StoreFailure;
-pub use watch::{StoreWatch, WatchBatch, WatchError};
+pub use watch::{StorePosition, StoreWatch, WatchBatch, WatchError};
 
+use crate::encryption::Encryption;
 use crate::limits;
 use endpoints::{Endpoints, range_call, transport, txn_call};
 
@@ -66,12 +69,16 @@ pub enum Precondition {
     /// The key was not written after this revision. The write also touches the key, so of all writes that were decided at
     /// the same revision, only one succeeds.
     Fence { key: Bytes, revision: i64 },
+    /// Like `At`, with 0 for a key that does not exist. The write also gives the key this value.
+    Replace { key: Bytes, mod_revision: i64, value: Bytes },
 }
 
 impl Precondition {
     fn compare(&self) -> pb::Compare {
         match self {
-            Self::At { key, mod_revision } => mod_revision_is(key.clone(), *mod_revision),
+            Self::At { key, mod_revision } | Self::Replace { key, mod_revision, .. } => {
+                mod_revision_is(key.clone(), *mod_revision)
+            }
             Self::Fence { key, revision } => {
                 pb::Compare { result: CompareResult::Less.into(), ..mod_revision_is(key.clone(), revision + 1) }
             }
@@ -81,6 +88,9 @@ impl Precondition {
     fn effect(&self) -> Option<Op> {
         match self {
             Self::At { .. } => None,
+            Self::Replace { key, value, .. } => {
+                Some(Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() }))
+            }
             Self::Fence { key, .. } => Some(Op::RequestPut(pb::PutRequest { key: key.clone(), ..Default::default() })),
         }
     }
@@ -96,6 +106,8 @@ struct Inner {
     endpoints: Endpoints,
     /// Keys written within a minute share a lease, as in Kubernetes. A lease per Event would double the writes.
     shared_leases: Mutex<Vec<SharedLease>>,
+    encryption: Encryption,
+    restores: tokio::sync::watch::Sender<()>,
 }
 
 #[derive(Clone)]
@@ -118,6 +130,17 @@ impl Storage {
         Self::from_endpoints(Endpoints::new(vec![transport(service)]))
     }
 
+    /// Like [`Storage::new`], for a connection with any type of response body.
+    pub fn over<S, B>(connection: S) -> Self
+    where
+        S: tower::Service<http::Request<Body>, Response = http::Response<B>> + Clone + Send + Sync + 'static,
+        S::Error: Into<StdError>,
+        S::Future: Send + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    {
+        Self::new(tower::util::MapResponse::new(connection, |response: http::Response<B>| response.map(Body::new)))
+    }
+
     /// Connects lazily to `http://host:port` endpoints.
     ///
     /// # Errors
@@ -135,7 +158,13 @@ impl Storage {
     }
 
     fn from_endpoints(endpoints: Endpoints) -> Self {
-        Self { inner: Arc::new(Inner { endpoints, shared_leases: Mutex::default() }) }
+        let (shared_leases, encryption, restores) = Default::default();
+        Self { inner: Arc::new(Inner { endpoints, shared_leases, encryption, restores }) }
+    }
+
+    /// The keys for stored objects. The operations here pass values on as they are.
+    pub(crate) fn encryption(&self) -> &Encryption {
+        &self.inner.encryption
     }
 
     /// A plain client of the current endpoint.
@@ -206,6 +235,29 @@ impl Storage {
         self.write(key.into(), None, expected, &[], 0).await
     }
 
+    /// Writes all values at once if the `expected` keys are at their revisions, and otherwise none.
+    pub(crate) async fn put_all(
+        &self,
+        expected: &[(&'static str, i64)],
+        values: Vec<(String, Bytes)>,
+    ) -> Result<(), StoreFailure> {
+        let compare = expected.iter().map(|(key, revision)| mod_revision_is((*key).into(), *revision)).collect();
+        let put = |(key, value): (String, Bytes)| pb::PutRequest { key: key.into(), value, ..Default::default() };
+        let success = values.into_iter().map(|entry| pb::RequestOp { request: Some(Op::RequestPut(put(entry))) });
+        let txn = pb::TxnRequest { compare, success: success.collect(), failure: Vec::new() };
+        self.inner.endpoints.call(|e| txn_call(e, txn.clone())).await.map(drop)
+    }
+
+    /// Like [`Self::delete`], if the `precondition` holds too.
+    pub async fn delete_if(
+        &self,
+        key: impl Into<Bytes>,
+        expected: i64,
+        precondition: Precondition,
+    ) -> Result<Written, StoreFailure> {
+        self.write(key.into(), None, expected, &[precondition], 0).await
+    }
+
     async fn write(
         &self,
         key: Bytes,
@@ -273,6 +325,11 @@ impl Storage {
             self.inner.endpoints.leave(index);
         }
         opened
+    }
+
+    /// Changes whenever a watch cache has found older data in the store than it had, and has taken that over.
+    pub(crate) fn restores(&self) -> &tokio::sync::watch::Sender<()> {
+        &self.inner.restores
     }
 
     /// Call when a watch broke: the next one uses another endpoint.
