@@ -2,9 +2,13 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+mod holders;
+
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::RwLock;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
@@ -14,7 +18,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
 use super::signer::CertificateOrder;
-use super::{Identity, PkiError, requested};
+use super::{Identity, PkiError, pem, requested};
 use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 
 /// The CA certificate and its key, both PEM.
@@ -27,20 +31,50 @@ pub(super) struct CaKeyPair {
 impl CaKeyPair {
     pub(super) fn create(name: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
-        let mut params = params(name, &[], CA_LIFETIME);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Ok(Self { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+        Ok(Self { cert: ca_params(name).self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
+
+    /// Creates the successor of a CA. Also returns a certificate of the old CA for the new one.
+    pub(super) fn succeed(name: &str, old: &Self) -> Result<(Self, String), PkiError> {
+        // Verifiers look for an issuer by its name, so each CA has its own.
+        let (mut params, key) = (ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8])), KeyPair::generate()?);
+        let new = Self { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
+        params.use_authority_key_identifier_extension = true;
+        Ok((new, params.signed_by(&key, &old.issuer()?)?.pem()))
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, PkiError> {
+        Ok(Issuer::from_ca_cert_pem(&self.cert, KeyPair::from_pem(&self.key)?)?)
+    }
+}
+
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = params(name, &[], CA_LIFETIME);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 /// Issues certificates with the given lifetime.
 #[derive(Debug)]
 pub(super) struct CertificateAuthority {
-    pub(super) cert_pem: String,
-    issuer: Issuer<'static, KeyPair>,
+    current: RwLock<Arc<Issuing>>,
     lifetime: Duration,
+}
+
+#[derive(Debug)]
+struct Issuing {
+    cert_pem: String,
+    /// Certificates that lead to former CAs.
+    chain_pem: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Issuing {
+    fn new(keys: &CaKeyPair, chain_pem: &str) -> Result<Arc<Self>, PkiError> {
+        let pair = pem::issuing(keys).ok_or(PkiError::Unreadable)?;
+        Ok(Arc::new(Self { issuer: pair.issuer()?, cert_pem: pair.cert, chain_pem: chain_pem.to_owned() }))
+    }
 }
 
 /// The subject and the permitted uses of a certificate.
@@ -54,9 +88,13 @@ pub(super) struct Subject<'a> {
 }
 
 impl CertificateAuthority {
-    pub(super) fn new(keys: &CaKeyPair, lifetime: Duration) -> Result<Self, PkiError> {
-        let issuer = Issuer::from_ca_cert_pem(&keys.cert, KeyPair::from_pem(&keys.key)?)?;
-        Ok(Self { cert_pem: keys.cert.clone(), issuer, lifetime })
+    pub(super) fn new(keys: &CaKeyPair, chain_pem: &str, lifetime: Duration) -> Result<Self, PkiError> {
+        Ok(Self { current: RwLock::new(Issuing::new(keys, chain_pem)?), lifetime })
+    }
+
+    pub(super) fn replace(&self, keys: &CaKeyPair, chain_pem: &str) -> Result<(), PkiError> {
+        *self.current.write() = Issuing::new(keys, chain_pem)?;
+        Ok(())
     }
 
     /// Generates a key and issues its certificate.
@@ -76,22 +114,29 @@ impl CertificateAuthority {
 
     /// Signs a request with the subject that it names.
     pub(super) fn fill(&self, order: &CertificateOrder) -> Result<String, PkiError> {
-        requested::sign(order, &self.cert_pem, &self.issuer, SystemTime::now())
+        let current = self.current.read().clone();
+        requested::sign(order, &current.cert_pem, &current.issuer, SystemTime::now())
     }
 
-    /// Appends the CA certificate to the chain, because joining machines know only its fingerprint.
+    /// Ends the chain with the CA certificate, because joining machines know only its fingerprint.
     fn sign(&self, subject: &Subject<'_>, key: &impl PublicKeyData) -> Result<String, PkiError> {
-        let mut params = params(subject.name, subject.groups, self.lifetime);
-        // Host names that cannot appear in a certificate are skipped. Such hosts are reached by address.
-        let dns_names = subject.dns_names.iter();
-        params.subject_alt_names =
-            dns_names.filter_map(|name| name.as_str().try_into().ok().map(SanType::DnsName)).collect();
-        params.subject_alt_names.extend(subject.addresses.iter().copied().map(SanType::IpAddress));
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages = subject.usages.to_vec();
-        params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, &self.issuer)?.pem() + &self.cert_pem)
+        let params = leaf_params(subject, self.lifetime);
+        let current = self.current.read().clone();
+        Ok(params.signed_by(key, &current.issuer)?.pem() + &current.chain_pem + &current.cert_pem)
     }
+}
+
+fn leaf_params(subject: &Subject<'_>, lifetime: Duration) -> CertificateParams {
+    let mut params = params(subject.name, subject.groups, lifetime);
+    // Host names that cannot appear in a certificate are skipped. Such hosts are reached by address.
+    let dns_names = subject.dns_names.iter();
+    params.subject_alt_names =
+        dns_names.filter_map(|name| name.as_str().try_into().ok().map(SanType::DnsName)).collect();
+    params.subject_alt_names.extend(subject.addresses.iter().copied().map(SanType::IpAddress));
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
+    params.extended_key_usages = subject.usages.to_vec();
+    params.use_authority_key_identifier_extension = true;
+    params
 }
 
 /// Generates a key and its signing request, both PEM. The signer chooses the subject.

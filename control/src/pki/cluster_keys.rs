@@ -23,6 +23,7 @@ use super::kubeconfig::write_private;
 use super::{CLUSTER_CA_NAME, PkiError};
 
 const CA_CERT: &str = "ca.crt";
+const CA_CHAIN: &str = "ca-chain.crt";
 const CA_KEY: &str = "ca.key";
 const SERVICE_ACCOUNT_KEY: &str = "sa.key";
 const PREFIX: &str = "/kontiki/pki/";
@@ -47,22 +48,36 @@ impl<T> StoreTransport for T where
 }
 
 /// All PEM.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ClusterKeys {
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterKeys {
     pub(super) ca_cert: String,
     pub(super) ca_key: String,
     pub(super) service_account_key: String,
+    /// For each former CA, its certificate for its successor, and its own. Empty until the first rotation.
+    #[serde(default)]
+    pub(super) ca_chain: String,
 }
 
 impl ClusterKeys {
-    fn named(&self) -> [(&'static str, &String); 3] {
-        let Self { ca_cert, ca_key, service_account_key } = self;
-        [(CA_CERT, ca_cert), (CA_KEY, ca_key), (SERVICE_ACCOUNT_KEY, service_account_key)]
+    fn named(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let Self { ca_cert, ca_key, service_account_key, ca_chain } = self;
+        let all = [(CA_CERT, ca_cert), (CA_KEY, ca_key), (SERVICE_ACCOUNT_KEY, service_account_key)];
+        all.into_iter().chain((!ca_chain.is_empty()).then_some((CA_CHAIN, ca_chain)))
+    }
+
+    /// The keys and values in the store.
+    pub(crate) fn entries(&self) -> Vec<(String, Bytes)> {
+        self.named().map(|(name, pem)| (format!("{PREFIX}{name}"), pem.clone().into())).collect()
+    }
+
+    pub(super) fn authority(&self) -> CaKeyPair {
+        CaKeyPair { cert: self.ca_cert.clone(), key: self.ca_key.clone() }
     }
 
     pub(super) fn create() -> Result<Self, PkiError> {
         let CaKeyPair { cert, key } = CaKeyPair::create(CLUSTER_CA_NAME)?;
-        Ok(Self { ca_cert: cert, ca_key: key, service_account_key: KeyPair::generate()?.serialize_pem() })
+        let service_account_key = KeyPair::generate()?.serialize_pem();
+        Ok(Self { ca_cert: cert, ca_key: key, service_account_key, ca_chain: String::new() })
     }
 
     /// Reads the keys in a folder. `None` unless they are complete.
@@ -70,7 +85,7 @@ impl ClusterKeys {
         let read = |name| read(folder, name);
         let keys = (read(CA_CERT)?, read(CA_KEY)?, read(SERVICE_ACCOUNT_KEY)?);
         let (Some(ca_cert), Some(ca_key), Some(service_account_key)) = keys else { return Ok(None) };
-        Ok(Some(Self { ca_cert, ca_key, service_account_key }))
+        Ok(Some(Self { ca_cert, ca_key, service_account_key, ca_chain: read(CA_CHAIN)?.unwrap_or_default() }))
     }
 
     pub(super) fn cache(&self, folder: &Path) -> Result<(), PkiError> {
@@ -78,7 +93,17 @@ impl ClusterKeys {
         for (name, pem) in self.named() {
             write_private(&folder.join(name), pem)?;
         }
+        if self.ca_chain.is_empty() {
+            // There is one only if the folder was another cluster's.
+            let _ = fs::remove_file(folder.join(CA_CHAIN));
+        }
         Ok(())
+    }
+
+    /// Reads the keys from the store.
+    pub(crate) async fn fetch<T: StoreTransport>(mut store: KvClient<T>) -> Result<Self, PkiError> {
+        let read = TxnRequest { success: reads(), ..TxnRequest::default() };
+        stored_keys(store.txn(read).await?.into_inner())
     }
 
     /// Stores these keys unless the store already has some, and returns the stored ones.
@@ -100,7 +125,7 @@ impl ClusterKeys {
             request_op::Request::RequestPut(PutRequest { key: path(name), value, ..PutRequest::default() })
         };
         let op = |request| RequestOp { request: Some(request) };
-        TxnRequest { compare: vec![absent], success: self.named().map(put).map(op).to_vec(), failure: reads() }
+        TxnRequest { compare: vec![absent], success: self.named().map(put).map(op).collect(), failure: reads() }
     }
 }
 
@@ -113,16 +138,10 @@ pub(super) fn read(folder: &Path, name: &str) -> Result<Option<String>, PkiError
     }
 }
 
-/// Reads the keys from the store.
-pub(super) async fn fetch<T: StoreTransport>(mut store: KvClient<T>) -> Result<ClusterKeys, PkiError> {
-    let read = TxnRequest { success: reads(), ..TxnRequest::default() };
-    stored_keys(store.txn(read).await?.into_inner())
-}
-
 fn reads() -> Vec<RequestOp> {
     let range =
         |name: &str| request_op::Request::RequestRange(RangeRequest { key: path(name), ..RangeRequest::default() });
-    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY].map(|name| RequestOp { request: Some(range(name)) }).to_vec()
+    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY, CA_CHAIN].map(|name| RequestOp { request: Some(range(name)) }).to_vec()
 }
 
 fn path(name: &str) -> Bytes {
@@ -138,5 +157,6 @@ fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
         _ => None,
     });
     let mut next = |name| values.next().flatten().ok_or(PkiError::Incomplete(name));
-    Ok(ClusterKeys { ca_cert: next(CA_CERT)?, ca_key: next(CA_KEY)?, service_account_key: next(SERVICE_ACCOUNT_KEY)? })
+    let (ca_cert, ca_key, service_account_key) = (next(CA_CERT)?, next(CA_KEY)?, next(SERVICE_ACCOUNT_KEY)?);
+    Ok(ClusterKeys { ca_cert, ca_key, service_account_key, ca_chain: next(CA_CHAIN).unwrap_or_default() })
 }

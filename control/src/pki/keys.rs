@@ -11,15 +11,20 @@ use serde::{Deserialize, Serialize};
 use super::ca::CaKeyPair;
 use super::cluster_keys::{ClusterKeys, read};
 use super::{PkiError, write_private};
+use crate::encryption::Keyring;
 
 pub(super) const STORE_CA_CERT: &str = "store-ca.crt";
-const STORE_CA_KEY: &str = "store-ca.key";
+pub(super) const STORE_CA_KEY: &str = "store-ca.key";
+pub(super) const STORE_CA_NAME: &str = "kontiki-store-ca";
 
-/// Both CAs and the ServiceAccount signing key. They give full control of the cluster.
+/// Both CAs, the ServiceAccount signing key and the encryption keys. They give full control of the cluster.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ServerKeys {
     pub(super) cluster: ClusterKeys,
     pub(super) store: CaKeyPair,
+    /// An EncryptionConfiguration, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    encryption: Option<String>,
 }
 
 impl fmt::Debug for ServerKeys {
@@ -34,7 +39,8 @@ impl ServerKeys {
     /// # Errors
     /// When a file cannot be read.
     pub fn read(folder: &Path) -> Result<Option<Self>, PkiError> {
-        Ok(ClusterKeys::cached(folder)?.zip(store_keys(folder)?).map(|(cluster, store)| Self { cluster, store }))
+        let Some((cluster, store)) = ClusterKeys::cached(folder)?.zip(store_keys(folder)?) else { return Ok(None) };
+        Ok(Some(Self { cluster, store, encryption: encryption_keys(folder)? }))
     }
 
     /// Reads the keys in a folder, and creates the missing ones.
@@ -46,8 +52,8 @@ impl ServerKeys {
             return Ok(keys);
         }
         let cluster = ClusterKeys::cached(folder)?.map_or_else(ClusterKeys::create, Ok)?;
-        let store = store_keys(folder)?.map_or_else(|| CaKeyPair::create("kontiki-store-ca"), Ok)?;
-        let keys = Self { cluster, store };
+        let store = store_keys(folder)?.map_or_else(|| CaKeyPair::create(STORE_CA_NAME), Ok)?;
+        let keys = Self { cluster, store, encryption: encryption_keys(folder)? };
         keys.write(folder)?;
         Ok(keys)
     }
@@ -57,6 +63,11 @@ impl ServerKeys {
     /// # Errors
     /// When the folder cannot be written.
     pub fn write(&self, folder: &Path) -> Result<(), PkiError> {
+        let received = self.encryption.as_deref().map(Keyring::parse).transpose().map_err(PkiError::Encryption)?;
+        let mut keyring = received.unwrap_or_default();
+        // An encryption key is never overwritten: it may be the last one for some backup.
+        keyring.add(Keyring::read(folder)?.keys);
+        keyring.write(folder)?;
         self.cluster.cache(folder)?;
         write_private(&folder.join(STORE_CA_CERT), &self.store.cert)?;
         write_private(&folder.join(STORE_CA_KEY), &self.store.key)
@@ -74,7 +85,11 @@ pub fn adopt_keys(old: &Path, folder: &Path) -> Result<(), PkiError> {
     }
 }
 
-fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
+fn encryption_keys(folder: &Path) -> Result<Option<String>, PkiError> {
+    Ok(Some(Keyring::read(folder)?).filter(|keyring| !keyring.keys.is_empty()).map(|keyring| keyring.text()))
+}
+
+pub(super) fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {
     let pair = read(folder, STORE_CA_CERT)?.zip(read(folder, STORE_CA_KEY)?);
     Ok(pair.map(|(cert, key)| CaKeyPair { cert, key }))
 }

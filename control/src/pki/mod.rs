@@ -3,15 +3,19 @@
 //! There are two CAs. The cluster CA signs certificates of API servers, administrators and nodes. Its key and the
 //! ServiceAccount signing key are stored under `/kontiki/pki/`; the first server creates them, so that all servers
 //! accept the same credentials. They are also cached in the data directory, from which a new store is seeded after the
-//! old one is lost. The store's own CA ([`store`]) exists only on the servers' disks.
+//! old one is lost. The store's own CA ([`store`]) exists only on the servers' disks. A rotation replaces the
+//! keys inside a running [`ClusterPki`].
 
 mod ca;
 mod cluster_keys;
+mod current;
 mod keys;
 mod kubeconfig;
+pub(crate) mod pem;
 mod renewing;
 mod requested;
 pub mod store;
+mod succession;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -19,24 +23,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::etcdserverpb::kv_client::KvClient;
+use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::crypto::ring::default_provider;
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio::sync::watch;
 
 use self::signer::Signer;
 use crate::auth::authentication::Authenticator;
 use crate::auth::authentication::token::{KeyError, SigningKey};
 use crate::auth::authentication::user::{self, MASTERS, NODES};
-use ca::{CaKeyPair, CertificateAuthority, Subject};
-use cluster_keys::ClusterKeys;
+use ca::{CertificateAuthority, Subject};
 
 pub use ca::{expiry, names_address, renewal_time, request};
+pub(crate) use cluster_keys::ClusterKeys;
 pub use cluster_keys::StoreTransport;
+pub(crate) use current::CurrentTls;
 pub use keys::{ServerKeys, adopt_keys, private_folder};
 pub use kubeconfig::{agent_kubeconfig, kubeconfig, write_private};
+pub use pem::fingerprints;
 pub use renewing::RenewingCertificate;
 
 /// Cluster IP of `default/kubernetes`, the first of the default range.
@@ -58,6 +67,8 @@ pub enum PkiError {
     Certificate(#[from] rcgen::Error),
     #[error("invalid certificate")]
     Unreadable,
+    #[error("encryption keys: {0}")]
+    Encryption(String),
     #[error("pem: {0}")]
     Pem(#[from] rustls_pki_types::pem::Error),
     #[error("tls: {0}")]
@@ -82,10 +93,18 @@ impl std::fmt::Debug for Identity {
 }
 
 /// The keys that all servers of a cluster share.
-#[derive(Debug)]
 pub struct ClusterPki {
     ca: Arc<CertificateAuthority>,
     signing_key: Arc<SigningKey>,
+    /// The certificates of the trusted CAs. They are leaked, a kilobyte per rotation, so that callers can borrow them.
+    trusted: watch::Sender<&'static str>,
+    loaded: Mutex<ClusterKeys>,
+}
+
+impl std::fmt::Debug for ClusterPki {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterPki").field("trusted", &self.ca_pem()).finish_non_exhaustive()
+    }
 }
 
 impl ClusterPki {
@@ -107,7 +126,7 @@ impl ClusterPki {
 
     /// Reads the keys from the store without caching them on disk.
     pub async fn fetch<T: StoreTransport>(store: KvClient<T>, lifetime: Duration) -> Result<Self, PkiError> {
-        Self::from_keys(cluster_keys::fetch(store).await?, lifetime)
+        Self::from_keys(ClusterKeys::fetch(store).await?, lifetime)
     }
 
     /// Reads the keys cached in a server's `pki` folder, if any.
@@ -117,14 +136,60 @@ impl ClusterPki {
 
     fn from_keys(keys: ClusterKeys, lifetime: Duration) -> Result<Self, PkiError> {
         let signing_key = Arc::new(SigningKey::from_pem(&keys.service_account_key)?);
-        let ca = CertificateAuthority::new(&CaKeyPair { cert: keys.ca_cert, key: keys.ca_key }, lifetime)?;
-        Ok(Self { ca: Arc::new(ca), signing_key })
+        let ca = Arc::new(CertificateAuthority::new(&keys.authority(), &keys.ca_chain, lifetime)?);
+        let trusted = watch::Sender::new(&*keys.ca_cert.clone().leak());
+        Ok(Self { ca, signing_key, trusted, loaded: Mutex::new(keys) })
     }
 
-    /// The CA certificate, PEM.
+    /// Takes over the keys in the store if they have changed, and caches them in `folder`.
+    pub(crate) async fn reload<T: StoreTransport>(&self, store: KvClient<T>, folder: &Path) -> Result<(), PkiError> {
+        let keys = ClusterKeys::fetch(store).await?;
+        if *self.loaded.lock() != keys {
+            keys.cache(folder)?;
+            self.replace(keys)?;
+        }
+        Ok(())
+    }
+
+    fn replace(&self, keys: ClusterKeys) -> Result<(), PkiError> {
+        self.signing_key.replace(&keys.service_account_key)?;
+        self.ca.replace(&keys.authority(), &keys.ca_chain)?;
+        if keys.ca_cert != self.ca_pem() {
+            self.trusted.send_replace(keys.ca_cert.clone().leak());
+        }
+        *self.loaded.lock() = keys;
+        Ok(())
+    }
+
+    /// The CA certificate, PEM. During a rotation, a second one follows, which is also trusted.
     #[must_use]
-    pub fn ca_pem(&self) -> &str {
-        &self.ca.cert_pem
+    pub fn ca_pem(&self) -> &'static str {
+        *self.trusted.borrow()
+    }
+
+    /// Follows [`Self::ca_pem`].
+    #[must_use]
+    pub fn ca_changes(&self) -> watch::Receiver<&'static str> {
+        self.trusted.subscribe()
+    }
+
+    /// Names the CA that issues certificates now.
+    pub(crate) fn authority_id(&self) -> String {
+        pem::id(self.ca_pem())
+    }
+
+    /// Waits until a rotation has retired the CA of a client's certificate chain.
+    pub(crate) async fn distrusted(&self, chain: &[CertificateDer<'_>]) {
+        let mut changes = self.ca_changes();
+        while let Some((leaf, rest)) = chain.split_first()
+            && changes.changed().await.is_ok()
+        {
+            let verifier = self.client_verifier();
+            if verifier.is_ok_and(|verifier| verifier.verify_client_cert(leaf, rest, UnixTime::now()).is_err()) {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     /// The key for ServiceAccount tokens.
@@ -207,16 +272,18 @@ impl ClusterPki {
 
     /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
     fn server_tls(&self, serving: Arc<RenewingCertificate>) -> Result<ServerConfig, PkiError> {
-        let provider = Arc::new(default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), Arc::clone(&provider))
-            .allow_unauthenticated()
-            .build()?;
-        let mut tls = ServerConfig::builder_with_provider(provider)
+        let mut tls = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(self.client_verifier()?)
             .with_cert_resolver(serving);
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(tls)
+    }
+
+    fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), Arc::new(default_provider()));
+        Ok(builder.allow_unauthenticated().build()?)
     }
 
     fn client_tls(&self, identity: Arc<RenewingCertificate>) -> Result<ClientConfig, PkiError> {
@@ -228,7 +295,9 @@ impl ClusterPki {
 
     fn roots(&self) -> Result<RootCertStore, PkiError> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(self.ca_pem().as_bytes())?)?;
+        for certificate in CertificateDer::pem_slice_iter(self.ca_pem().as_bytes()) {
+            roots.add(certificate?)?;
+        }
         Ok(roots)
     }
 }

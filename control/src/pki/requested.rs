@@ -59,7 +59,7 @@ pub(super) fn sign(
     Ok(pem(&der))
 }
 
-fn pem(certificate: &[u8]) -> String {
+pub(super) fn pem(certificate: &[u8]) -> String {
     let text = STANDARD.encode(certificate);
     let lines = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect::<Vec<_>>();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
@@ -89,7 +89,7 @@ const SIGNATURE_ALGORITHM: usize = 2;
 
 /// Replaces the subject of a certificate and signs it again. `rcgen` keeps one attribute of each type, but a user is in
 /// as many groups as the subject has organizations.
-fn with_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, PkiError> {
+pub(super) fn with_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, PkiError> {
     let mut fields = elements(&elements(certificate)?[0])?;
     subject.clone_into(&mut fields[SUBJECT]);
     let content = sequence(&fields);

@@ -6,6 +6,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
+mod authority;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -13,8 +15,10 @@ use std::time::{Duration, SystemTime};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 
 use super::ca::{CertificateAuthority, Subject};
-use super::keys::{STORE_CA_CERT, ServerKeys};
+use super::keys::{STORE_CA_CERT, STORE_CA_KEY, ServerKeys, store_keys};
 use super::{Identity, PkiError, renewal_time, write_private};
+
+pub(crate) use authority::StoreAuthority;
 
 /// Common name of members' certificates, the only one accepted on the peer port.
 pub const MEMBER_NAME: &str = "kontiki-store-member";
@@ -27,7 +31,7 @@ const KEY_HEADER: &str = "-----BEGIN PRIVATE KEY-----";
 #[derive(Debug)]
 pub struct StorePki {
     folder: PathBuf,
-    ca: CertificateAuthority,
+    lifetime: Duration,
 }
 
 /// The store's certificate files. Each `.pem` holds a chain and its key, so that both are replaced at once. `authority`
@@ -56,7 +60,8 @@ impl StorePki {
     /// # Errors
     /// When the keys are invalid.
     pub fn new(keys: &ServerKeys, folder: &Path, lifetime: Duration) -> Result<Self, PkiError> {
-        Ok(Self { folder: folder.to_owned(), ca: CertificateAuthority::new(&keys.store, lifetime)? })
+        CertificateAuthority::new(&keys.store, "", lifetime)?;
+        Ok(Self { folder: folder.to_owned(), lifetime })
     }
 
     #[must_use]
@@ -90,7 +95,10 @@ impl StorePki {
         let present = std::fs::read_to_string(path).unwrap_or_default();
         let key = present.find(KEY_HEADER).and_then(|at| KeyPair::from_pem(&present[at..]).ok());
         let key = key.map_or_else(KeyPair::generate, Ok)?;
-        let Identity { cert_pem, key_pem } = self.ca.certify(subject, &key)?;
+        // Read each time, because a rotation replaces it.
+        let ca = store_keys(&self.folder)?.ok_or(PkiError::Incomplete(STORE_CA_KEY))?;
+        let Identity { cert_pem, key_pem } =
+            CertificateAuthority::new(&ca, "", self.lifetime)?.certify(subject, &key)?;
         write_private(path, &format!("{cert_pem}{key_pem}"))?;
         renewal_time(&cert_pem)
     }

@@ -19,7 +19,7 @@ use super::*;
 use crate::limits::CERTIFICATE_LIFETIME;
 use crate::pki::signer::{CertificateOrder, Usage};
 
-/// A store that handles only the transaction of [`ClusterPki::open`]: create or read three keys.
+/// A store that handles only the transaction of [`ClusterPki::open`]: create or read the keys.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<HashMap<Bytes, Bytes>>>);
 
@@ -33,8 +33,8 @@ impl Store {
             match op.request.unwrap() {
                 request_op::Request::RequestPut(put) => drop(keys.insert(put.key, put.value)),
                 request_op::Request::RequestRange(range) => {
-                    let kv = KeyValue { value: keys[&range.key].clone(), ..KeyValue::default() };
-                    let range = RangeResponse { kvs: vec![kv], ..RangeResponse::default() };
+                    let kv = keys.get(&range.key).map(|value| KeyValue { value: value.clone(), ..KeyValue::default() });
+                    let range = RangeResponse { kvs: Vec::from_iter(kv), ..RangeResponse::default() };
                     responses.push(ResponseOp { response: Some(response_op::Response::ResponseRange(range)) });
                 }
                 other => panic!("unexpected {other:?}"),
@@ -227,7 +227,7 @@ async fn agent_certificates_are_valid_for_their_node_only() {
 async fn the_next_handshake_renews_a_due_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
-    let short = CertificateAuthority::new(&CaKeyPair::create("x").unwrap(), Duration::ZERO).unwrap();
+    let short = CertificateAuthority::new(&ca::CaKeyPair::create("x").unwrap(), "", Duration::ZERO).unwrap();
     let due = short.issue(&Subject { name: "a", ..Subject::default() }).unwrap();
     let issued = Arc::new(Mutex::new(0));
     let (count, lasting) = (issued.clone(), pki.issue_admin().unwrap());
@@ -296,4 +296,48 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
     let end = forged.request_pem.len() - 60;
     forged.request_pem[end] ^= 1;
     assert!(pki.signer().sign(&forged).is_err());
+}
+
+/// The keys after each step of a rotation, and before the first.
+fn steps(changes: [fn(&mut ClusterKeys); 3]) -> Vec<ClusterPki> {
+    let mut all = vec![ClusterKeys::create().unwrap()];
+    for change in changes {
+        all.push(all[all.len() - 1].clone());
+        change(all.last_mut().unwrap());
+    }
+    all.into_iter().map(|keys| ClusterPki::from_keys(keys, CERTIFICATE_LIFETIME).unwrap()).collect()
+}
+
+#[test]
+fn a_retired_ca_admits_no_client_but_still_verifies_servers() {
+    let add = |keys: &mut ClusterKeys| keys.add_authority().unwrap();
+    let all = steps([add, ClusterKeys::switch_authority, ClusterKeys::retire_authority]);
+    let connects = |server: &ClusterPki, truster: &ClusterPki, issuer: &ClusterPki| {
+        let client = asking(truster, &issuer.issue_admin().unwrap());
+        handshake(server.api_tls(vec![], vec![]).unwrap(), client, "localhost").is_ok()
+    };
+    for pair in all.windows(2) {
+        assert!(connects(&pair[0], &pair[1], &pair[1]) && connects(&pair[1], &pair[0], &pair[0]));
+    }
+    assert!(connects(&all[3], &all[0], &all[3]));
+    assert!(!connects(&all[3], &all[0], &all[0]));
+}
+
+#[test]
+fn a_token_is_valid_from_one_step_of_a_rotation_to_the_next() {
+    let add = |keys: &mut ClusterKeys| keys.add_token_key().unwrap();
+    let all = steps([add, ClusterKeys::switch_token_key, ClusterKeys::retire_token_key]);
+    let keys = Vec::from_iter(all.iter().map(ClusterPki::signing_key));
+    let request = crate::auth::authentication::token::TokenRequest {
+        namespace: "team".to_owned(),
+        service_account: "robot".to_owned(),
+        expiration_s: 600,
+        ..Default::default()
+    };
+    let [old, new] = [1, 2].map(|step| keys[step].mint(&request, 0, "id").unwrap().0);
+    let accepted = |token: &str| Vec::from_iter(keys.iter().map(|key| key.verify(token, 1).is_ok()));
+    assert_eq!([accepted(&old), accepted(&new)], [[true, true, true, false], [false, true, true, true]]);
+    assert_eq!(keys[3].verify(&keys[2].reissue(&old).unwrap(), 1), keys[0].verify(&old, 1));
+    assert_eq!(keys[2].reissue(&new), None);
+    assert_eq!(keys[2].key_set()["keys"].as_array().unwrap().len(), 2);
 }

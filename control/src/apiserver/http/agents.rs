@@ -66,7 +66,7 @@ impl HttpServer {
         let stream = GuardedIo::new(stream, permit);
         // The certificate is for the node's name, not its address.
         let name = ServerName::try_from(agent_server_name(node_name))?;
-        let tls = TlsConnector::from(self.inner.access.agent_tls.clone()).connect(name, stream).await?;
+        let tls = TlsConnector::from(self.inner.access.agent_tls.get()).connect(name, stream).await?;
         Ok(send_once(tls, "a node agent", request).await?)
     }
 }

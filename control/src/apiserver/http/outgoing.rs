@@ -110,7 +110,7 @@ impl HttpServer {
             false => unverified_tls::config().map_err(|error| error.to_string())?,
         };
         if destination.names_us {
-            tls.client_auth_cert_resolver = self.inner.access.agent_tls.client_auth_cert_resolver.clone();
+            tls.client_auth_cert_resolver = self.inner.access.agent_tls.get().client_auth_cert_resolver.clone();
         }
         let name = ServerName::try_from(destination.host.clone()).map_err(|error| error.to_string())?;
         let tls = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;

@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
 use kontiki_schema::status::ApiError;
+use parking_lot::RwLock;
 use ring::rand::SystemRandom;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
@@ -46,16 +47,21 @@ const SPKI_PREFIX: [u8; 26] = [
 #[error("the ServiceAccount signing key is not a P-256 key in PKCS #8 PEM")]
 pub struct KeyError;
 
-/// The key pair that signs and verifies ServiceAccount tokens.
+/// The key pair that signs and verifies ServiceAccount tokens. Around a rotation, further ones only verify.
 pub struct SigningKey {
-    pair: EcdsaKeyPair,
+    /// Never empty.
+    pairs: RwLock<Vec<Pair>>,
     random: SystemRandom,
+}
+
+struct Pair {
+    key: EcdsaKeyPair,
     id: String,
 }
 
 impl fmt::Debug for SigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SigningKey").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("SigningKey").field("id", &self.pairs.read()[0].id).finish_non_exhaustive()
     }
 }
 
@@ -137,25 +143,47 @@ struct Payload {
     sub: String,
 }
 
-impl SigningKey {
-    /// Reads a PKCS #8 PEM.
-    pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError)?;
-        let random = SystemRandom::new();
-        let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der.secret_pkcs8_der(), &random)
-            .map_err(|_| KeyError)?;
-        let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
-        spki.update(pair.public_key().as_ref());
-        let id = URL_SAFE_NO_PAD.encode(spki.finalize());
-        Ok(Self { pair, random, id })
+impl Pair {
+    fn all_in(pem: &str) -> Result<Vec<Self>, KeyError> {
+        let keys = PrivatePkcs8KeyDer::pem_slice_iter(pem.as_bytes());
+        let pairs: Option<Vec<Self>> = keys.map(|der| Self::new(der.ok()?.secret_pkcs8_der())).collect();
+        pairs.filter(|pairs| !pairs.is_empty()).ok_or(KeyError)
     }
 
-    /// The public key as a JSON Web Key Set.
+    fn new(der: &[u8]) -> Option<Self> {
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &SystemRandom::new()).ok()?;
+        let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
+        spki.update(key.public_key().as_ref());
+        Some(Self { key, id: URL_SAFE_NO_PAD.encode(spki.finalize()) })
+    }
+
+    fn web_key(&self) -> Value {
+        // 0x04, followed by two 32-byte coordinates.
+        let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&self.key.public_key().as_ref()[start..start + 32]));
+        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y})
+    }
+
+    fn verified_payload(&self, token: &str) -> Option<Payload> {
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.key.public_key().as_ref());
+        jwt::verify(token, |proof| proof.algorithm == "ES256" && key.verify(proof.message, proof.signature).is_ok())
+    }
+}
+
+impl SigningKey {
+    /// Reads PKCS #8 PEM. The first key signs.
+    pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
+        Ok(Self { pairs: RwLock::new(Pair::all_in(pem)?), random: SystemRandom::new() })
+    }
+
+    pub(crate) fn replace(&self, pem: &str) -> Result<(), KeyError> {
+        *self.pairs.write() = Pair::all_in(pem)?;
+        Ok(())
+    }
+
+    /// The public keys as a JSON Web Key Set.
     #[must_use]
     pub fn key_set(&self) -> Value {
-        // 0x04, followed by two 32-byte coordinates.
-        let [x, y] = [1, 33].map(|start| URL_SAFE_NO_PAD.encode(&self.pair.public_key().as_ref()[start..start + 32]));
-        json!({"keys": [{"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": x, "y": y}]})
+        json!({"keys": Vec::from_iter(self.pairs.read().iter().map(Pair::web_key))})
     }
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
@@ -180,10 +208,20 @@ impl SigningKey {
             nbf: now_s,
             sub: format!("system:serviceaccount:{namespace}:{service_account}"),
         };
-        let header = json!({"alg": "ES256", "kid": self.id, "typ": "JWT"});
-        let token = jwt::sign(&header, &payload, |message| self.pair.sign(&self.random, message).ok());
-        let token = token.ok_or_else(|| ApiError::internal("cannot sign a token"))?;
+        let token = self.sign(&payload).ok_or_else(|| ApiError::internal("cannot sign a token"))?;
         Ok((token, expires_s))
+    }
+
+    fn sign(&self, payload: &Payload) -> Option<String> {
+        let Pair { key, id } = &self.pairs.read()[0];
+        let header = json!({"alg": "ES256", "kid": id, "typ": "JWT"});
+        jwt::sign(&header, payload, |message| key.sign(&self.random, message).ok())
+    }
+
+    /// The same claims under the signing key, for a token of a key that only verifies. `None` for any other.
+    pub(crate) fn reissue(&self, token: &str) -> Option<String> {
+        let payload = self.pairs.read()[1..].iter().find_map(|pair| pair.verified_payload(token))?;
+        self.sign(&payload)
     }
 
     /// Verifies signature, issuer and validity at `now_s`. 401 otherwise.
@@ -214,8 +252,7 @@ impl SigningKey {
     }
 
     fn verified_payload(&self, token: &str) -> Option<Payload> {
-        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.pair.public_key().as_ref());
-        jwt::verify(token, |proof| proof.algorithm == "ES256" && key.verify(proof.message, proof.signature).is_ok())
+        self.pairs.read().iter().find_map(|pair| pair.verified_payload(token))
     }
 }
 

@@ -1,0 +1,35 @@
+//! Texts with several PEM blocks. During a rotation, a file has the old and the new key or certificate.
+
+use rcgen::{KeyPair, PublicKeyData as _};
+use x509_parser::pem::parse_x509_pem;
+
+use super::ca::CaKeyPair;
+use crate::join::token::{Fingerprint, fingerprint_of_pem};
+
+/// The blocks of a text, each with its line end.
+pub(crate) fn blocks(text: &str) -> Vec<String> {
+    const BEGIN: &str = "-----BEGIN ";
+    text.split(BEGIN).skip(1).map(|block| format!("{BEGIN}{}\n", block.trim_end())).collect()
+}
+
+/// The fingerprints of all certificates in a text.
+#[must_use]
+pub fn fingerprints(text: &str) -> Vec<Fingerprint> {
+    blocks(text).iter().filter_map(|block| fingerprint_of_pem(block)).collect()
+}
+
+/// The fingerprint of the first certificate, in hexadecimal.
+pub(crate) fn id(text: &str) -> String {
+    fingerprint_of_pem(text).iter().flatten().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The first key, and its certificate. Matched by key, because a crash can come between the writes of the two files.
+pub(super) fn issuing(keys: &CaKeyPair) -> Option<CaKeyPair> {
+    let key = blocks(&keys.key).into_iter().next()?;
+    let public = KeyPair::from_pem(&key).ok()?.der_bytes().to_vec();
+    let certifies = |block: &String| {
+        let Ok((_, pem)) = parse_x509_pem(block.as_bytes()) else { return false };
+        pem.parse_x509().is_ok_and(|certificate| *certificate.public_key().subject_public_key.data == *public)
+    };
+    Some(CaKeyPair { cert: blocks(&keys.cert).into_iter().find(certifies)?, key })
+}
