@@ -58,6 +58,15 @@ pub fn from_slice_seed<'de, S: DeserializeSeed<'de>>(bytes: &[u8], seed: S) -> R
     tree::parse(&text)?.give_to(seed)
 }
 
+/// Reads all documents that are not empty, each with its first line.
+///
+/// # Errors
+/// As [`from_slice`], except that there may be several documents.
+pub fn documents<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<(usize, T)>, Error> {
+    let text = text::decode(bytes).map_err(<Error as serde::de::Error>::custom)?;
+    tree::parse_all(&text)?.into_iter().map(|node| Ok((node.line, node.give_to(PhantomData::<T>)?))).collect()
+}
+
 /// The first `count_max` keys that a map of a valid document repeats, in Go's words.
 #[must_use]
 pub fn duplicates(bytes: &[u8], count_max: usize) -> Vec<Error> {

@@ -56,11 +56,20 @@ struct Builder<'text> {
 
 /// The only document that is not empty; `null` without one.
 pub(super) fn parse(text: &str) -> Result<Rc<Node>, Error> {
+    leniently(text, |builder| builder.document())
+}
+
+/// All documents that are not empty. The limits on size apply to each, that on aliases to all together.
+pub(super) fn parse_all(text: &str) -> Result<Vec<Rc<Node>>, Error> {
+    leniently(text, |builder| builder.documents())
+}
+
+fn leniently<T>(text: &str, build: fn(&mut Builder<'_>) -> Result<T, Error>) -> Result<T, Error> {
     let (mut text, mut reparsed) = (Cow::Borrowed(text), 0);
     loop {
         let (document, syntax_error) = {
             let mut builder = Builder::new(&text);
-            (builder.document(), builder.syntax_error)
+            (build(&mut builder), builder.syntax_error)
         };
         reparsed += text.len();
         let fixable = syntax_error.filter(|_| reparsed <= REPARSED_SIZE_MAX);
@@ -121,6 +130,16 @@ impl<'text> Builder<'text> {
             document = node;
         }
         Ok(document)
+    }
+
+    fn documents(&mut self) -> Result<Vec<Rc<Node>>, Error> {
+        let mut documents = Vec::new();
+        while let Some(node) = self.next_node(0)? {
+            documents.extend(Some(node).filter(|node| !node.is_null()));
+            self.anchors.clear();
+            self.size = Size::default();
+        }
+        Ok(documents)
     }
 
     /// `None` at the end of the enclosing list, map or stream. `depth` counts the enclosing lists and maps.
