@@ -190,6 +190,8 @@ pub const DISMISS_GRACE: Duration = Duration::from_secs(2);
 pub const LEAVE_PAUSE: Duration = Duration::from_millis(500);
 /// Interval at which a member without a leader asks its peers whether it has been removed.
 pub const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A member whose address has changed announces it this often, until the cluster has recorded it.
+pub const MOVE_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that a joining member keeps trying to fetch the member list.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between its attempts.
@@ -293,6 +295,8 @@ pub const VERSION_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub const FETCH_IDLE: Duration = Duration::from_secs(120);
 /// Pause between attempts to rebuild the state from another member.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(1);
+/// Between two warnings about slow requests. The next one counts those in between.
+pub const SLOW_REQUEST_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest wait of a defragmentation for the running compaction.
 pub const DEFRAGMENT_WAIT: Duration = Duration::from_secs(30);
 

@@ -48,7 +48,8 @@ mod leases;
 mod log_compaction;
 mod member_list;
 mod membership_changes;
-
+mod moves;
+mod overview;
 mod peer_service;
 mod propose;
 mod publish;
@@ -71,6 +72,7 @@ mod tests;
 mod transfer;
 
 pub use cluster_version::DowngradeRefusal;
+pub use overview::{OVERVIEW_PATH, Overview};
 use shared::Shared;
 
 /// A member's name and address.
@@ -383,6 +385,11 @@ impl Member {
     #[must_use]
     pub fn members(&self) -> Vec<pb::Member> {
         self.shared.reader.members().iter().map(|(_, member)| member.clone()).collect()
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.shared.config.name
     }
 
     /// Whether this member is a learner, which rejects most requests.

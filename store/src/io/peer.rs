@@ -71,9 +71,11 @@ pub enum Kind {
     Version,
     /// An append without entries.
     Heartbeat,
+    /// The caller's new peer URLs.
+    Moved,
 }
 
-const KINDS: [Kind; 20] = [
+const KINDS: [Kind; 21] = [
     Kind::Append,
     Kind::Vote,
     Kind::PreVote,
@@ -94,6 +96,7 @@ const KINDS: [Kind; 20] = [
     Kind::HashKv,
     Kind::Version,
     Kind::Heartbeat,
+    Kind::Moved,
 ];
 
 impl Kind {

@@ -142,6 +142,7 @@ impl Shared {
             Kind::MemberList => Ok(encoded(&self.member_list().await)),
             Kind::MayChange => self.handle_may_change(&body),
             Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => self.send_state(from, kind, body).await,
+            Kind::Moved => self.handle_move(from, &body),
             Kind::HashKv => self.handle_hash_kv(body).await,
             Kind::Version => Ok(Bytes::from_static(crate::edge::ETCD_VERSION.as_bytes())),
         }

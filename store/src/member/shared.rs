@@ -55,6 +55,7 @@ pub(super) struct Shared {
     pub(super) snapshots: Arc<Receiver>,
     pub(super) started: Instant,
     pub(super) reconfiguration: Mutex<Reconfiguration>,
+    pub(super) note: Mutex<serde_json::Value>,
     /// Cancelled once this member has been removed from the cluster and can be shut down.
     pub(super) removed: CancellationToken,
     pub(super) checkpoints: Checkpoints,
@@ -71,6 +72,7 @@ pub(super) struct Shared {
     /// Set when this member's hash differs from the majority's; it rejects requests until it is rebuilt.
     pub(super) quarantined: watch::Sender<bool>,
     pub(super) defragmenting: AtomicBool,
+    pub(super) requested_format: watch::Sender<u16>,
     pub(super) state_copies: Outgoing,
     pub(super) rebuilder: Rebuilder<State>,
 }

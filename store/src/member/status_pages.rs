@@ -1,4 +1,6 @@
-//! Contents of the peer port's `/members` and `/version` pages, in etcd's format.
+//! Contents of the peer port's pages: `/members` and `/version` in etcd's format, and Kontiki's `/status`.
+
+use std::sync::Arc;
 
 use http::header::{CONTENT_TYPE, HeaderName};
 use http::{HeaderValue, Response};
@@ -6,6 +8,7 @@ use kontiki_api::etcdserverpb as pb;
 use serde::Serialize;
 
 use super::shared::Shared;
+use super::{Member, OVERVIEW_PATH};
 use crate::edge::version_json;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
@@ -32,10 +35,11 @@ impl<'a> Listed<'a> {
 }
 
 impl Shared {
-    pub(super) fn page(&self, path: &str) -> Option<Response<String>> {
+    pub(super) fn page(self: &Arc<Self>, path: &str) -> Option<Response<String>> {
         let mut page = Response::new(match path {
             "/members" => self.members_json(),
             "/version" => version_json(self.reader.agreed().cluster_version.map(|version| version.to_string())),
+            OVERVIEW_PATH => serde_json::to_string(&Member { shared: self.clone() }.overview()).ok()?,
             _ => return None,
         });
         let headers = page.headers_mut();

@@ -34,6 +34,8 @@ pub struct Clients {
     me: Identity,
     metrics: PeerMetrics,
     peers: Mutex<HashMap<(MemberId, Lane), Arc<Client>>>,
+    /// URLs that members have announced, and that Raft's configuration does not have yet.
+    announced: Mutex<HashMap<MemberId, Vec<String>>>,
     rejection: Arc<Rejection>,
 }
 
@@ -46,7 +48,14 @@ impl Clients {
     /// [`Clients::new`] with metrics.
     #[must_use]
     pub fn measured(dialer: Dialer, me: Identity, metrics: PeerMetrics) -> Arc<Self> {
-        Arc::new(Self { dialer, me, metrics, peers: Mutex::default(), rejection: Arc::default() })
+        Arc::new(Self {
+            dialer,
+            me,
+            metrics,
+            peers: Mutex::default(),
+            announced: Mutex::default(),
+            rejection: Arc::default(),
+        })
     }
 
     #[must_use]
@@ -101,7 +110,7 @@ impl Clients {
                 rejection: self.rejection.clone(),
             })
         });
-        client.urls.lock().clone_from(&address.peer_urls);
+        self.set_urls(client, address);
         client.clone()
     }
 
@@ -109,8 +118,40 @@ impl Clients {
     pub fn refresh(&self, member: MemberId, address: &Address) {
         let peers = self.peers.lock();
         for (_, client) in peers.iter().filter(|((id, _), _)| *id == member) {
-            client.urls.lock().clone_from(&address.peer_urls);
+            self.set_urls(client, address);
         }
+    }
+
+    fn set_urls(&self, client: &Client, address: &Address) {
+        let (mut announced, mut urls) = (self.announced.lock(), client.urls.lock());
+        match announced.get(&client.member) {
+            None => urls.clone_from(&address.peer_urls),
+            Some(moved) if *moved == address.peer_urls => {
+                urls.clone_from(moved);
+                announced.remove(&client.member);
+            }
+            // The old ones stay, in case the member moves back.
+            Some(moved) => *urls = [moved.as_slice(), &address.peer_urls].concat(),
+        }
+    }
+
+    /// Calls `member` at the URLs that it has announced from now on. Returns whether they are news.
+    pub(crate) fn follow_move(&self, member: MemberId, urls: &[String]) -> bool {
+        if self.announced.lock().insert(member, urls.to_vec()).is_some_and(|known| known == urls) {
+            return false;
+        }
+        for (_, client) in self.peers.lock().iter().filter(|((id, _), _)| *id == member) {
+            if client.urls.lock().as_slice() != urls {
+                client.urls.lock().splice(..0, urls.iter().cloned());
+                // Nothing at the old address closes it.
+                *client.live.lock() = None;
+            }
+        }
+        true
+    }
+
+    pub(crate) fn announced_urls(&self) -> Vec<String> {
+        self.announced.lock().values().flatten().cloned().collect()
     }
 
     /// Whether nothing listens at `address` any more: the process has died, it is not just slow.
@@ -240,7 +281,8 @@ impl Client {
                 }
                 let reason = error.to_string();
                 if !self.down.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(member = %self.member, lane = ?self.lane, reason, "cannot connect");
+                    let urls = self.urls.lock().join(",");
+                    tracing::warn!(member = %self.member, urls, lane = ?self.lane, reason, "cannot connect");
                 }
                 *failed = Some((Instant::now(), reason.clone()));
                 self.traffic.sent_failures.inc();
@@ -275,6 +317,17 @@ pub async fn call_url(
     kind: Kind,
     timeout: Duration,
 ) -> Result<Bytes, PeerError> {
+    call_url_with(dialer, me, url, (kind, Bytes::new()), timeout).await
+}
+
+/// [`call_url`] with a body.
+pub(crate) async fn call_url_with(
+    dialer: &Dialer,
+    me: Identity,
+    url: &str,
+    (kind, body): (Kind, Bytes),
+    timeout: Duration,
+) -> Result<Bytes, PeerError> {
     let connect = async {
         let (stream, versions) = dialer.connect(url, (me, ANY_MEMBER, Lane::Bulk)).await?;
         Ok::<_, io::Error>(Connection::start(stream, versions, PeerTraffic::default()))
@@ -283,7 +336,7 @@ pub async fn call_url(
     let not_sent = |error: &dyn std::fmt::Display| PeerError::NotSent(error.to_string());
     let connection = tokio::time::timeout_at(deadline, connect).await.map_err(|error| not_sent(&error))?;
     let connection = connection.map_err(|error| not_sent(&error))?;
-    let call = connection.call(kind, Bytes::new())?;
+    let call = connection.call(kind, body)?;
     tokio::time::timeout_at(deadline, call).await.map_err(|_| PeerError::Lost("no response in time".to_owned()))?
 }
 

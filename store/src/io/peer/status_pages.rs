@@ -1,6 +1,6 @@
-//! etcd's `/members` and `/version` pages, served over HTTP on the peer port.
+//! etcd's `/members` and `/version` pages and Kontiki's `/status`, served over HTTP on the peer port.
 //!
-//! The first bytes of a connection tell HTTP from the peer protocol. `/version` is public; `/members` requires a
+//! The first bytes of a connection tell HTTP from the peer protocol. `/version` is public; the others require a
 //! member's certificate. [`Service`] provides the contents.
 
 use std::convert::Infallible;
@@ -53,7 +53,7 @@ fn answer(request: &Request<Incoming>, service: &dyn Service, is_certified: bool
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
         return refusal;
     }
-    if !is_certified && request.uri().path() == "/members" {
+    if !is_certified && matches!(request.uri().path(), "/members" | "/status") {
         return text(StatusCode::FORBIDDEN, "the member list requires mutual TLS\n");
     }
     service.page(request.uri().path()).unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found\n"))

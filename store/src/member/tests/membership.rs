@@ -314,6 +314,23 @@ fn a_member_can_move_to_another_address() {
 }
 
 #[test]
+fn a_member_that_has_moved_unannounced_restores_the_quorum() {
+    run(async {
+        let mut cluster = Cluster::lax(2).await;
+        let (other, mover, url) = (MemberId(1), MemberId(2), new_url());
+        cluster.await_names(2).await;
+        cluster.stop_member(mover).await;
+        let address = Url::parse(&url).unwrap().bind().unwrap();
+        let moved = MemberConfig { peer_listen: vec![address], ..cluster.config(mover) };
+        cluster.members.insert(mover, Member::start(moved).await.unwrap());
+        within(cluster.members[&mover].move_to(std::slice::from_ref(&url), &[])).await.unwrap();
+        let other = &cluster.members[&other];
+        wait_until("the other member knows the address", || other.members()[1].peer_ur_ls == [url.clone()]).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
 fn strict_checks_reject_changes_that_endanger_the_quorum() {
     run(async {
         let mut cluster = Cluster::start(3).await;

@@ -1,0 +1,59 @@
+//! What a member knows of itself and its cluster, with or without quorum: the peer port's `/status` page.
+
+use serde::{Deserialize, Serialize};
+
+use super::Member;
+use crate::cluster::join::ListedMember;
+use crate::ids::{ClusterId, LogIndex, MemberId};
+
+/// The page's path. Like `/members`, it requires a member's certificate.
+pub const OVERVIEW_PATH: &str = "/status";
+
+/// JSON. Other releases read it, so new fields need defaults.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    pub id: MemberId,
+    pub cluster: ClusterId,
+    pub leader: Option<MemberId>,
+    pub committed: LogIndex,
+    pub applied: LogIndex,
+    pub members: Vec<ListedMember>,
+    /// Those members that count for the quorum.
+    pub voters: Vec<MemberId>,
+    pub size_bytes: u64,
+    /// `None` is no limit.
+    pub quota_bytes: Option<u64>,
+    /// Those of this member, by etcd's names.
+    pub alarms: Vec<String>,
+    pub format: u16,
+    /// From the program that embeds the member.
+    pub note: serde_json::Value,
+}
+
+impl Member {
+    #[must_use]
+    pub fn overview(&self) -> Overview {
+        let (shared, status) = (&self.shared, self.status());
+        let own_alarms = self.alarms().into_iter().filter(|alarm| alarm.member_id == status.id.0);
+        Overview {
+            id: status.id,
+            cluster: status.cluster_id,
+            leader: status.leader,
+            committed: status.committed,
+            applied: status.applied,
+            members: shared.local_member_list().members,
+            voters: shared.raft.state().membership.voter_ids().collect(),
+            size_bytes: shared.reader.size().total,
+            quota_bytes: self.quota_bytes().try_into().ok(),
+            alarms: own_alarms.map(|alarm| alarm.alarm().as_str_name().to_owned()).collect(),
+            format: self.format(),
+            note: shared.note.lock().clone(),
+        }
+    }
+
+    /// Replaces [`Overview::note`].
+    pub fn set_note(&self, note: serde_json::Value) {
+        *self.shared.note.lock() = note;
+    }
+}
