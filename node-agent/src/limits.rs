@@ -324,6 +324,12 @@ pub const GUEST_TIMEOUTS: Timeouts =
 pub const REVIEWS_AT_ONCE: usize = 2;
 /// For the reviews of one request, with the wait. After it, the answer is 503.
 pub const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the certificate of a client with a stream, such as `exec`, is checked again.
+pub const CERTIFICATE_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// For the containers of a deleted Node to stop; then they are killed. The cluster replaces their pods after 40 seconds.
+pub const LOCK_OUT_GRACE: Duration = Duration::from_secs(10);
+/// For the file systems of all claims to tell their usage. After it, a page of metrics goes without.
+pub const VOLUME_STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A longer token is refused without a review.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 /// Volumes of one pod that are prepared side by side. More wait their turn.

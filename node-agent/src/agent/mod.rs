@@ -4,7 +4,9 @@
 //! each feature. Pods keep running when the agent stops.
 
 mod config;
+pub mod erase;
 pub mod flags;
+mod lock_out;
 
 use std::collections::HashMap;
 use std::io;
@@ -58,6 +60,7 @@ use crate::supervision::essential;
 use crate::volume::csi::Csi;
 use crate::volume::nfs;
 
+pub use crate::io::machine::is_shutting_down;
 pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
 
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +76,7 @@ pub enum AgentError {
 }
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails only if the machine or the
-/// configuration prevents a start.
+/// configuration prevents a start, or the cluster revokes the node's certificate.
 #[inline(never)]
 pub fn run(
     config: AgentConfig,
@@ -90,7 +93,9 @@ pub fn run(
             .map_err(|source| AgentError::Io { what: "cannot create the agent's directories".to_owned(), source })?;
         let data_dir = config.data_dir.clone();
         tokio::task::spawn_blocking(move || check::log_findings(&data_dir));
-        let client = failover::client(config.cluster.clone()).map_err(|error| AgentError::Client(Box::new(error)))?;
+        let (lock_out, mut locked_out) = watch::channel(None);
+        let client = failover::client(config.cluster.clone(), lock_out);
+        let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
         let runtime = Runtime::open(runtime_config(&config)).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
         for warning in runtime.warnings() {
@@ -99,8 +104,14 @@ pub fn run(
         let devices = Devices::open(&files)
             .map_err(|source| AgentError::Io { what: files.device_record().display().to_string(), source })?;
         let restored = recover(&runtime, files).await?;
-        let agent = Agent { config: Arc::new(config), client, runtime, images, devices };
-        Box::pin(agent.serve(restored, shutdown)).await
+        let config = Arc::new(config);
+        let agent = Agent { config: config.clone(), client, runtime: runtime.clone(), images, devices };
+        let lock_out = tokio::select! {
+            served = Box::pin(agent.serve(restored, shutdown)) => return served,
+            Ok(lock_out) = locked_out.wait_for(Option::is_some) => lock_out.clone().expect("waited for"),
+        };
+        runtime.hand_over();
+        Err(lock_out::leave(&config, lock_out).await)
     })
 }
 

@@ -2,4 +2,6 @@
 
 pub(crate) mod api_backoff;
 pub(crate) mod failover;
+pub(crate) mod outage;
 pub(crate) mod recorder;
+pub(crate) mod resumption;

@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 
 pub use credentials::{Access, Credential};
 pub use registry::config::Registries;
+pub use registry::connector::Connector;
 pub use registry::proxy::Proxies;
 
 /// An image in the local store, unpacked and ready to run.
@@ -133,7 +134,7 @@ pub async fn pull_with_progress(
     interval: Duration,
     report: impl Fn(Progress),
 ) -> Result<Image, PullError> {
-    let mut pull = images.pull(reference, credentials);
+    let mut pull = std::pin::pin!(crate::metrics::operation("pull_image", images.pull(reference, credentials)));
     loop {
         match tokio::time::timeout(interval, &mut pull).await {
             Ok(result) => return result,

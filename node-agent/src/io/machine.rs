@@ -88,7 +88,7 @@ pub(crate) fn resolv_conf_for_pods() -> String {
 }
 
 /// Whether systemd is shutting the machine down, as opposed to stopping only this service.
-pub(crate) async fn is_shutting_down() -> bool {
+pub async fn is_shutting_down() -> bool {
     let state = tokio::process::Command::new("systemctl").arg("is-system-running").output().await;
     state.is_ok_and(|state| state.stdout == b"stopping\n")
 }

@@ -32,6 +32,7 @@ use super::eviction::threshold::Signal;
 use crate::agent::AgentConfig;
 use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::client::recorder::Recorder;
+use crate::client::resumption::for_watcher;
 use crate::device::Count;
 use crate::image::Images;
 use crate::io::machine;
@@ -230,7 +231,8 @@ impl NodeReporter {
         let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
         let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
         let nodes = Api::<Node>::all(self.client.clone());
-        let updates = watcher::watch_object(nodes.clone(), &self.config.node_name).backoff(ApiBackoff::default());
+        let watched = Api::<Node>::all(for_watcher(&self.client));
+        let updates = watcher::watch_object(watched, &self.config.node_name).backoff(ApiBackoff::default());
         let mut taken_for_dead = pin!(updates.filter(|node| {
             if let Ok(Some(Node { metadata: ObjectMeta { name, labels, .. }, .. })) = node {
                 self.seen.lock().metadata =
