@@ -9,8 +9,11 @@
 
 pub mod apiserver;
 pub mod auth;
+pub mod backup_metrics;
 mod clock;
+pub mod cluster_settings;
 pub mod controllers;
+pub mod encryption;
 mod http_client;
 mod informers;
 pub mod join;
@@ -18,6 +21,7 @@ mod json_request;
 pub mod limits;
 pub mod pki;
 mod pulse;
+pub mod rotation;
 pub mod scheduler;
 pub mod server;
 mod tasks;

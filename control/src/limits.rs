@@ -56,6 +56,10 @@ pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server's address is removed from `endpoints/kubernetes` this long after its last heartbeat.
 pub const SERVER_ADDRESS_TTL_S: i64 = 15;
+/// A server that stops tries this long to remove its address at once.
+pub const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
+/// It then serves this much longer, while the nodes update their rules.
+pub const WITHDRAW_DELAY: Duration = Duration::from_millis(300);
 /// How long the store keeps history. The leader compacts what is older.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -145,9 +149,16 @@ pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
 /// How far certificates are backdated, for machines whose clocks are behind.
 pub const CERTIFICATE_BACKDATING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// How often the leader deletes the records of kubeconfigs and revocations that have expired.
+pub const RECORD_COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// Servers per cluster. Further ones cannot join.
 pub const MEMBERS_MAX: usize = 7;
+
+/// A member that has never started is silent if it accepts no connection within this time.
+pub const UNSTARTED_MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// It is removed once it has been silent, and in the way of another server's join, for this long.
+pub const UNSTARTED_MEMBER_GRACE: Duration = Duration::from_secs(20);
 
 /// Longest node name that can join. The certificate adds a suffix, and Linux host names are no longer either.
 pub const JOINING_NODE_NAME_MAX: usize = 64;
@@ -179,3 +190,25 @@ pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Combinations of labels in the metrics of requests. Further ones are not counted.
 pub const REQUEST_SERIES_MAX: usize = 4096;
+
+/// Length of an encryption key's name in messages. A longer one is cut.
+pub const KEY_NAME_SIZE_MAX: usize = 256;
+/// Interval at which a server looks at its encryption keys on disk, and at an unfinished rotation.
+pub const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for one look. Then it starts again.
+pub const ROTATION_PASS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Lifetime of a rotation that `kontiki rotate` has not confirmed.
+pub const ROTATION_CHECK_TTL_S: i64 = 30;
+/// Servers or nodes that a rotation names when it waits for them. Further ones are counted.
+pub const ROTATION_NAMED_MAX: usize = 10;
+/// Lifetime of a sealed key in the store. It is sent again if nobody has taken it.
+pub const SEALED_KEY_TTL_S: i64 = 30;
+/// Secrets that are read at once to be encrypted anew, and writes of them in flight.
+pub const REWRITE_PAGE: i64 = 200;
+pub const REWRITES_AT_ONCE: usize = 16;
+/// Age at which node agents renew a pod's token at the latest.
+pub const TOKEN_AGE_S_MAX: u64 = 24 * 3600;
+/// Time for a renewed token to reach its volume, and for the pod to read it.
+pub const TOKEN_RELOAD_S: u64 = 300;
+/// Retired CAs whose clients can still verify the servers. Clients of older ones need the current CA.
+pub const FORMER_CAS_MAX: usize = 4;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use kontiki_encodings::metrics::Page;
 pub use kontiki_kinds::admission::configuration::Configuration as AdmissionConfiguration;
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
@@ -17,17 +18,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::api::Api;
 use crate::apiserver::audit::AuditLog;
+use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::etcd::Storage;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::token_webhook::TokenWebhookClient;
-use crate::apiserver::{authorizers, bootstrap, definitions};
+use crate::apiserver::{authorizers, bootstrap, definitions, revocation};
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
 use crate::auth::authentication::webhook::TokenWebhook;
 use crate::auth::authorization::chain::{self, Authorizer};
 use crate::controllers::{ClientFactory, ControllersConfig};
-use crate::pki::{ClusterPki, PkiError};
+use crate::pki::{ClusterPki, CurrentTls, Identity, PkiError};
 use crate::pulse::Pulse;
+use crate::rotation::{Follower, LocalMember};
 pub use crate::tasks::TaskFailure;
 use crate::tasks::Tasks;
 
@@ -42,12 +45,18 @@ pub struct ControlConfig {
     pub advertise: Vec<SocketAddr>,
     /// This machine's address, used when the listener binds to all interfaces.
     pub address: IpAddr,
+    /// A DNS name of this machine, which agents and kubeconfigs then use. It must be one of `names`.
+    pub advertise_name: Option<String>,
     /// Additional names and addresses for the serving certificate.
     pub names: Vec<String>,
     /// The cluster's keys are cached in its `pki` subdirectory.
     pub data_dir: PathBuf,
     /// Lets other servers join through this one. Requires the store's keys in `pki`.
     pub admits_servers: bool,
+    /// The store member in this process, if there is one.
+    pub member: Option<Arc<dyn LocalMember>>,
+    /// For the resources that it names, replaces the encryption keys in `pki`.
+    pub encryption: Option<crate::encryption::Configuration>,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
     /// Is asked about all other tokens.
@@ -71,9 +80,12 @@ impl ControlConfig {
             listen_for_pods: None,
             advertise: Vec::new(),
             address: Ipv4Addr::LOCALHOST.into(),
+            advertise_name: None,
             names: Vec::new(),
             data_dir: data_dir.into(),
             admits_servers: false,
+            member: None,
+            encryption: None,
             providers: Vec::new(),
             token_webhook: None,
             authorizers: chain::built_in(),
@@ -108,10 +120,12 @@ pub struct ControlPlane;
 /// [`Running::failed`].
 pub struct Running {
     address: SocketAddr,
-    advertised: SocketAddr,
+    registration: Registration,
     pki: Arc<ClusterPki>,
     client: kube::Client,
     clients: ClientFactory,
+    http: HttpServer,
+    member: Option<u64>,
     tasks: Tasks,
 }
 
@@ -155,12 +169,13 @@ impl ControlPlane {
         let pki = Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
         let (hostnames, addresses) = certificate_names(&config, &advertised);
         let shared_addresses = addresses.iter().copied().filter(|address| *address != config.address).collect();
-        let tls = Arc::new(pki.api_tls(hostnames, addresses)?);
+        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| pki.api_tls(hostnames.clone(), addresses.clone()))?);
+        let keys = Follower::start(&config, storage.clone(), pki.clone()).await?;
 
         let pod_security = config.admission.pod_security.clone();
         let api = Api::new(storage.clone(), config.ranges.clone(), pod_security, tasks.clone());
-        let join =
-            JoinConfig { pki: pki.clone(), server_keys: config.admits_servers.then_some(folder), shared_addresses };
+        let server_keys = config.admits_servers.then_some(folder);
+        let join = JoinConfig { pki: pki.clone(), server_keys, shared_addresses, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
         let http = HttpServer::new(api.clone(), access, pulse.clone(), shutdown.clone());
         let server = http.clone();
@@ -168,10 +183,12 @@ impl ControlPlane {
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User::new("kontiki:embedder", groups));
+        tasks.spawn_essential("revocations", http.revocations().load(storage.clone(), shutdown.clone()).await);
         tasks.spawn_essential("availability", http.clone().watch_availability());
         for listener in [listener].into_iter().chain(listener_for_pods) {
             tasks.spawn_essential("listener", http.clone().serve(listener, tls.clone(), shutdown.clone()));
         }
+        tasks.spawn_essential("keys", keys.run(api.clone(), leadership.clone(), shutdown.clone()));
         tasks.spawn_essential("definitions", definitions::follow(api.clone(), leadership.clone(), shutdown.clone()));
         let first = advertised.first().copied().unwrap_or(address);
         tasks.spawn("default roles", bootstrap::create_roles(api.clone(), shutdown.clone()));
@@ -180,13 +197,17 @@ impl ControlPlane {
             // Without controllers, nothing would act on their objects.
             tasks.spawn("default classes", bootstrap::create_classes(api.clone(), shutdown.clone()));
         }
-        let objects = bootstrap::maintain_cluster_objects(api, first, pki.ca_pem().to_owned(), shutdown.clone());
+        let named = config.advertise_name.as_ref().map(|name| format!("{name}:{}", first.port()));
+        let registration = Registration { api, address: first, named, withdrawn: CancellationToken::new() };
+        let objects =
+            bootstrap::maintain_cluster_objects(registration.clone(), pki.ca_pem().to_owned(), shutdown.clone());
         tasks.spawn_essential("cluster objects", objects);
+        let member = config.member.as_ref().map(|member| member.id());
         let leading =
             run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
         tasks.spawn_essential("controllers and scheduler", leading);
         tracing::info!(%address, "serving the Kubernetes API");
-        Ok(Running { address, advertised: first, pki, client, clients, tasks })
+        Ok(Running { address, registration, pki, client, clients, http, member, tasks })
     }
 }
 
@@ -200,7 +221,13 @@ impl Running {
     /// The address that other machines use.
     #[must_use]
     pub fn advertised(&self) -> SocketAddr {
-        self.advertised
+        self.registration.address
+    }
+
+    /// The URL that other machines use.
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!("https://{}", self.registration.named.clone().unwrap_or_else(|| self.advertised().to_string()))
     }
 
     /// An in-process client with full access, for embedding programs and tests. The control plane itself does not use
@@ -229,6 +256,19 @@ impl Running {
         self.pki.admin_kubeconfig(servers)
     }
 
+    /// The certificate for this server's own `admin.kubeconfig`. It is revoked when the server's member is removed.
+    ///
+    /// # Errors
+    /// When the certificate cannot be signed.
+    pub fn issue_own_admin(&self) -> Result<Identity, PkiError> {
+        self.member.map_or_else(|| self.pki.issue_admin(), |member| self.pki.issue_member_admin(member))
+    }
+
+    /// Lets `source` add to each page of `/metrics`. It must not block.
+    pub fn add_metrics(&self, source: impl Fn(&mut Page) + Send + Sync + 'static) {
+        self.http.add_metrics(Arc::new(source));
+    }
+
     /// Waits until a task has ended that the control plane cannot do without. The program should then exit, so that
     /// another server takes over and this one is restarted.
     pub async fn failed(&self) -> TaskFailure {
@@ -237,6 +277,7 @@ impl Running {
 
     /// Stops controllers and listener; requests in flight get a moment to finish.
     pub async fn shutdown(&self) {
+        self.registration.withdraw().await;
         let _ = tokio::time::timeout(crate::limits::DRAIN_TIMEOUT * 2, self.tasks.stop()).await;
     }
 }
@@ -278,7 +319,6 @@ async fn run_while_leading(
     shutdown: CancellationToken,
 ) {
     let mut controllers = config.controllers.clone();
-    pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
     controllers.signer = Some(pki.signer());
     while !shutdown.is_cancelled() {
         tokio::select! {
@@ -288,6 +328,9 @@ async fn run_while_leading(
             },
         }
         let term = shutdown.child_token();
+        let mut authorities = pki.ca_changes();
+        pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
+        let mut restores = storage.restores().subscribe();
         let work = async {
             tokio::join!(
                 async {
@@ -296,12 +339,17 @@ async fn run_while_leading(
                     }
                 },
                 bootstrap::compact_history(&storage, &term),
+                revocation::collect(&storage, &term),
             );
         };
         let watch_leadership = async {
             tokio::select! {
                 () = term.cancelled() => {}
                 true = wait_for_leadership(&mut leadership, false) => term.cancel(),
+                // Their caches never go back to an older version of an object, so they start anew.
+                Ok(()) = restores.changed() => term.cancel(),
+                // They publish the CAs that they were started with.
+                Ok(()) = authorities.changed() => term.cancel(),
             }
         };
         tracing::info!("became leader, starting controllers and scheduler");

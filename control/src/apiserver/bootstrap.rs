@@ -6,7 +6,7 @@
 
 mod addresses;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ use crate::auth::authorization::defaults;
 use crate::controllers::volumes::LOCAL_PROVISIONER;
 use crate::limits;
 use crate::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
-pub(crate) use addresses::SERVERS;
+pub(crate) use addresses::{Registration, SERVERS};
 
 /// Present once the default StorageClass has been created, so that it does not come back if somebody deletes it.
 const HAS_STORAGE_CLASS: &str = "/kontiki/has-default-storageclass";
@@ -73,31 +73,16 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 }
 
 /// Creates missing objects, then keeps the servers' addresses up to date until `shutdown`.
-pub(crate) async fn maintain_cluster_objects(
-    api: Api,
-    address: SocketAddr,
-    authority: String,
-    shutdown: CancellationToken,
-) {
+pub(crate) async fn maintain_cluster_objects(own: Registration, authority: String, shutdown: CancellationToken) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
-        while let Err(error) = create_objects(&api, address.port(), &authority).await {
+        while let Err(error) = create_objects(&own.api, own.address.port(), &authority).await {
             tracing::debug!(%error, "cannot create the built-in objects yet, retrying");
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        loop {
-            if let Err(error) = addresses::update(&api, address).await {
-                tracing::debug!(%error, "cannot update the servers' addresses, retrying");
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                continue;
-            }
-            tokio::time::sleep(Duration::from_secs(5)).await;
-        }
+        own.keep().await;
     };
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = work => {}
-    }
+    shutdown.run_until_cancelled(work).await;
 }
 
 /// Compacts history older than the interval, while this server leads.

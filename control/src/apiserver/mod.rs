@@ -16,5 +16,6 @@ mod fairness;
 pub(crate) mod http;
 mod openapi;
 mod review_webhook;
+pub mod revocation;
 pub(crate) mod token_webhook;
 mod watch_cache;

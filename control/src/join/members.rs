@@ -1,6 +1,9 @@
 //! Adds the store member of a joining server to the cluster.
 
-use crate::limits::MEMBERS_MAX;
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use crate::limits::{MEMBERS_MAX, UNSTARTED_MEMBER_GRACE};
 
 /// A member in the store's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,13 +23,16 @@ pub(crate) enum Step {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the name {name} is taken by the member at {urls}: choose another with --name")]
+    #[error(
+        "the name {name} is taken by the member at {urls}: choose another with --name, or if that one is lost, run \
+         `kontiki member remove {name}` on another server"
+    )]
     Name { name: String, urls: String },
     #[error(
-        "member {id:x} at {urls} has run before, but its data is gone: run `etcdctl member remove {id:x}`, then \
-         join again"
+        "the member {name} at {urls} has run before, but its data is gone: run `kontiki member remove {name}` on \
+         another server, then join again"
     )]
-    Lost { id: u64, urls: String },
+    Lost { name: String, urls: String },
     #[error("the cluster already has {MEMBERS_MAX} servers; more would only slow down writes")]
     Full,
 }
@@ -40,13 +46,26 @@ pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
     if let Some(member) = members.iter().find(has_same_url) {
         return match member.name.is_empty() {
             true => Ok(Step::AlreadyAdded),
-            false => Err(Refusal::Lost { id: member.id, urls: member.peer_urls.join(",") }),
+            false => Err(Refusal::Lost { name: member.name.clone(), urls: member.peer_urls.join(",") }),
         };
     }
     if let Some(member) = members.iter().find(|member| member.name == name) {
         return Err(Refusal::Name { name: name.to_owned(), urls: member.peer_urls.join(",") });
     }
     if members.len() >= MEMBERS_MAX { Err(Refusal::Full) } else { Ok(Step::Add) }
+}
+
+/// The members that have never started, and since when they have been in the way of a join.
+#[derive(Debug, Default)]
+pub(crate) struct Unstarted(BTreeMap<u64, Instant>);
+
+impl Unstarted {
+    /// Those of `members` that have had time enough to start. They have no data and no vote, so removing them is safe.
+    pub(crate) fn abandoned(&mut self, members: &[Member], now: Instant) -> Vec<u64> {
+        let unstarted = members.iter().filter(|member| member.name.is_empty());
+        self.0 = unstarted.map(|member| (member.id, self.0.get(&member.id).copied().unwrap_or(now))).collect();
+        self.0.iter().filter(|(_, since)| now - **since >= UNSTARTED_MEMBER_GRACE).map(|(id, _)| *id).collect()
+    }
 }
 
 /// Value of `--initial-cluster` for the member with these URLs. Members that have no name yet appear by id.
@@ -88,12 +107,20 @@ mod tests {
     }
 
     #[test]
+    fn only_a_member_that_stays_unstarted_is_abandoned() {
+        let (mut unstarted, begun) = (Unstarted::default(), Instant::now());
+        assert!(unstarted.abandoned(&[member(1, "a", "a"), member(2, "", "b"), member(3, "", "c")], begun).is_empty());
+        let later = [member(1, "a", "a"), member(2, "b", "b"), member(3, "", "c"), member(4, "", "d")];
+        assert_eq!(unstarted.abandoned(&later, begun + UNSTARTED_MEMBER_GRACE), [3]);
+    }
+
+    #[test]
     fn taken_names_and_addresses_are_rejected() {
         let members = [member(1, "a", "https://10.0.0.1:2380")];
         let refused = step(&members, "a", &urls("https://10.0.0.2:2380")).unwrap_err().to_string();
         assert!(refused.starts_with("the name a is taken by the member at https://10.0.0.1:2380"), "{refused}");
         let refused = step(&members, "c", &urls("https://10.0.0.1:2380")).unwrap_err();
-        assert!(matches!(refused, Refusal::Lost { id: 1, .. }));
+        assert!(refused.to_string().contains("run `kontiki member remove a`"), "{refused}");
         let seven: Vec<Member> = (0..7).map(|n| member(n, &format!("m{n}"), &format!("https://h{n}:1"))).collect();
         assert_eq!(step(&seven, "x", &urls("https://x:1")), Err(Refusal::Full));
     }

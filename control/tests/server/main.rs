@@ -13,6 +13,7 @@ mod custom_resources;
 mod health;
 mod kubectl;
 mod panics;
+mod revocation;
 mod services;
 mod support;
 mod trust;

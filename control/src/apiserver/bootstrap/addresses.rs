@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use kontiki_kinds::catalog::{Context, kind};
 use kontiki_kinds::verbs::{DeleteOptions, Target};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use super::{create_if_absent, system};
 use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
@@ -21,18 +23,74 @@ pub(crate) const SERVERS: &str = "/kontiki/servers/";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const US: &str = "kube-apiserver";
 
-/// Renews this server's registration, and writes all registered addresses.
-pub(crate) async fn update(api: &Api, address: SocketAddr) -> Result<(), ApiError> {
-    let storage = api.storage();
-    let own = format!("{SERVERS}{address}");
-    let (present, _) = storage.get(own.clone()).await?;
-    let expected = present.map_or(0, |stored| stored.mod_revision);
-    storage.update(own, address.to_string(), expected, &[], limits::SERVER_ADDRESS_TTL_S).await?;
-    let page = storage.range(SERVERS, SERVERS, 0, 0).await?;
-    let servers = page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok());
-    let servers: BTreeSet<SocketAddr> = servers.collect();
-    write(api, core_kind("endpoints"), &endpoints(&servers), &["subsets"]).await?;
-    let slices = slices(&servers);
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This server's entries under [`SERVERS`].
+#[derive(Clone)]
+pub(crate) struct Registration {
+    pub api: Api,
+    pub address: SocketAddr,
+    /// A host and a port for node agents, beside the address.
+    pub named: Option<String>,
+    pub withdrawn: CancellationToken,
+}
+
+impl Registration {
+    /// Never returns.
+    pub(super) async fn keep(&self) {
+        let renewing = async {
+            loop {
+                let renewed = self.renew().await;
+                let renewed =
+                    renewed.inspect_err(|error| tracing::debug!(%error, "cannot update the servers' addresses"));
+                tokio::time::sleep(if renewed.is_ok() { RENEW_INTERVAL } else { RETRY_INTERVAL }).await;
+            }
+        };
+        self.withdrawn.run_until_cancelled(renewing).await;
+        std::future::pending().await
+    }
+
+    async fn renew(&self) -> Result<(), ApiError> {
+        let storage = self.api.storage();
+        for place in [self.address.to_string()].into_iter().chain(self.named.clone()) {
+            let own = format!("{SERVERS}{place}");
+            let (present, _) = storage.get(own.clone()).await?;
+            let expected = present.map_or(0, |stored| stored.mod_revision);
+            storage.update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S).await?;
+        }
+        publish(&self.api, &registered(&self.api).await?).await
+    }
+
+    /// Takes this server out of the endpoints before it stops, or pods would be sent here until its entry expires. The last
+    /// server stays.
+    pub(crate) async fn withdraw(&self) {
+        self.withdrawn.cancel();
+        let withdrawing = async {
+            let mut others = registered(&self.api).await?;
+            if !others.remove(&self.address) || others.is_empty() {
+                return Ok(false);
+            }
+            let own = format!("{SERVERS}{}", self.address);
+            if let (Some(stored), _) = self.api.storage().get(own.clone()).await? {
+                self.api.storage().delete(own, stored.mod_revision).await?;
+            }
+            publish(&self.api, &others).await.map(|()| true)
+        };
+        if let Ok(Ok(true)) = tokio::time::timeout(limits::WITHDRAW_TIMEOUT, withdrawing).await {
+            tokio::time::sleep(limits::WITHDRAW_DELAY).await;
+        }
+    }
+}
+
+async fn registered(api: &Api) -> Result<BTreeSet<SocketAddr>, ApiError> {
+    let page = api.storage().range(SERVERS, SERVERS, 0, 0).await?;
+    Ok(page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok()).collect())
+}
+
+async fn publish(api: &Api, servers: &BTreeSet<SocketAddr>) -> Result<(), ApiError> {
+    write(api, core_kind("endpoints"), &endpoints(servers), &["subsets"]).await?;
+    let slices = slices(servers);
     for slice in &slices {
         write(api, kind("discovery.k8s.io", "endpointslices"), slice, &["endpoints", "ports"]).await?;
     }

@@ -8,6 +8,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::body::Body;
 use http::{Method, StatusCode};
@@ -16,18 +17,25 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_kinds::catalog::User;
 use kontiki_rules::names;
 use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{HandlerResult, HttpServer, respond};
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::bootstrap::SERVERS;
+use crate::apiserver::revocation::records;
 use crate::auth::authentication::user;
-use crate::join::client::messages::{AgentGrant, JoinRequest, Machine, RenewRequest, ServerGrant, Servers};
-use crate::join::members::{self, Member, Step};
+use crate::cluster_settings::{Flags, conflict_of_joiner};
+use crate::encryption::FORMAT;
+use crate::join::client::messages::{
+    AgentGrant, Authorities, JoinRequest, Machine, RenewRequest, ServerGrant, Servers,
+};
+use crate::join::members::{self, Member, Step, Unstarted};
 use crate::join::{Role, token};
-use crate::limits::JOINING_NODE_NAME_MAX;
-use crate::pki::{ClusterPki, PkiError, ServerKeys};
+use crate::limits::{JOINING_NODE_NAME_MAX, UNSTARTED_MEMBER_TIMEOUT};
+use crate::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
+use crate::rotation::record_node;
 
 /// Keys that a server needs to admit other machines.
 pub(crate) struct JoinConfig {
@@ -36,6 +44,7 @@ pub(crate) struct JoinConfig {
     pub server_keys: Option<PathBuf>,
     /// Addresses at which clients expect an API server, and that belong to no machine, such as a load balancer's.
     pub shared_addresses: Vec<IpAddr>,
+    pub unstarted: Mutex<Unstarted>,
 }
 
 impl HttpServer {
@@ -49,11 +58,14 @@ impl HttpServer {
     ) -> HandlerResult {
         match (method, what) {
             (&Method::POST, "join") => {
-                let JoinRequest { token, machine } = read(body)?;
+                let JoinRequest { token, format_max, machine } = read(body)?;
+                if matches!(machine, Machine::Server { .. }) {
+                    self.check_format(&token.0, format_max).await?;
+                }
                 match machine {
                     Machine::Agent { node_name, request } => self.join_agent(&token.0, &node_name, &request).await,
-                    Machine::Server { member_name, peer_urls } => {
-                        self.join_server(&token.0, &member_name, &peer_urls).await
+                    Machine::Server { member_name, peer_urls, settings } => {
+                        self.join_server(&token.0, (&member_name, &peer_urls), &settings).await
                     }
                 }
             }
@@ -65,6 +77,8 @@ impl HttpServer {
                 tracing::info!(node = node_name, "renewed a node's certificate");
                 self.grant(node_name, address.as_slice(), &request).await
             }
+            (&Method::POST, "authority") => self.compare_authorities(node_name(user)?, read(body)?).await,
+            (&Method::POST, "review") => self.review_certificate(user, body),
             (&Method::GET, "servers") => {
                 node_name(user)?;
                 Ok(json(&Servers { servers: self.servers().await? }))
@@ -94,7 +108,12 @@ impl HttpServer {
         Ok(answer)
     }
 
-    async fn join_server(&self, bootstrap: &str, member_name: &str, peer_urls: &[String]) -> HandlerResult {
+    async fn join_server(
+        &self,
+        bootstrap: &str,
+        (member_name, peer_urls): (&str, &[String]),
+        settings: &Flags,
+    ) -> HandlerResult {
         self.admit(bootstrap, Role::Server, member_name).await?;
         let keys = self.inner.access.join.server_keys.as_deref();
         let keys = keys.map(ServerKeys::read).transpose().map_err(ApiError::internal)?.flatten();
@@ -106,9 +125,35 @@ impl HttpServer {
         if member_name.is_empty() || peer_urls.is_empty() {
             return Err(ApiError::bad_request("a joining server needs a name and peer URLs"));
         }
+        if let Some(conflict) = conflict_of_joiner(self.inner.api.storage(), settings).await? {
+            return Err(ApiError::new(409, "Conflict", conflict.to_string()));
+        }
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
         tracing::info!(member = member_name, urls = peer_urls.join(","), "admitted a server");
         Ok(json(&ServerGrant { keys, initial_cluster }))
+    }
+
+    /// Refuses a server that could not read encrypted values, before it becomes a member.
+    async fn check_format(&self, bootstrap: &str, format_max: u16) -> Result<(), ApiError> {
+        if format_max >= FORMAT || !self.inner.api.storage().encryption().has_keys() {
+            return Ok(());
+        }
+        self.admit(bootstrap, Role::Server, "").await?;
+        let why = format!(
+            "this cluster encrypts Secrets, which needs data format {FORMAT}: upgrade Kontiki on the joining server"
+        );
+        Err(ApiError::new(409, "Conflict", why))
+    }
+
+    /// A rotation of the CA waits until all nodes are current.
+    async fn compare_authorities(&self, node_name: &str, own: Authorities) -> HandlerResult {
+        let trusted = self.inner.access.join.pki.ca_pem();
+        let all = fingerprints(trusted);
+        let is_current = own.trusted == all && own.issuer.as_ref() == all.first();
+        if is_current && all.len() > 1 {
+            record_node(self.inner.api.storage(), node_name, pem::id(trusted)).await?;
+        }
+        Ok(json(&is_current))
     }
 
     /// Checks a join token. Rejections are logged, as they may be attempts to guess one.
@@ -134,7 +179,8 @@ impl HttpServer {
 
     async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {
         let pki = &self.inner.access.join.pki;
-        let certificate = pki.grant_agent_at(node_name, addresses, request).map_err(|error| match error {
+        let epoch = records::epoch(self.inner.api.storage(), node_name).await?;
+        let certificate = pki.grant_node(node_name, addresses, epoch, request).map_err(|error| match error {
             PkiError::Certificate(error) => ApiError::bad_request(format!("invalid signing request: {error}")),
             error => ApiError::internal(error),
         })?;
@@ -167,12 +213,45 @@ impl HttpServer {
         let listed = cluster.member_list(pb::MemberListRequest { linearizable: true }).await.map_err(store_failure)?;
         let mut all = members(listed.into_inner().members);
         let refuse = |refusal: members::Refusal| ApiError::new(409, "AlreadyExists", refusal.to_string());
-        if members::step(&all, name, peer_urls).map_err(refuse)? == Step::Add {
+        let step = members::step(&all, name, peer_urls);
+        if step == Ok(Step::Add) {
             let request = pb::MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner: false };
-            all = members(cluster.member_add(request).await.map_err(store_failure)?.into_inner().members);
+            match cluster.member_add(request).await {
+                Ok(added) => all = members(added.into_inner().members),
+                Err(status) => {
+                    self.remove_abandoned(&all).await;
+                    return Err(store_failure(status));
+                }
+            }
         }
+        step.map_err(refuse)?;
         Ok(members::initial_cluster(&all, name, peer_urls))
     }
+
+    /// The store adds no member while too many have never started, as after joins that failed half way.
+    async fn remove_abandoned(&self, all: &[Member]) {
+        let mut silent = Vec::new();
+        for member in all.iter().filter(|member| member.name.is_empty()) {
+            // One that listens is catching up, which takes long in a large cluster.
+            if !futures::future::join_all(member.peer_urls.iter().map(|url| listens(url))).await.contains(&true) {
+                silent.push(member.clone());
+            }
+        }
+        let abandoned = self.inner.access.join.unstarted.lock().abandoned(&silent, Instant::now());
+        for id in abandoned {
+            if self.inner.api.storage().cluster().member_remove(pb::MemberRemoveRequest { id }).await.is_ok() {
+                tracing::warn!(member = format!("{id:x}"), "removed a server that never finished joining");
+            }
+        }
+    }
+}
+
+async fn listens(peer_url: &str) -> bool {
+    let Some(authority) = peer_url.parse::<http::Uri>().ok().and_then(|url| url.into_parts().authority) else {
+        return false;
+    };
+    let connecting = tokio::net::TcpStream::connect(authority.as_str());
+    matches!(tokio::time::timeout(UNSTARTED_MEMBER_TIMEOUT, connecting).await, Ok(Ok(_)))
 }
 
 /// Whether a node may have a certificate for the address that it claims. With one for another machine, it could pass for
@@ -186,7 +265,7 @@ fn store_failure(status: tonic::Status) -> ApiError {
     if status.code() == tonic::Code::InvalidArgument {
         return ApiError::bad_request(format!("the store rejects this member: {}", status.message()));
     }
-    ApiError::unavailable(format!("the store cannot add a member now: {}", status.message()), 1)
+    ApiError::unavailable(format!("the store cannot add a member now: {}; see `kontiki status`", status.message()), 1)
 }
 
 fn members(listed: Vec<pb::Member>) -> Vec<Member> {

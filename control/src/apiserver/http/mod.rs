@@ -10,6 +10,7 @@ mod aggregation;
 mod apply;
 mod audit;
 mod body;
+mod certificates;
 mod connect;
 mod discovery;
 mod dispatch;
@@ -35,6 +36,7 @@ mod respond;
 mod reviews;
 mod route;
 mod scale;
+mod scrape;
 mod seats;
 mod services;
 mod storage_access;
@@ -47,6 +49,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::{HeaderMap, Method, Request, Response, Uri};
+use kontiki_encodings::metrics::standard;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::{Catalog, User};
 use kontiki_schema::status::ApiError;
@@ -59,11 +62,13 @@ use super::audit::AuditLog;
 use super::authorizers::Chain;
 use super::bound_pods::BoundPodsView;
 use super::openapi::OpenApi;
+use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
+use crate::auth::authentication::certificate::Certificate;
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::token::SigningKey;
 use crate::auth::authentication::{Authenticator, Credentials};
-use crate::pki::PkiError;
+use crate::pki::{ClusterPki, CurrentTls, PkiError};
 use crate::pulse::Pulse;
 
 use dispatch::Exchange;
@@ -73,13 +78,20 @@ use providers::KnownProvider;
 /// The client end of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Peer {
-    /// A TLS client and its certificate chain, if any, verified against the cluster CA.
-    Tls { address: IpAddr, certificates: Arc<Vec<CertificateDer<'static>>> },
+    /// A TLS client and its certificate chain, if any, verified against the cluster CA. `leaf` is the first of it.
+    Tls { address: IpAddr, certificates: Arc<Vec<CertificateDer<'static>>>, leaf: Option<Arc<Certificate>> },
     /// A client in the same process.
     InProcess(User),
 }
 
 impl Peer {
+    fn certificate(&self) -> Option<&Certificate> {
+        match self {
+            Self::Tls { leaf, .. } => leaf.as_deref(),
+            Self::InProcess(_) => None,
+        }
+    }
+
     fn address(&self) -> IpAddr {
         match self {
             Self::Tls { address, .. } => address.to_canonical(),
@@ -96,7 +108,7 @@ pub(crate) struct Access {
     providers: Vec<KnownProvider>,
     token_webhook: Option<TokenWebhookClient>,
     /// For connections to node agents.
-    agent_tls: Arc<rustls::ClientConfig>,
+    agent_tls: CurrentTls<rustls::ClientConfig>,
     join: JoinConfig,
     authorizers: Chain,
     audit: Option<AuditLog>,
@@ -113,7 +125,7 @@ impl Access {
         audit: Option<AuditLog>,
     ) -> Result<Self, PkiError> {
         let pki = &join.pki;
-        let agent_tls = Arc::new(pki.agent_client_tls()?);
+        let agent_tls = CurrentTls::new(pki.clone(), ClusterPki::agent_client_tls)?;
         let providers = providers.iter().cloned().map(KnownProvider::new).collect();
         Ok(Self {
             authenticator: pki.authenticator(),
@@ -146,6 +158,8 @@ struct Inner {
     large_bodies: Arc<large_bodies::LargeBodies>,
     controllers: Pulse,
     requests: Arc<metrics::RequestMetrics>,
+    metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
+    revocations: Revocations,
     /// Ends open watches on shutdown.
     shutdown: CancellationToken,
 }
@@ -198,19 +212,33 @@ impl HttpServer {
             large_bodies: Arc::default(),
             controllers,
             requests,
+            metrics_sources: Mutex::default(),
+            revocations: Revocations::default(),
             shutdown,
         });
         inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
         Self { inner }
     }
 
+    /// Has to be loaded before the server listens.
+    pub(crate) fn revocations(&self) -> &Revocations {
+        &self.inner.revocations
+    }
+
     /// An in-process client that acts as `user`.
     #[must_use]
+    #[allow(clippy::disallowed_methods, reason = "reads the clock")]
     pub(crate) fn in_process_client(&self, user: User) -> kube::Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let (server, peer) = (server.clone(), Peer::InProcess(user.clone()));
-            async move { Ok::<_, std::convert::Infallible>(server.handle(request.map(Body::new), peer).await) }
+            async move {
+                let (method, started) = (request.method().clone(), std::time::Instant::now());
+                let response = server.handle(request.map(Body::new), peer).await;
+                let (code, duration_s) = (response.status(), started.elapsed().as_secs_f64());
+                standard::count_request("in-process", method.as_str(), Some(code.as_str()), duration_s);
+                Ok::<_, std::convert::Infallible>(response)
+            }
         });
         kube::Client::new(service, "default")
     }

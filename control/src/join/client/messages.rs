@@ -5,6 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_settings::Flags;
+use crate::join::token::Fingerprint;
 use crate::pki::ServerKeys;
 
 /// Prefix of the API server's paths that are not Kubernetes'.
@@ -15,6 +17,9 @@ pub(crate) const PATH_PREFIX: &str = "/kontiki/v1/";
 pub(crate) struct JoinRequest {
     /// A bootstrap token: `id.secret`.
     pub token: Secret,
+    /// The newest data format that the machine reads. Releases that read up to 2 send none.
+    #[serde(default)]
+    pub format_max: u16,
     #[serde(flatten)]
     pub machine: Machine,
 }
@@ -42,6 +47,9 @@ pub(crate) enum Machine {
     Server {
         member_name: String,
         peer_urls: Vec<String>,
+        /// The flags for the whole cluster that the server was given.
+        #[serde(default)]
+        settings: Flags,
     },
 }
 
@@ -71,6 +79,13 @@ pub(crate) struct RenewRequest {
     /// The node's address, for clients that verify its certificate by address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
+}
+
+/// `POST authority`: the CAs in a node agent's stored credentials. The response is whether they are current.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Authorities {
+    pub issuer: Option<Fingerprint>,
+    pub trusted: Vec<Fingerprint>,
 }
 
 /// `GET servers`.

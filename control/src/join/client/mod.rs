@@ -24,11 +24,14 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::cluster_settings::Flags;
 use crate::http_client::send_once;
 use crate::join::JoinToken;
 use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
-use crate::pki::{API_SERVER_NAME, Identity, PkiError, request};
-use messages::{AgentGrant, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers};
+use crate::pki::{API_SERVER_NAME, Identity, PkiError, fingerprints, request};
+use messages::{
+    AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers,
+};
 
 /// Default port of API servers.
 pub const API_PORT: u16 = 6443;
@@ -90,15 +93,17 @@ pub async fn join_agent(url: &str, token: &JoinToken, node_name: &str) -> Result
 pub async fn join_server(
     url: &str,
     token: &JoinToken,
-    member_name: &str,
-    peer_urls: &[String],
+    (member_name, peer_urls): (&str, &[String]),
+    settings: &Flags,
 ) -> Result<ServerGrant, JoinError> {
-    join(url, token, Machine::Server { member_name: member_name.to_owned(), peer_urls: peer_urls.to_vec() }).await
+    let (member_name, peer_urls) = (member_name.to_owned(), peer_urls.to_vec());
+    join(url, token, Machine::Server { member_name, peer_urls, settings: settings.clone() }).await
 }
 
 async fn join<T: DeserializeOwned>(url: &str, token: &JoinToken, machine: Machine) -> Result<T, JoinError> {
     let tls = pinned::tls(token.authority).map_err(PkiError::from)?;
-    let request = JoinRequest { token: Secret(token.bootstrap()), machine };
+    let request =
+        JoinRequest { token: Secret(token.bootstrap()), format_max: kontiki_data_dir::format::NEWEST, machine };
     send(url, Arc::new(tls), Method::POST, "join", Some(&request)).await
 }
 
@@ -133,6 +138,13 @@ impl Agent<'_> {
         Ok(answer.servers)
     }
 
+    /// Whether the cluster's CAs have changed since the last renewal. Older servers never say so.
+    pub async fn has_old_authority(&self) -> bool {
+        let issuer = fingerprints(&self.0.identity.cert_pem).pop();
+        let own = Authorities { issuer, trusted: fingerprints(&self.0.authority) };
+        matches!(self.send::<bool>(Method::POST, "authority", Some(&own)).await, Ok(false))
+    }
+
     /// Tries the servers in turn until one is reachable.
     async fn send<T: DeserializeOwned>(
         &self,
@@ -163,7 +175,9 @@ fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
 
 fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
     let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(joined.authority.as_bytes())?)?;
+    for certificate in CertificateDer::pem_slice_iter(joined.authority.as_bytes()) {
+        roots.add(certificate?)?;
+    }
     let chain = CertificateDer::pem_slice_iter(joined.identity.cert_pem.as_bytes()).collect::<Result<_, _>>()?;
     Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?
