@@ -1,6 +1,7 @@
 //! `kontiki control`: the control plane alone, on any etcd v3 cluster.
 
 mod audit;
+mod shared;
 mod token_webhook;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,17 +12,17 @@ use anyhow::{Context, Result};
 use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::auth::authentication::provider::{self, Provider};
 use kontiki_control::auth::authorization::chain::{self, Authorizer};
+use kontiki_control::cluster_settings::{self, Flags};
+use kontiki_control::encryption;
 use kontiki_control::join::client::API_PORT;
 use kontiki_control::limits::CERTIFICATE_LIFETIME;
 use kontiki_control::pki;
 use kontiki_control::scheduler::profile::Profiles;
-use kontiki_control::server::PodNetwork;
 use kontiki_control::server::{AdmissionConfiguration, ControlConfig, ControlPlane, Running};
-use kontiki_rules::network::{Network, Networks};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{etcd, logging, machine, signals};
+use crate::{etcd, logging, machine, net, signals};
 
 /// Where a server of format 1 cached the cluster's keys, within its data directory.
 pub const FORMAT_1_KEYS: &str = "control/pki";
@@ -59,29 +60,15 @@ pub struct Settings {
     pub admission_control_config_file: Option<AdmissionConfiguration>,
     #[command(flatten)]
     audit: audit::Settings,
+    /// File with your own keys for encryption at rest: an EncryptionConfiguration, as for kube-apiserver. Give all
+    /// servers the same [default: a server encrypts the Secrets of a new cluster with a key in --data-dir].
+    #[arg(long, value_name = "FILE", value_parser = encryption_configuration)]
+    pub encryption_provider_config: Option<encryption::Configuration>,
     /// File with scheduler profiles: a KubeSchedulerConfiguration. Give all servers the same.
     #[arg(long, value_name = "FILE", value_parser = file(Profiles::parse))]
     pub scheduler_config: Option<Profiles>,
-    /// Addresses of all pods; the same for all servers. Each node gets 256 of them. Must not contain addresses of machines.
-    /// For dual stack, add an IPv6 network: 10.244.0.0/16,fd00:244::/56.
-    #[arg(long, value_name = "RANGE", default_value = "10.244.0.0/16")]
-    pub pod_network: PodNetwork,
-    /// Cluster IPs of Services; the same for all servers, from the first start on. For dual stack, add an IPv6 network:
-    /// 10.96.0.0/16,fd00:96::/112.
-    #[arg(long, value_name = "RANGE", default_value = "10.96.0.0/16")]
-    pub service_network: Networks,
-    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets one
-    /// address [default: they share the addresses of the nodes].
-    #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network)]
-    pub load_balancer_pool: Vec<Network>,
-    /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
-    /// servers, nodes get at least 40 to return.
-    #[arg(long, default_value_t = 4)]
-    pub node_grace: u64,
-    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local volumes
-    /// stay [default: 0 for replicas that another node can take, 300 for all other pods].
-    #[arg(long)]
-    pub unreachable_toleration: Option<i64>,
+    #[command(flatten)]
+    pub shared: shared::Settings,
     /// Lifetime of the certificates that this server issues, in seconds.
     #[arg(long, hide = true)]
     pub certificate_lifetime: Option<u64>,
@@ -93,10 +80,6 @@ pub struct Settings {
 /// A list that is one value of a flag. clap would take a plain `Vec` for a repeated flag.
 type List<T> = Vec<T>;
 
-fn ipv4_network(text: &str) -> Result<Network, &'static str> {
-    Network::parse(text).filter(|network| network.first().is_ipv4()).ok_or("not an IPv4 network")
-}
-
 /// Parses the file that a flag names.
 fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
     move |path| parse(&read_text(Path::new(path))?)
@@ -104,6 +87,10 @@ fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, S
 
 fn read_text(path: &Path) -> Result<String, String> {
     std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())
+}
+
+fn encryption_configuration(path: &str) -> Result<encryption::Configuration, String> {
+    encryption::Configuration::parse(path, &read_text(Path::new(path))?)
 }
 
 /// Paths in the file are relative to its directory.
@@ -147,19 +134,13 @@ impl Settings {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
-        config.ranges.pods = Some(self.pod_network);
-        config.ranges.services = self.service_network;
-        config.ranges.load_balancers.clone_from(&self.load_balancer_pool);
-        config.controllers.load_balancer_pool.clone_from(&self.load_balancer_pool);
         config.providers = self.authentication_config.clone().unwrap_or_default();
+        config.encryption.clone_from(&self.encryption_provider_config);
         config.token_webhook = self.token_webhook.webhook();
         config.admission = self.admission_control_config_file.clone().unwrap_or_default();
         config.authorizers = self.authorization_config.clone().unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
-        config.controllers.node_grace = Duration::from_secs(self.node_grace);
-        config.controllers.unreachable_toleration_s = self.unreachable_toleration;
-        config.controllers.force_remove_after = Some(Duration::from_secs(self.node_grace));
         config
     }
 
@@ -171,14 +152,13 @@ impl Settings {
         leads: watch::Receiver<bool>,
         shutdown: &CancellationToken,
     ) -> Result<Option<Running>> {
-        let (pods, services) = (self.pod_network.0, self.service_network);
-        if pods.iter().zip(services.iter()).any(|(pods, services)| pods.overlaps(services)) {
-            anyhow::bail!("--pod-network and --service-network overlap");
-        }
-        if services.ipv6.is_some() && pods.ipv6.is_none() {
-            anyhow::bail!("--service-network has an IPv6 network, so --pod-network needs one too");
-        }
         config.audit = self.audit.open()?;
+        let server = format!("{}:{}", net::host_name()?, config.listen.port());
+        let check = |flags: &Flags| shared::apply(flags, &mut config.clone());
+        let given = self.shared.flags();
+        let adopting = cluster_settings::adopt(&storage, &given, &server, check);
+        let Some(flags) = shutdown.run_until_cancelled(adopting).await else { return Ok(None) };
+        flags.and_then(|flags| shared::apply(&flags, &mut config)).map_err(anyhow::Error::msg)?;
         tokio::select! {
             running = ControlPlane::start(config, storage, leads) => Ok(Some(running.context("cannot start the control plane")?)),
             () = shutdown.cancelled() => Ok(None),
@@ -188,16 +168,27 @@ impl Settings {
 
 /// Writes the administrator's kubeconfig, and returns when its certificate is due for renewal.
 pub fn write_kubeconfig(control: &Running, path: &Path) -> Result<SystemTime> {
-    let identity = control.pki().issue_admin().context("cannot issue the administrator's certificate")?;
-    let server = format!("https://{}", control.advertised());
+    let identity = control.issue_own_admin().context("cannot issue the administrator's certificate")?;
+    let server = control.url();
     let text = pki::kubeconfig(control.pki().ca_pem(), "kubernetes-admin", &identity, &[server]);
     pki::write_private(path, &text)?;
     Ok(pki::renewal_time(&identity.cert_pem)?)
 }
 
-/// Renews the administrator's kubeconfig whenever it is due.
-pub async fn keep_kubeconfig(control: &Running, path: &Path, due: SystemTime) {
-    machine::keep_renewed("the administrator's kubeconfig", due, || write_kubeconfig(control, path)).await;
+/// Renews the administrator's kubeconfig whenever it is due, or the CAs change.
+pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime) {
+    let mut authorities = control.pki().ca_changes();
+    if pki::fingerprints(control.pki().ca_pem()).len() > 1 {
+        // In a rotation, they may have changed since the file was written.
+        due = SystemTime::UNIX_EPOCH;
+    }
+    loop {
+        let renewing = machine::keep_renewed("the administrator's kubeconfig", due, || write_kubeconfig(control, path));
+        tokio::select! {
+            () = renewing => return,
+            Ok(()) = authorities.changed() => due = SystemTime::UNIX_EPOCH,
+        }
+    }
 }
 
 /// Runs `chores` beside the control plane until `shutdown`, and stops it. Fails if one of its tasks ends first.
@@ -215,6 +206,9 @@ pub async fn serve(control: &Running, shutdown: &CancellationToken, chores: impl
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
     kontiki_data_dir::format::open(&arguments.data_dir)?;
+    if arguments.settings.encryption_provider_config.is_some() {
+        kontiki_data_dir::format::set(&arguments.data_dir, encryption::FORMAT)?;
+    }
     pki::adopt_keys(&arguments.data_dir.join(FORMAT_1_KEYS), &arguments.data_dir.join("pki"))?;
     if arguments.settings.end_with_parent {
         signals::end_with_parent()?;

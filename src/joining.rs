@@ -2,26 +2,32 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use kontiki_control::join::JoinToken;
 use kontiki_control::join::client::JoinError;
+use kontiki_control::pki::fingerprints;
+use kontiki_data_dir::durable;
 
 /// Time to retry while the cluster is unavailable: machines that are set up together start at the same time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+pub const TOKEN_VARIABLE: &str = "KONTIKI_TOKEN";
+/// In a data directory: the fingerprint in the last token that was found to be of its cluster.
+const AUTHORITY_FILE: &str = "join-authority";
+
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Join {
-    /// Join the cluster of this API server; `kontiki token create` prints the full command. Ignored once joined.
+    /// Join the cluster of this API server; `kontiki token create` prints the full command. Not needed once joined.
     #[arg(long, value_name = "URL", help_heading = "Joining")]
     join: Option<String>,
     /// Join token. Other users of this machine can see command lines; prefer --token-file there.
-    #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true, help_heading = "Joining")]
+    #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true, help_heading = "Joining")]
     token: Option<Secret>,
     /// File with the join token.
     #[arg(long, value_name = "FILE", help_heading = "Joining")]
@@ -55,6 +61,30 @@ pub struct Target {
 impl Join {
     pub fn url(&self) -> Option<&str> {
         self.join.as_deref()
+    }
+
+    /// Whether the token is of another cluster than the machine, which has this data directory and CA certificate. A token
+    /// that stays in a unit's settings does not become foreign when the CA is rotated.
+    pub fn is_foreign(&self, data_dir: &Path, ca_pem: &str) -> bool {
+        // The token is no longer needed; its file may be gone.
+        let Ok(Some(Target { token, .. })) = self.target() else { return false };
+        if std::fs::read(data_dir.join(AUTHORITY_FILE)).is_ok_and(|known| known == token.authority) {
+            return false;
+        }
+        let is_own = fingerprints(ca_pem).contains(&token.authority);
+        if is_own {
+            self.remember(data_dir);
+        }
+        !is_own
+    }
+
+    /// Records that the token is of this machine's cluster.
+    pub fn remember(&self, data_dir: &Path) {
+        if let Ok(Some(Target { token, .. })) = self.target()
+            && let Err(error) = durable::write(&data_dir.join(AUTHORITY_FILE), &token.authority)
+        {
+            tracing::warn!(%error, "cannot record which cluster the token is of");
+        }
     }
 
     /// `None` without `--join`.

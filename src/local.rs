@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::pki::store::StoreFiles;
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::Pid;
 
 use crate::etcd::{self, Access, Connection};
 use crate::kubeconfig;
@@ -14,6 +16,12 @@ use crate::server::DATA_DIR;
 /// The server writes these into its data directory.
 pub const ETCDCTL_ENV: &str = "etcdctl.env";
 pub const KUBECONFIG: &str = "admin.kubeconfig";
+/// In a data directory while `kontiki reset` deletes it.
+pub const BEING_RESET: &str = "being-reset";
+
+/// Longer than a server needs to hand over and drain.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(8);
+pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -26,7 +34,11 @@ pub struct Server {
 /// `kontiki up` keeps its server in a subdirectory.
 fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     let below = Path::new(text).join("server");
-    Ok(if below.join("format").exists() { below } else { text.into() })
+    Ok(if below.join("format").exists() || Path::new(text) == Path::new(crate::up::DATA_DIR) {
+        below
+    } else {
+        text.into()
+    })
 }
 
 impl Server {
@@ -58,17 +70,47 @@ impl Server {
     }
 }
 
-/// Keeps servers, and commands that change a stopped one, out of an existing directory until the file is dropped.
+/// Keeps other processes of Kontiki out of an existing directory until the file is dropped.
 pub fn lock(data_dir: &Path) -> Result<File> {
     let dir = File::open(data_dir).with_context(|| format!("cannot open {}", data_dir.display()))?;
     match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(dir),
         Err(rustix::io::Errno::WOULDBLOCK) => bail!(
-            "{} is in use by another process of Kontiki: stop it first, as with `systemctl stop kontiki`",
-            data_dir.display()
+            "{} is in use by another process of Kontiki{}: stop it first, as with `systemctl stop kontiki`",
+            data_dir.display(),
+            holder(data_dir).map(|pid| format!(" (pid {})", pid.as_raw_pid())).unwrap_or_default(),
         ),
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", data_dir.display())),
     }
+}
+
+/// [`lock`] for a server or an agent, whose predecessor may still be stopping.
+pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
+    if data_dir.join(BEING_RESET).exists() {
+        bail!("{} is half deleted: run `kontiki reset` again", data_dir.display());
+    }
+    let begun = Instant::now();
+    while begun.elapsed() < PREDECESSOR_TIMEOUT && holder(data_dir).is_some() {
+        tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+    }
+    lock(data_dir)
+}
+
+/// The process that has locked a directory.
+pub fn holder(data_dir: &Path) -> Option<Pid> {
+    let dir = data_dir.canonicalize().ok()?;
+    if flock(File::open(&dir).ok()?, FlockOperation::NonBlockingLockShared).is_ok() {
+        return None;
+    }
+    let holds = |process: &Path, fd: std::fs::DirEntry| {
+        let details = || std::fs::read_to_string(process.join("fdinfo").join(fd.file_name())).unwrap_or_default();
+        std::fs::read_link(fd.path()).is_ok_and(|link| link == dir) && details().contains("FLOCK")
+    };
+    std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let pid = Pid::from_raw(process.file_name().to_str()?.parse().ok()?)?;
+        let mut descriptors = std::fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        descriptors.any(|fd| holds(&process.path(), fd)).then_some(pid)
+    })
 }
 
 #[cfg(test)]
@@ -80,5 +122,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let _held = lock(dir.path()).unwrap();
         assert!(lock(dir.path()).unwrap_err().to_string().contains("is in use"));
+        assert_eq!(holder(dir.path()), Some(rustix::process::getpid()));
     }
 }

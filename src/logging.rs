@@ -20,6 +20,7 @@ use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
@@ -30,9 +31,12 @@ pub use queue::flush;
 pub use rotation::LogFile;
 
 /// Default filter for libraries; `KONTIKI_LOG` overrides it. openraft logs every step at `info`. kube's client
-/// warns with the whole body of an answer that it cannot parse, which may be a list of Secrets.
+/// warns with the whole body of an answer that it cannot parse, which may be a list of Secrets, and logs each failed
+/// request without its server or cause.
 const QUIET_LIBRARIES: &str =
-    "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn,kube_client::client=error";
+    "openraft=error,h2=warn,hyper=warn,rustls=warn,tower=warn,kube=warn,kube_client::client=off";
+
+const FATAL_LEVELS: [&str; 3] = ["dpanic", "panic", "fatal"];
 
 /// Logs the last line of a process that must exit.
 macro_rules! fatal {
@@ -44,7 +48,7 @@ pub(crate) use fatal;
 /// lines.
 pub fn filter(level: &str) -> EnvFilter {
     let filter = match level {
-        "dpanic" | "panic" | "fatal" => format!("off,{FATAL}=error"),
+        level if FATAL_LEVELS.contains(&level) => format!("off,{FATAL}=error"),
         level => format!("{level},{QUIET_LIBRARIES}"),
     };
     EnvFilter::try_from_env("KONTIKI_LOG").unwrap_or_else(|_| EnvFilter::new(filter))
@@ -78,6 +82,12 @@ pub fn etcd_default() {
 
 /// Logs plain text to standard error.
 pub fn text(level: &str) -> Result<()> {
+    // A filter would take any other word for the name of a module, and log nothing.
+    let is_level = level.contains([',', '=']) || level.parse::<LevelFilter>().is_ok() || FATAL_LEVELS.contains(&level);
+    if !is_level {
+        eprintln!("kontiki: warning: --log-level {level:?} is not debug, info, warn or error: using info");
+    }
+    let level = if is_level { level } else { "info" };
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Queue::of(std::io::stderr())?;
     let log = tracing_subscriber::fmt().with_ansi(colour).fmt_fields(EscapedFields);

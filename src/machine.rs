@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use tokio_util::sync::CancellationToken;
+
+use crate::signals;
 
 /// Documentation addresses (RFC 5737, RFC 3849): no network has them, so they take the default route.
 const ELSEWHERE: [IpAddr; 2] =
@@ -14,11 +17,45 @@ const ELSEWHERE: [IpAddr; 2] =
 const CLOCK_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How often a server or an agent checks that the machine still has its address.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The source address of the default route.
+pub fn routed_address() -> Option<IpAddr> {
+    ELSEWHERE.iter().find_map(|address| source_address(SocketAddr::new(*address, 9)).ok())
+}
+
+/// Whether other machines can reach this one at `address`. Binding to it would also succeed with `ip_nonlocal_bind`.
+pub fn is_own(address: IpAddr) -> bool {
+    !address.is_loopback() && source_address(SocketAddr::new(address, 9)).is_ok_and(|source| source == address)
+}
+
+/// Restarts the program once the machine has lost the address `current`, or had none, and `find` returns another.
+/// Listeners, certificates and what the cluster knows of this machine all depend on it.
+pub fn restart_on_move(
+    current: IpAddr,
+    find: impl Fn() -> Option<IpAddr> + Send + 'static,
+    shutdown: CancellationToken,
+) -> Result<()> {
+    let watch = move || {
+        while !shutdown.is_cancelled() {
+            std::thread::sleep(ADDRESS_INTERVAL);
+            if !is_own(current)
+                && let Some(new) = find().filter(|new| *new != current && !new.is_loopback())
+            {
+                tracing::warn!(old = %current, %new, "this machine's address has changed: restarting");
+                signals::restart(&shutdown);
+            }
+        }
+    };
+    // `find` may wait for DNS.
+    std::thread::Builder::new().name("address".into()).spawn(watch).map(drop).context("cannot start a thread")
+}
+
 /// The source address of the default route, or loopback without one.
 pub fn primary_address() -> IpAddr {
-    let found = ELSEWHERE.iter().find_map(|address| source_address(SocketAddr::new(*address, 9)).ok());
-    found.unwrap_or_else(|| {
-        tracing::warn!("no default route: set the address at which other machines reach this one with --address");
+    routed_address().unwrap_or_else(|| {
+        tracing::warn!("no default route: using loopback until there is one, or set --address");
         Ipv4Addr::LOCALHOST.into()
     })
 }

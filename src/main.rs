@@ -7,8 +7,10 @@
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod backup;
 mod check;
 mod completion;
+mod config_file;
 mod confirm;
 mod control;
 mod dev;
@@ -20,23 +22,30 @@ mod local;
 mod logging;
 mod machine;
 mod man_pages;
+mod member;
 mod net;
 mod node_agent;
+mod notify;
 mod proxy;
+mod recover;
 #[cfg(test)]
 mod reference;
+mod reset;
+mod rotate;
 mod server;
 mod signals;
 mod snapshot;
+mod status;
 mod store;
 mod token;
 mod trace;
+mod up;
 mod why;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 /// A write costs a few dozen small allocations on each member. mimalloc saves a tenth of the CPU time over the C
 /// library's allocator.
@@ -53,17 +62,28 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Run a server and a node. One machine is a cluster; three survive the loss of any one. Start here.
+    #[command(disable_help_flag = true)]
+    Up(Box<up::Arguments>),
     /// Run a whole cluster on this machine: three servers and two node agents. Ctrl-C stops everything.
     Dev(dev::Arguments),
-    /// Run a server: a store member with the control plane embedded. This is the normal way to run Kontiki.
-    Server(server::Arguments),
+    /// Run a server: a store member with the control plane embedded. It runs no pods.
+    #[command(disable_help_flag = true)]
+    Server(Box<server::Arguments>),
     /// Run a store member without the control plane. Takes etcd's flags; a symlink named `etcd` runs this subcommand.
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Store(store::Arguments),
     /// Run the control plane alone, on any etcd v3 cluster.
-    Control(control::Arguments),
+    Control(Box<control::Arguments>),
     /// Run pods on this Linux machine.
+    #[command(disable_help_flag = true)]
     NodeAgent(Box<node_agent::Arguments>),
+    /// Show the cluster's state, and the command that fixes each problem. Exits with 1 on warnings, 2 if critical.
+    Status(status::Arguments),
+    /// List and remove the servers of the cluster.
+    Member(member::Arguments),
+    /// Remove Kontiki's pods, links, rules, cgroups and data from this machine.
+    Reset(reset::Arguments),
     /// Examine whether this machine can run a cluster, and print the remedy for each problem.
     Check(check::Arguments),
     /// Give kubectl one local address that fails over between the API servers.
@@ -75,12 +95,18 @@ enum Command {
     Trace(trace::Arguments),
     /// Create, list and delete the tokens that machines use to join the cluster.
     Token(token::Arguments),
-    /// Create a kubeconfig for an administrator or a node agent.
-    Kubeconfig(kubeconfig::Arguments),
+    /// Create, list or revoke kubeconfigs of administrators, users and node agents.
+    Kubeconfig(Box<kubeconfig::Arguments>),
     /// Pull, import, export, list and remove images of a node agent.
     Image(image::Arguments),
     /// Benchmark an etcd v3 server, alone or against another one; or the Kubernetes API, or the start of pods.
     Bench(kontiki_bench::Arguments),
+    /// Save, list and restore backups of a cluster: its store and its keys.
+    Backup(backup::Arguments),
+    /// Make this stopped server the only one of its cluster, after the quorum is lost for good.
+    Recover(recover::Arguments),
+    /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns encryption of Secrets on.
+    Rotate(rotate::Arguments),
     /// Save, inspect and restore snapshots of the store.
     Snapshot(snapshot::Arguments),
     /// Print the completion script of a shell.
@@ -119,7 +145,18 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
     if named_etcd || arguments.get(1).is_some_and(serves_clients) {
         kontiki_connections::raise_descriptor_limit();
     }
+    let arguments = match config_file::expand(arguments, Arguments::command) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            print_error(&error);
+            return ExitCode::from(2);
+        }
+    };
     let result = match Arguments::parse_from(arguments).command {
+        Command::Up(arguments) => up::run(&arguments),
+        Command::Status(arguments) => return status::run(&arguments),
+        Command::Member(arguments) => member::run(&arguments),
+        Command::Reset(arguments) => reset::run(&arguments),
         Command::Dev(arguments) => dev::run(&arguments),
         Command::Server(arguments) => server::run(&arguments),
         Command::Store(arguments) => {
@@ -135,6 +172,9 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Image(arguments) => image::run(&arguments),
         Command::Bench(arguments) => kontiki_bench::run(&arguments),
+        Command::Backup(arguments) => backup::run(&arguments),
+        Command::Recover(arguments) => recover::run(&arguments),
+        Command::Rotate(arguments) => rotate::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Completion(arguments) => {
             completion::run(&arguments);
@@ -142,15 +182,26 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::ManPages(arguments) => man_pages::run(&arguments),
     };
-    match result {
+    match result.and_then(|()| if signals::is_restarting() { Err(signals::execute_again()) } else { Ok(()) }) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // An error may quote what a server, a registry or an archive has said.
-            let text = format!("{error:#}");
-            eprintln!("kontiki: {}", Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n"));
+            print_error(&error);
             ExitCode::FAILURE
         }
     }
+}
+
+/// Like `print!`, but goes on if the reader has left, as `head` does.
+fn print(text: impl std::fmt::Display) {
+    let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{text}"));
+}
+
+fn print_error(error: &anyhow::Error) {
+    // After the log lines that led to it.
+    logging::flush();
+    // An error may quote what a server, a registry or an archive has said.
+    let text = format!("{error:#}");
+    eprintln!("kontiki: {}", Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n"));
 }
 
 #[cfg(test)]

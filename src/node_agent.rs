@@ -1,6 +1,8 @@
 //! `kontiki node-agent`: runs pods on this Linux machine.
 
 mod credentials;
+pub mod footprint;
+mod front;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -25,18 +27,27 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::Join;
-use crate::{image, logging, machine, net, signals};
+use crate::{config_file, image, local, logging, machine, net, notify, signals};
 use credentials::Credentials;
+pub use credentials::FILE as CREDENTIALS;
+use footprint::Footprint;
 
 /// The kubelet's port, at which API servers connect.
 const PORT: u16 = 10250;
 pub const DATA_DIR: &str = "/var/lib/kontiki/node-agent";
+const RUN_DIR: &str = "/run/kontiki/node-agent";
+const LOG_DIR: &str = "/var/log";
+const KUBELET_DIR: &str = "/var/lib/kubelet";
+const CGROUP_PARENT: &str = "kontiki";
+const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
     #[command(flatten)]
     join: Join,
+    #[command(flatten)]
+    file: config_file::Flags,
     /// Name of this machine's Node [default: the host name].
     #[arg(long)]
     node_name: Option<String>,
@@ -53,16 +64,16 @@ pub struct Arguments {
     #[arg(long, value_name = "DIR")]
     kubelet_dir: Option<PathBuf>,
     /// Directory for sockets and journals of running pods; must be on a tmpfs.
-    #[arg(long, default_value = "/run/kontiki/node-agent")]
+    #[arg(long, default_value = RUN_DIR)]
     run_dir: PathBuf,
     /// Parent cgroup of all pods, relative to the root of each hierarchy.
-    #[arg(long, default_value = "kontiki")]
+    #[arg(long, default_value = CGROUP_PARENT)]
     cgroup_parent: PathBuf,
     /// Address on which to serve container logs to API servers [default: port 10250 of --address].
     #[arg(long)]
     listen: Option<SocketAddr>,
     /// Address at which API servers reach this agent; the Node's InternalIP [default: source address of connections to
-    /// them].
+    /// them; a change is followed].
     #[arg(long)]
     address: Option<IpAddr>,
     /// The Node's InternalIP where --address is on loopback, which becomes its ExternalIP.
@@ -238,9 +249,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let Some(registries) = registries else {
             return agent::remove_pods(&config).await.context("node agent");
         };
+        let _lock = local::lock_to_run(&arguments.data_dir).await?;
+        Footprint::record(&config)?;
         let images = registries.open_store(&arguments.data_dir)?;
+        // Not later, or an agent whose servers are away would hold up the machine's boot.
+        notify::State::Ready.send();
         let ended = agent::run(config.clone(), Arc::new(images), shutdown).await.context("node agent");
-        if arguments.remove_pods_at_exit {
+        if arguments.remove_pods_at_exit && !signals::is_restarting() {
             agent::remove_pods(&config).await.context("node agent")?;
         }
         ended
@@ -256,13 +271,8 @@ impl Arguments {
         let (node_name, cluster, credentials) = self.identity().await?;
         let address = match self.address {
             Some(address) => address,
-            None => {
-                let server = cluster.borrow().servers.first().map(|server| server.cluster_url.to_string());
-                let found = server.map(|server| machine::address_towards(&server)).transpose();
-                found
-                    .context("cannot determine this machine's address: set it with --address")?
-                    .unwrap_or(Ipv4Addr::LOCALHOST.into())
-            }
+            None if self.only_remove_pods => Ipv4Addr::LOCALHOST.into(),
+            None => follow_address(cluster.clone(), shutdown).await?,
         };
         if let Some(credentials) = credentials {
             let renewal = essential("credentials", credentials.keep(address));
@@ -284,8 +294,8 @@ impl Arguments {
             let usual = (self.data_dir.as_os_str() == DATA_DIR).then(|| usual.into());
             given.clone().or(usual).map(std::path::absolute).transpose()
         };
-        config.log_dir = or_usual(&self.log_dir, "/var/log").context("--log-dir")?;
-        config.kubelet_dir = or_usual(&self.kubelet_dir, "/var/lib/kubelet").context("--kubelet-dir")?;
+        config.log_dir = or_usual(&self.log_dir, LOG_DIR).context("--log-dir")?;
+        config.kubelet_dir = or_usual(&self.kubelet_dir, KUBELET_DIR).context("--kubelet-dir")?;
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.manifest_dir.clone_from(&self.pod_manifest_path);
         config.labels = self.node_labels.iter().cloned().collect();
@@ -314,13 +324,7 @@ impl Arguments {
         let host_name = net::host_name()?;
         if self.only_remove_pods {
             // No API server is contacted, so expired credentials do not matter.
-            let none = ClusterAccess {
-                servers: Vec::new(),
-                certificate: Vec::new(),
-                key: Vec::new(),
-                client_authority: Vec::new(),
-            };
-            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(none).subscribe(), None));
+            return Ok((self.node_name.clone().unwrap_or(host_name), footprint::no_access(), None));
         }
         if let Some(path) = &self.kubeconfig {
             let access = ClusterAccess::from_kubeconfig(path).await.context("--kubeconfig")?;
@@ -328,6 +332,34 @@ impl Arguments {
         }
         let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
         Ok((credentials.node_name.clone(), credentials.access(), Some(credentials)))
+    }
+}
+
+/// The source address of connections to the API servers, once there is a route. When it changes, the agent restarts.
+async fn follow_address(cluster: watch::Receiver<ClusterAccess>, shutdown: &CancellationToken) -> Result<IpAddr> {
+    let find = move || {
+        let urls = Vec::from_iter(cluster.borrow().servers.iter().map(|server| server.cluster_url.to_string()));
+        let mut found = Err(anyhow::anyhow!("there is no API server"));
+        for url in urls {
+            // Loopback is the last resort: the first server may be on this machine.
+            match machine::address_towards(&url) {
+                Ok(address) if !address.is_loopback() => return Ok(address),
+                other => found = found.or(other),
+            }
+        }
+        found
+    };
+    let mut is_logged = false;
+    loop {
+        match find() {
+            Ok(address) => {
+                return machine::restart_on_move(address, move || find().ok(), shutdown.clone()).map(|()| address);
+            }
+            Err(error) if !std::mem::replace(&mut is_logged, true) => {
+                tracing::warn!("cannot determine this machine's address yet, waiting; --address sets it: {error:#}");
+            }
+            Err(_) => tokio::time::sleep(ROUTE_POLL_INTERVAL).await,
+        }
     }
 }
 

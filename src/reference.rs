@@ -9,13 +9,13 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use clap::{Arg, Command, CommandFactory as _};
-use kontiki_store::config::flags::{Class, Flag, TABLE};
+use kontiki_store::config::flags::{self, Class, Flag, TABLE};
 
 const INTRODUCTION: &str = "\
 # Command line
 
-Every command and flag of `kontiki`. This page is generated from the program; `kontiki COMMAND --help` prints the same.
-Those marked *hidden* are left out of the help, and keep working like all others.
+Every command and flag of `kontiki`. This page is generated from the program; `kontiki COMMAND --help` prints the same,
+or `--help-all` where there is one. Those marked *hidden* are left out of the help, and keep working like all others.
 ";
 
 fn repository() -> PathBuf {
@@ -90,9 +90,14 @@ fn wrapped(text: &str) -> String {
 
 fn section(name: &str, command: &Command) -> String {
     let mut about = command.get_about().map(|about| format!("{about}.")).unwrap_or_default();
-    let is_etcds = |argument: &&Arg| name == "kontiki server" && argument.get_help_heading().is_some();
+    let is_etcds = |argument: &&Arg| argument.get_long().and_then(flags::find).is_some();
+    let is_elsewhere = |argument: &&Arg| match name {
+        "kontiki server" => is_etcds(argument),
+        "kontiki up" => argument.get_id() != "data-dir",
+        _ => false,
+    };
     let is_builtin = |argument: &&Arg| ["help", "version"].contains(&argument.get_id().as_str());
-    let arguments = command.get_arguments().filter(|argument| !is_builtin(argument) && !is_etcds(argument));
+    let arguments = command.get_arguments().filter(|argument| !is_builtin(argument) && !is_elsewhere(argument));
     let rows: String = match name {
         "kontiki store" => store_flags().map(store_row).collect(),
         _ => arguments.map(argument_row).collect(),
@@ -102,6 +107,10 @@ fn section(name: &str, command: &Command) -> String {
             " It also takes the flags of [`kontiki store`](#kontiki-store). Its defaults differ: TLS, the host",
         );
         write!(about, " name as `--name`, and `{}` as `--data-dir`.", crate::server::DATA_DIR).unwrap();
+    }
+    if name == "kontiki up" {
+        about.push_str(" It takes the flags of [`kontiki server`](#kontiki-server) and of");
+        about.push_str(" [`kontiki node-agent`](#kontiki-node-agent); `--kubeconfig` is the server's.");
     }
     if command.is_hide_set() {
         about.push_str(" (*hidden*)");

@@ -3,11 +3,18 @@
 //! The member runs on its own thread, so that encoding a large list never delays a heartbeat. The control plane calls
 //! it through the same gRPC services as remote clients, but in process.
 
+mod encryption;
+mod manifests;
+mod member_hooks;
+mod member_thread;
 mod membership;
+mod place;
+mod readiness;
 mod settings;
 mod welcome;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,15 +27,18 @@ use kontiki_store::config::notice::Notice;
 use kontiki_store::config::values::Values;
 use kontiki_store::config::{self, StoreConfig, StoreSettings};
 use kontiki_store::edge::{self, EdgeConfig};
-use kontiki_store::limits::EMBEDDED_CACHE_BYTES;
 use kontiki_store::member::Member;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::Join;
-use crate::{control, etcd, local, logging, machine, net, signals, store};
-use membership::Membership;
-pub use settings::DATA_DIR;
+use crate::{config_file, control, etcd, local, logging, net, signals, status, store};
+use member_thread::{leads, start_store};
+pub use membership::WAL_LINK;
+use membership::{Joining, Membership};
+pub use place::FILE as ADDRESS_FILE;
+use place::Place;
+pub use settings::{DATA_DIR, PEER_PORT, default_text};
 
 /// Attempts to join while other servers join at the same time.
 const JOIN_ATTEMPTS: u32 = 5;
@@ -39,13 +49,21 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Arguments {
     #[command(flatten)]
     join: Join,
-    /// Address at which other machines reach this one [default: source address of connections to --join, or of the
-    /// default route].
-    #[arg(long, value_name = "IP")]
-    address: Option<IpAddr>,
+    #[command(flatten)]
+    place: place::Flags,
     /// Comma-separated names and addresses to add to the API server's certificate.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     tls_san: Vec<String>,
+    /// Directory whose manifests are applied at the start and whenever they change.
+    #[arg(long, value_name = "DIR", default_value = manifests::DEFAULT_DIR)]
+    manifests: PathBuf,
+    /// Print the join commands of `kontiki up`.
+    #[arg(long, hide = true)]
+    part_of_up: bool,
+    #[command(flatten)]
+    file: config_file::Flags,
+    #[command(flatten)]
+    backup: crate::backup::Schedule,
     #[command(flatten)]
     store: store::Flags,
     #[command(flatten)]
@@ -81,6 +99,8 @@ struct Started {
     membership: Membership,
     /// Advertised client URLs.
     endpoints: Vec<String>,
+    /// Advertised peer URLs.
+    peer_urls: Vec<String>,
     edge: EdgeConfig,
     member: Member,
     thread: std::thread::JoinHandle<()>,
@@ -91,33 +111,57 @@ fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
     let text = |word: std::ffi::OsString| word.to_string_lossy().into_owned();
     let variables: Vec<(String, String)> = std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();
     let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
-    Ok(config::gather(values, &variables, read, notices)?)
+    let values = config::gather(values, &variables, read, notices)?;
+    // Keys of `--config-file` that etcd lacks, and that `config_file` has read.
+    let own = |key: &str| {
+        let server = <Arguments as clap::Args>::augment_args(clap::Command::new("server"));
+        config::flags::find(key).is_none() && server.get_arguments().any(|flag| flag.get_long() == Some(key))
+    };
+    notices.retain(|notice| !notice.fields.iter().any(|(field, key)| *field == "key" && own(key)));
+    Ok(values)
 }
 
 impl Arguments {
     async fn serve(&self, values: Values, notices: Vec<Notice>) -> Result<()> {
         let shutdown = signals::shutdown()?;
-        let (host_name, address) = (net::host_name()?, self.address()?);
+        let data_dir = PathBuf::from(if values.is_given("data-dir") { values.text("data-dir") } else { DATA_DIR });
+        let (host_name, place) = (net::host_name()?, Place::find(&self.place, self.join.url(), &data_dir, &shutdown)?);
+        self.backup.check()?;
         let stop_store = CancellationToken::new();
-        let started = self.start_member(values, notices, (&host_name, address), &stop_store, &shutdown).await?;
-        let Some(Started { membership, endpoints, edge, member, thread }) = started else { return Ok(()) };
+        // A new directory is created, and locked, only once the server has been admitted.
+        let mut lock = if data_dir.is_dir() { Some(local::lock_to_run(&data_dir).await?) } else { None };
+        let started = self.start_member(values, notices, (&host_name, &place), &mut lock, (&stop_store, &shutdown));
+        let Some(Started { membership, endpoints, peer_urls, edge, member, thread }) = started.await? else {
+            return Ok(());
+        };
+        let files = membership.store.as_ref().map(membership::StoreCertificates::files);
+        etcd::write_environment(&data_dir.join(local::ETCDCTL_ENV), &endpoints, files.as_ref())?;
+        tokio::spawn(place.clone().settle(member.clone(), peer_urls));
+        let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
+        let storage = Storage::new(edge::embedded(member.clone(), edge.clone()));
+        let (manifest_errors, errors) = watch::channel(Vec::new());
+        tokio::spawn(status::note::keep(member.clone(), storage.clone(), data_dir, errors));
         tokio::select! {
             () = member.ready() => {}
             () = shutdown.cancelled() => {}
         }
-        let storage = Storage::new(edge::embedded(member.clone(), edge));
-        let (leaving, shutdown_too) = (member.clone(), shutdown.clone());
-        tokio::spawn(async move {
-            // The control plane cannot run without its member.
-            leaving.removed().await;
-            shutdown_too.cancel();
-        });
-        let api = self.api(&membership, host_name, address);
+        shutdown.run_until_cancelled(crate::recover::record_forcing(&member, &membership.data_dir)).await;
+        let _backups = self.backup.start(&member, &membership.data_dir);
+        tokio::spawn(member_hooks::lock_out_removed(member.clone(), storage.clone()));
+        let removal = tokio::spawn(readiness::end_on_removal(member.clone(), shutdown.clone()));
+        let mut api = self.api(&membership, host_name, &place);
+        api.member = Some(std::sync::Arc::new(encryption::Embedded(member.clone())));
         let served = match self.control.start(api, storage, leads(&member), &shutdown).await {
-            Ok(Some(control)) => self.run_control_plane(&membership, &endpoints, &control, &shutdown).await,
+            Ok(Some(control)) => {
+                member_hooks::serve_metrics(&control, &member, &edge);
+                waiting.abort();
+                self.run_control_plane(&membership, &control, manifest_errors, &shutdown).await
+            }
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
+        shutdown.cancel();
+        removal.await?;
         stop_store.cancel();
         tokio::task::spawn_blocking(move || thread.join())
             .await
@@ -131,24 +175,37 @@ impl Arguments {
         &self,
         given: Values,
         notices: Vec<Notice>,
-        (host_name, address): (&str, IpAddr),
-        stop: &CancellationToken,
-        shutdown: &CancellationToken,
+        (host_name, place): (&str, &Place),
+        lock: &mut Option<File>,
+        (stop, shutdown): (&CancellationToken, &CancellationToken),
     ) -> Result<Option<Started>> {
         for attempt in 1.. {
             let (mut values, mut notices) = (given.clone(), notices.clone());
-            settings::complete(&mut values, host_name, address);
+            settings::complete(&mut values, host_name, place);
+            crate::backup::finish_restore(&values)?;
+            crate::recover::force_only_once(&mut values)?;
             let lifetime = self.control.certificate_lifetime();
-            let membership = tokio::select! {
-                membership = membership::establish(&mut values, &self.join, host_name, address, lifetime) => membership?,
-                () = shutdown.cancelled() => return Ok(None),
+            let joining = Joining { join: &self.join, settings: self.control.shared.flags() };
+            let establishing = membership::establish(&mut values, &joining, host_name, place.address, lifetime);
+            let Some(membership) = shutdown.run_until_cancelled(establishing).await.transpose()? else {
+                return Ok(None);
             };
+            if lock.is_none() {
+                *lock = Some(local::lock(&membership.data_dir)?);
+            }
+            if membership.has_founded || membership.is_joining {
+                let creates_key = membership.has_founded && self.control.encryption_provider_config.is_none();
+                encryption::prepare(&membership.data_dir, creates_key)?;
+            }
             let settings = StoreSettings::from_values(values, &mut notices)?;
             store::log_notices(&notices);
             let edge = StoreConfig::new(&settings)?.edge;
             let endpoints = settings.advertise_client_urls.iter().map(ToString::to_string).collect();
+            let peer_urls = settings.advertise_peer_urls.iter().map(ToString::to_string).collect();
             match start_store(settings, stop.clone(), shutdown.clone()).await {
-                Ok((member, thread)) => return Ok(Some(Started { membership, endpoints, edge, member, thread })),
+                Ok((member, thread)) => {
+                    return Ok(Some(Started { membership, endpoints, peer_urls, edge, member, thread }));
+                }
                 // Another server joined meanwhile, so the member list was stale.
                 Err(error) if membership.is_joining && attempt < JOIN_ATTEMPTS => {
                     tracing::warn!("cannot join yet, retrying: {error:#}");
@@ -160,29 +217,22 @@ impl Arguments {
         unreachable!("the last attempt returns")
     }
 
-    fn address(&self) -> Result<IpAddr> {
-        match (self.address, self.join.url()) {
-            (Some(address), _) => Ok(address),
-            (None, Some(url)) => machine::address_towards(url).context("--join"),
-            (None, None) => Ok(machine::primary_address()),
-        }
-    }
-
-    fn api(&self, membership: &Membership, host_name: String, address: IpAddr) -> ControlConfig {
+    fn api(&self, membership: &Membership, host_name: String, place: &Place) -> ControlConfig {
         let everywhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), API_PORT);
         let mut config = self.control.config(everywhere, &membership.data_dir);
-        config.address = address;
-        config.names = [vec![host_name], self.tls_san.clone()].concat();
+        config.address = place.address;
+        config.advertise_name.clone_from(&place.name);
+        config.names = [host_name].into_iter().chain(place.name.clone()).chain(self.tls_san.clone()).collect();
         config.admits_servers = membership.admits_servers;
         config
     }
 
-    /// Writes the administrator's files and renews their certificates until `shutdown`.
+    /// Writes the administrator's kubeconfig, renews certificates and applies manifests until `shutdown`.
     async fn run_control_plane(
         &self,
         membership: &Membership,
-        endpoints: &[String],
         control: &Running,
+        manifest_errors: watch::Sender<Vec<String>>,
         shutdown: &CancellationToken,
     ) -> Result<()> {
         let kubeconfig: PathBuf = match &self.control.kubeconfig {
@@ -190,11 +240,13 @@ impl Arguments {
             None => std::path::absolute(membership.data_dir.join("admin.kubeconfig")).context("--data-dir")?,
         };
         let due = control::write_kubeconfig(control, &kubeconfig)?;
-        let files = membership.store.as_ref().map(membership::StoreCertificates::files);
-        etcd::write_environment(&membership.data_dir.join(local::ETCDCTL_ENV), endpoints, files.as_ref())?;
+        let manifests = async {
+            readiness::report_ready(&control.client()).await;
+            manifests::follow(control.client(), self.manifests.clone(), manifest_errors).await;
+        };
         let welcome = async {
             if membership.has_founded
-                && let Err(error) = welcome::print(control, &kubeconfig).await
+                && let Err(error) = welcome::print(control, &kubeconfig, self.part_of_up).await
             {
                 tracing::error!("cannot print how other machines join: {error:#}");
             }
@@ -204,54 +256,8 @@ impl Arguments {
                 store.keep_renewed().await;
             }
         };
-        let keeping = async { tokio::join!(welcome, store, control::keep_kubeconfig(control, &kubeconfig, due)) };
+        let keeping =
+            async { tokio::join!(welcome, manifests, store, control::keep_kubeconfig(control, &kubeconfig, due)) };
         control::serve(control, shutdown, keeping).await
     }
-}
-
-/// Starts the member on its own thread; returns once it has replayed its log and listens. From then on,
-/// the end of the thread cancels `shutdown`.
-async fn start_store(
-    settings: StoreSettings,
-    stop: CancellationToken,
-    shutdown: CancellationToken,
-) -> Result<(Member, std::thread::JoinHandle<()>)> {
-    let (started, starting) = oneshot::channel();
-    let thread = std::thread::Builder::new()
-        .name("store".into())
-        .spawn(move || {
-            let run = async {
-                match store::Running::start(&settings, EMBEDDED_CACHE_BYTES).await {
-                    Ok(running) => {
-                        let _ends_the_server = shutdown.drop_guard();
-                        // Cannot fail: the receiver waits below.
-                        let _ = started.send(Ok(running.member.clone()));
-                        running.until(stop).await;
-                    }
-                    Err(error) => {
-                        let _ = started.send(Err(error));
-                    }
-                }
-            };
-            match net::current_thread() {
-                Ok(runtime) => runtime.block_on(run),
-                Err(error) => tracing::error!("{error:#}"),
-            }
-        })
-        .context("cannot start the store's thread")?;
-    let member = starting.await.context("the store's thread ended during startup")??;
-    Ok((member, thread))
-}
-
-/// Follows whether this member is the leader.
-fn leads(member: &Member) -> watch::Receiver<bool> {
-    let mut leadership = member.leadership();
-    let (sender, receiver) = watch::channel(leadership.borrow().is_self);
-    tokio::spawn(async move {
-        while leadership.changed().await.is_ok() {
-            let is_self = leadership.borrow_and_update().is_self;
-            sender.send_if_modified(|now| std::mem::replace(now, is_self) != is_self);
-        }
-    });
-    receiver
 }

@@ -1,7 +1,9 @@
-//! Graceful shutdown on SIGINT and SIGTERM.
+//! Graceful shutdown on SIGINT and SIGTERM, and restarts.
 
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
@@ -11,6 +13,12 @@ use crate::logging;
 
 /// The first signal, by which the process ends.
 static FIRST: OnceLock<SignalKind> = OnceLock::new();
+
+/// Set when the program ends only to start again.
+static MUST_RESTART: AtomicBool = AtomicBool::new(false);
+
+/// The id of the parent, where that may be process 1.
+pub const PARENT_VARIABLE: &str = "KONTIKI_PARENT_PID";
 
 /// A token that the first SIGINT or SIGTERM cancels. A second signal exits at once.
 pub fn shutdown() -> Result<CancellationToken> {
@@ -56,9 +64,32 @@ pub fn exit_by_signal() -> ExitCode {
 pub fn end_with_parent() -> Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("cannot set the parent death signal")?;
-    if rustix::process::getppid().is_none_or(|parent| parent == rustix::process::Pid::INIT) {
+    let parent = rustix::process::Pid::as_raw(rustix::process::getppid());
+    if std::env::var(PARENT_VARIABLE).map_or(parent <= 1, |expected| expected != parent.to_string()) {
         // The parent exited first.
         std::process::exit(0);
     }
     Ok(())
+}
+
+/// Shuts down, and has the program start again in the same process. That needs no service manager.
+pub fn restart(shutdown: &CancellationToken) {
+    MUST_RESTART.store(true, Ordering::Relaxed);
+    shutdown.cancel();
+}
+
+/// Whether the shutdown is one of [`restart`], and no signal has come since.
+pub fn is_restarting() -> bool {
+    MUST_RESTART.load(Ordering::Relaxed) && FIRST.get().is_none()
+}
+
+/// Returns only if the program cannot be executed.
+pub fn execute_again() -> anyhow::Error {
+    logging::flush();
+    // After an upgrade, the running file has no name.
+    let program = std::env::current_exe().ok().filter(|program| program.exists());
+    let mut command = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut words = std::env::args_os();
+    let error = command.arg0(words.next().unwrap_or_default()).args(words).exec();
+    anyhow::Error::new(error).context("cannot restart")
 }

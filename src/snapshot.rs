@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_control::apiserver::etcd::Storage;
+use kontiki_control::rotation;
 use kontiki_store::bolt::status::{self, Status};
 use kontiki_store::bolt::{Db, trailer};
 use kontiki_store::config::identity;
@@ -20,6 +22,9 @@ use kontiki_store::member::Peer;
 
 use crate::etcd::{Access, Connection};
 use crate::net;
+
+/// A member without quorum gives snapshots, but does not say whether Secrets are encrypted.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -113,7 +118,7 @@ async fn save(arguments: &Save) -> Result<()> {
     let mut part = file.clone().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
-    let saved = fetch(MaintenanceClient::new(connection), &part).await;
+    let saved = fetch(MaintenanceClient::new(connection.clone()), &part).await;
     if saved.is_err() {
         // Report the first error only.
         let _ = fs::remove_file(&part);
@@ -125,6 +130,13 @@ async fn save(arguments: &Save) -> Result<()> {
     println!("Snapshot saved at {}", file.display());
     if !version.is_empty() {
         println!("Server version {version}");
+    }
+    let keys = tokio::time::timeout(KEYS_TIMEOUT, async { rotation::State::read(&Storage::over(connection)).await });
+    if keys.await.is_ok_and(|keys| keys.is_ok_and(|keys| keys.encrypts())) {
+        eprintln!(
+            "kontiki: warning: the snapshot lacks the key of its Secrets: keep the server's pki/encryption.yaml with it, \
+             or use `kontiki backup save`"
+        );
     }
     Ok(())
 }

@@ -6,7 +6,6 @@
 
 mod data_dir;
 mod flags;
-mod notify;
 mod running;
 
 use std::ffi::OsString;
@@ -24,7 +23,7 @@ use kontiki_store::limits::CACHE_BYTES;
 pub use flags::Flags;
 pub use running::Running;
 
-use crate::{logging, net, signals};
+use crate::{logging, net, notify, signals};
 
 /// Read by [`command_line`], in Go's syntax.
 #[derive(clap::Args, Clone, Debug)]
@@ -85,6 +84,11 @@ fn run(settings: &StoreSettings) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let running = Running::start(settings, CACHE_BYTES).await?;
+        let ready = running.ready.clone();
+        tokio::spawn(async move {
+            ready.cancelled().await;
+            notify::State::Ready.send();
+        });
         running.until(shutdown).await;
         Ok(())
     })

@@ -2,7 +2,7 @@
 //! the API.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -14,8 +14,7 @@ use kontiki_rules::text::escaped;
 use kontiki_store::config::duration;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 
-use crate::server::DATA_DIR;
-use crate::{kubeconfig, net};
+use crate::{kubeconfig, net, up};
 
 /// Time to retry while a new cluster starts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,19 +57,18 @@ enum Command {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        if arguments.kubeconfig.is_none() && std::env::var_os("KUBECONFIG").is_none_or(|files| files.is_empty()) {
-            await_new_server().await;
-        }
         let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
             Command::Create { role, ttl, description } => {
-                let authority = config.root_cert.as_ref().and_then(|chain| chain.first());
-                let authority = authority.context("the kubeconfig has no CA certificate")?;
                 let role = if role == "server" { Role::Server } else { Role::Agent };
                 let ttl = Some(*ttl).filter(|ttl| !ttl.is_zero());
-                let token = issue(&client, fingerprint(authority), role, ttl, description).await?;
-                println!("{}", command(&server(&client).await?, &token, role));
+                let token = issue(&client, authority(&config)?, role, ttl, description).await?;
+                let url = match named_url(&config.cluster_url) {
+                    Some(url) => url,
+                    None => server(&client, is_here(&config.cluster_url)).await?,
+                };
+                println!("{}", command(&url, &token, role, up::runs_here()));
             }
             Command::List => print!("{}", table(&kept(&client).await?, Timestamp::now())),
             Command::Delete { id } => {
@@ -83,19 +81,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     })
 }
 
-/// `systemctl start` returns before a new server has written its kubeconfig.
-async fn await_new_server() {
-    let file = Path::new(DATA_DIR).join("admin.kubeconfig");
-    let is_missing = || file.try_exists().is_ok_and(|exists| !exists);
-    let mut is_active = tokio::process::Command::new("systemctl");
-    is_active.args(["is-active", "kontiki-server"]);
-    if !is_missing() || !is_active.output().await.is_ok_and(|state| state.status.success()) {
-        return;
-    }
-    let begun = std::time::Instant::now();
-    while is_missing() && begun.elapsed() < RETRY_TIMEOUT {
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
+/// The fingerprint of the CA that a kubeconfig trusts.
+pub fn authority(config: &kube::Config) -> Result<Fingerprint> {
+    let authority = config.root_cert.as_ref().and_then(|chain| chain.first());
+    Ok(fingerprint(authority.context("the kubeconfig has no CA certificate")?))
 }
 
 /// Creates a token and its Secret. Retries while a new cluster starts.
@@ -123,21 +112,35 @@ pub async fn issue(
     }
 }
 
-/// The command to run on the machine that joins.
-pub fn command(url: &str, token: &JoinToken, role: Role) -> String {
+/// The command to run on the machine that joins. With `servers_run_pods`, a new server does so too.
+pub fn command(url: &str, token: &JoinToken, role: Role, servers_run_pods: bool) -> String {
     let program = match role {
         Role::Agent => "node-agent",
+        Role::Server if servers_run_pods => "up",
         Role::Server => "server",
     };
     format!("kontiki {program} --join {url} --token {}", token.reveal())
 }
 
+/// The URL, if it has a DNS name that other machines can use. That outlasts addresses.
+fn named_url(url: &http::Uri) -> Option<String> {
+    let host = url.host()?.trim_matches(['[', ']']);
+    let is_named = host != "localhost" && host.parse::<std::net::IpAddr>().is_err();
+    is_named.then(|| format!("https://{host}:{}", url.port_u16().unwrap_or(443)))
+}
+
 /// The URL of an API server for other machines. Retries while a new cluster starts.
-async fn server(client: &kube::Client) -> Result<String> {
+///
+/// Lost servers stay listed for a while, as after a restore. So one on this machine is preferred, and gets time to
+/// register.
+async fn server(client: &kube::Client, runs_here: bool) -> Result<String> {
+    const REGISTRATION_TIME: Duration = Duration::from_secs(3);
     let begun = std::time::Instant::now();
     let all = Api::<Endpoints>::namespaced(client.clone(), "default");
     loop {
-        if let Some(url) = all.get_opt("kubernetes").await?.as_ref().and_then(first_url) {
+        let takes_any = !runs_here || begun.elapsed() > REGISTRATION_TIME;
+        let url = all.get_opt("kubernetes").await?.as_ref().and_then(first_url);
+        if let Some(url) = url.filter(|url| takes_any || url.parse().is_ok_and(|url| is_here(&url))) {
             return Ok(url);
         }
         if begun.elapsed() > RETRY_TIMEOUT {
@@ -147,9 +150,15 @@ async fn server(client: &kube::Client) -> Result<String> {
     }
 }
 
+fn is_here(url: &http::Uri) -> bool {
+    let address = url.host().and_then(|host| host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().ok());
+    address.is_some_and(|address| address.is_loopback() || crate::machine::is_own(address))
+}
+
 fn first_url(endpoints: &Endpoints) -> Option<String> {
     endpoints.subsets.iter().flatten().find_map(|subset| {
-        let ip = &subset.addresses.as_ref()?.first()?.ip;
+        let is_foreign = |ip: &&String| !ip.parse().is_ok_and(crate::machine::is_own);
+        let ip = subset.addresses.iter().flatten().map(|address| &address.ip).min_by_key(is_foreign)?;
         let port = subset.ports.as_ref()?.first()?.port;
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
         Some(format!("https://{host}:{port}"))

@@ -8,13 +8,15 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
-use kontiki_control::join::token::fingerprint_of_pem;
-use kontiki_control::pki::{Identity, agent_kubeconfig, expiry, names_address, renewal_time, write_private};
+use kontiki_control::pki::{
+    Identity, agent_kubeconfig, expiry, fingerprints, names_address, renewal_time, write_private,
+};
 use kontiki_node_agent::agent::ClusterAccess;
 use kontiki_rules::backoff::Backoff;
 use kube::config::Kubeconfig;
 use tokio::sync::watch;
 
+use super::front::Front;
 use crate::joining::{Join, Target, retry};
 
 /// Interval at which the list of API servers is refreshed and a failed renewal is retried.
@@ -22,25 +24,42 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL_FIRST: Duration = Duration::from_secs(2);
 /// The lower bound, for short-lived certificates in tests.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// An agent whose servers are all silent starts this much later.
+const REVOCATION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const FRONT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const FILE: &str = "agent.kubeconfig";
 const USER_PREFIX: &str = "system:node:";
 
 pub struct Credentials {
     file: PathBuf,
     pub node_name: String,
     joined: Joined,
+    front: Option<Front>,
     access: watch::Sender<ClusterAccess>,
 }
 
 impl Credentials {
     /// Reads the credentials in `data_dir`, or joins the cluster that `join` names.
     pub async fn open(data_dir: &Path, join: &Join, node_name: Option<&str>, host_name: &str) -> Result<Self> {
-        let file = data_dir.join("agent.kubeconfig");
+        let is_new = !data_dir.join(FILE).exists();
+        let mut opened = Self::read_or_fetch(data_dir, join, node_name, host_name).await?;
+        opened.front = Front::open(data_dir, join.url());
+        // A unit may name a server that is long gone, so an address that has not answered yet comes last.
+        let servers = opened.front.as_ref().map(|front| front.arrange(opened.joined.servers.clone(), is_new));
+        if let Some(servers) = servers.filter(|servers| *servers != opened.joined.servers) {
+            opened.replace(Joined { servers, ..opened.joined.clone() }).await?;
+        }
+        Ok(opened)
+    }
+
+    async fn read_or_fetch(data_dir: &Path, join: &Join, node_name: Option<&str>, host_name: &str) -> Result<Self> {
+        let file = data_dir.join(FILE);
         let kept = if file.exists() { Some(Self::read(&file).await?) } else { None };
         match kept {
             Some(kept) if kept.is_valid()? => {
                 // The token is no longer needed; its file may be gone.
                 kept.check(join.target().ok().flatten().as_ref(), node_name)?;
-                return Ok(kept);
+                return Ok(kept.replace_if_revoked(join).await);
             }
             Some(_) => tracing::warn!("the certificate in {} has expired: joining again", file.display()),
             None => {}
@@ -60,6 +79,27 @@ server, or --kubeconfig",
         Self::read(&file).await
     }
 
+    /// Joins again if the cluster has revoked the certificate. Without an answer or a valid token, the agent starts with
+    /// the certificate that it has: only then can it stop its pods, should it be locked out.
+    async fn replace_if_revoked(self, join: &Join) -> Self {
+        let Ok(Some(target)) = join.target() else { return self };
+        // All at once: a dead server must not delay the start, or the node would be taken for dead too.
+        let asking = self.joined.servers.iter().chain([&target.url]).map(|url| {
+            let joined = Joined { servers: vec![url.clone()], ..self.joined.clone() };
+            Box::pin(async move {
+                match Agent(&joined).servers().await {
+                    Err(JoinError::Refused { code: 401, message }) => Ok(Some(message)),
+                    answer => answer.map(|_| None),
+                }
+            })
+        });
+        let answer = tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, futures::future::select_ok(asking)).await;
+        let Ok(Ok((Some(message), _))) = answer else { return self };
+        tracing::warn!("{message}: joining again");
+        let joined = Self::fetch(self.file.clone(), &target, &self.node_name).await;
+        joined.inspect_err(|error| tracing::warn!("{error:#}")).unwrap_or(self)
+    }
+
     async fn read(file: &Path) -> Result<Self> {
         let access = ClusterAccess::from_kubeconfig(file).await?;
         let user = Kubeconfig::read_from(file)?.auth_infos.into_iter().next().map(|user| user.name);
@@ -71,7 +111,7 @@ server, or --kubeconfig",
             authority: text(&access.client_authority),
             servers: access.servers.iter().map(|server| server.cluster_url.to_string()).collect(),
         };
-        Ok(Self { file: file.to_owned(), node_name, joined, access: watch::Sender::new(access) })
+        Ok(Self { file: file.to_owned(), node_name, joined, front: None, access: watch::Sender::new(access) })
     }
 
     fn is_valid(&self) -> Result<bool> {
@@ -81,7 +121,9 @@ server, or --kubeconfig",
     /// Rejects flags that name another cluster or node, rather than ignoring them.
     fn check(&self, target: Option<&Target>, node_name: Option<&str>) -> Result<()> {
         let file = self.file.display();
-        if target.is_some_and(|target| fingerprint_of_pem(&self.joined.authority) != Some(target.token.authority)) {
+        // The chain also has the CAs that a rotation has replaced since the token was made.
+        let known = [fingerprints(&self.joined.authority), fingerprints(&self.joined.identity.cert_pem)].concat();
+        if target.is_some_and(|target| !known.contains(&target.token.authority)) {
             bail!("this node agent belongs to a different cluster than the token: delete {file} to join the new one");
         }
         if node_name.is_some_and(|name| name != self.node_name) {
@@ -117,6 +159,7 @@ server, or --kubeconfig",
                 }
                 Ok(None) => unchanged += 1,
                 Err(error) if due <= SystemTime::now() => {
+                    kontiki_node_agent::metrics::RENEWAL_ERRORS.add([], 1.0);
                     tracing::warn!(%error, "cannot renew the certificate yet, retrying")
                 }
                 Err(error) => tracing::debug!(%error, "cannot refresh the list of API servers"),
@@ -137,14 +180,33 @@ server, or --kubeconfig",
 
     /// Returns new credentials, or `None` when nothing has changed.
     async fn refresh(&self, is_due: bool, address: IpAddr) -> Result<Option<Joined>, JoinError> {
-        let agent = Agent(&self.joined);
-        if is_due {
-            return agent.renew_at(Some(address)).await.map(Some);
+        let (registered, answering_front) = self.registered().await?;
+        let known = Vec::from_iter(self.joined.servers.iter().map(|url| url.trim_end_matches('/').to_owned()));
+        if answering_front.is_some_and(|front| front.is_balancer(&registered)) {
+            // Brings a client back that has failed over to a server behind it.
+            self.access.send_modify(|_| ());
         }
-        let servers = agent.servers().await?;
-        let known: Vec<&str> = self.joined.servers.iter().map(|url| url.trim_end_matches('/')).collect();
-        let is_new = !servers.is_empty() && servers != known;
-        Ok(is_new.then(|| Joined { servers, ..self.joined.clone() }))
+        // None is registered while a cluster starts.
+        let direct = if registered.is_empty() { known.clone() } else { registered };
+        let arrange = |is_first| self.front.as_ref().map_or(direct.clone(), |it| it.arrange(direct.clone(), is_first));
+        let current = Joined { servers: arrange(answering_front.is_some()), ..self.joined.clone() };
+        if is_due || Agent(&current).has_old_authority().await {
+            // Only a direct connection proves the node's address.
+            let renewed = Agent(&Joined { servers: arrange(false), ..current.clone() }).renew_at(Some(address)).await?;
+            return Ok(Some(Joined { servers: current.servers, ..renewed }));
+        }
+        Ok((current.servers != known).then_some(current))
+    }
+
+    /// The servers that the cluster knows, and the front if it has named them.
+    async fn registered(&self) -> Result<(Vec<String>, Option<&Front>), JoinError> {
+        if let Some(front) = &self.front {
+            let through = Joined { servers: vec![front.0.clone()], ..self.joined.clone() };
+            if let Ok(Ok(servers)) = tokio::time::timeout(FRONT_TIMEOUT, Agent(&through).servers()).await {
+                return Ok((servers, Some(front)));
+            }
+        }
+        Ok((Agent(&self.joined).servers().await?, None))
     }
 
     async fn replace(&mut self, joined: Joined) -> Result<()> {

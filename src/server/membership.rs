@@ -5,18 +5,28 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+use kontiki_control::cluster_settings::Flags;
 use kontiki_control::join::client::join_server;
 use kontiki_control::pki::adopt_keys;
 use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ServerKeys, private_folder, write_private};
-use kontiki_data_dir::format;
+use kontiki_data_dir::{durable, format};
 use kontiki_store::config::values::Values;
 
 use super::settings::{self, Uncertified};
 use crate::control::FORMAT_1_KEYS;
 use crate::joining::{Join, retry};
 use crate::machine;
+
+/// In the data directory: a link to `--wal-dir`, for `kontiki reset`.
+pub const WAL_LINK: &str = "wal-dir.link";
+
+pub struct Joining<'a> {
+    pub join: &'a Join,
+    /// Those that are given, and must not contradict the cluster's.
+    pub settings: Flags,
+}
 
 pub struct Membership {
     pub data_dir: PathBuf,
@@ -48,7 +58,7 @@ pub fn find_format_1_directory(values: &Values) -> Option<String> {
 /// Founds or joins the cluster, and sets the flags in `values` that depend on it.
 pub async fn establish(
     values: &mut Values,
-    join: &Join,
+    Joining { join, settings: shared }: &Joining<'_>,
     host_name: &str,
     address: IpAddr,
     lifetime: Duration,
@@ -59,6 +69,7 @@ pub async fn establish(
     adopt_keys(&data_dir.join(FORMAT_1_KEYS), &folder)?;
     let is_member = has_log(values, &data_dir);
     if is_member {
+        refuse_other_cluster(join, &data_dir)?;
         // The member's own data supersedes it.
         let _ = fs::remove_file(&invitation);
     } else {
@@ -67,15 +78,19 @@ pub async fn establish(
                 bail!("--join and --initial-cluster exclude each other: the cluster provides its member list");
             }
             let (name, urls) = (values.text("name").to_owned(), urls(values));
-            let grant = retry(async || join_server(&target.url, &target.token, &name, &urls).await).await?;
-            grant.keys.write(&folder)?;
+            let grant = retry(async || join_server(&target.url, &target.token, (&name, &urls), shared).await).await?;
+            // First, or a crash would leave the cluster's keys to a server that founds another one.
+            private_folder(&folder)?;
             write_private(&invitation, &grant.initial_cluster)?;
+            grant.keys.write(&folder)?;
+            join.remember(&data_dir);
         }
         // Resumes an earlier attempt that was admitted but never started its member. Needs no token.
         if let Ok(cluster) = fs::read_to_string(&invitation) {
             settings::join_existing(values, &cluster);
         }
     }
+    link_wal_dir(values, &data_dir).with_context(|| format!("--data-dir {}", data_dir.display()))?;
     let uncertified = Uncertified::of(values);
     let has_founded = !is_member && !values.is_given("initial-cluster");
     let is_joining = !is_member && invitation.exists();
@@ -99,6 +114,30 @@ the others with --join, or copy {} from one server to all, or set --peer-cert-fi
     let mut store = StoreCertificates { pki, names, addresses, due: SystemTime::UNIX_EPOCH };
     store.due = store.write()?;
     Ok(Membership { store: Some(store), ..membership })
+}
+
+/// Otherwise the machine would seem to have joined, and serve a cluster of its own.
+fn refuse_other_cluster(join: &Join, data_dir: &Path) -> Result<()> {
+    if fs::read_to_string(data_dir.join("pki/ca.crt")).is_ok_and(|ca_pem| join.is_foreign(data_dir, &ca_pem)) {
+        bail!(
+            "this server belongs to a different cluster than the token, perhaps one that it has founded alone: run \
+             `kontiki reset` to delete {} and join, or leave out --join to keep it",
+            data_dir.display()
+        );
+    }
+    Ok(())
+}
+
+/// Also creates the data directory.
+fn link_wal_dir(values: &Values, data_dir: &Path) -> std::io::Result<()> {
+    durable::create_dir(data_dir)?;
+    let link = data_dir.join(WAL_LINK);
+    let wanted = Some(values.text("wal-dir")).filter(|dir| !dir.is_empty()).map(std::path::absolute).transpose()?;
+    if fs::read_link(&link).ok() == wanted {
+        return Ok(());
+    }
+    let _ = fs::remove_file(&link);
+    wanted.map_or(Ok(()), |dir| std::os::unix::fs::symlink(dir, link))
 }
 
 impl StoreCertificates {

@@ -11,34 +11,59 @@ use kontiki_store::config::flags;
 use kontiki_store::config::url::{Address, Url};
 use kontiki_store::config::values::{Origin, Values};
 
+use super::place::Place;
+
 pub const DATA_DIR: &str = "/var/lib/kontiki/server";
 
 const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
+pub const PEER_PORT: u16 = 2380;
 
 /// Sets the default directory, name and URLs.
-pub fn complete(values: &mut Values, host_name: &str, address: IpAddr) {
+pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
     default(values, "data-dir", DATA_DIR);
     default(values, "name", host_name);
-    default(values, "listen-peer-urls", &format!("https://{}", SocketAddr::new(address, PEER_PORT)));
+    default(values, "listen-peer-urls", &format!("https://{}", SocketAddr::new(place.address, PEER_PORT)));
     let loopback = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), CLIENT_PORT);
     default(values, "listen-client-urls", &format!("https://{loopback}"));
     for (advertised, listened) in
         [("initial-advertise-peer-urls", "listen-peer-urls"), ("advertise-client-urls", "listen-client-urls")]
     {
-        let urls: Vec<String> = values.urls(listened).iter().map(|url| advertised_url(url, address)).collect();
+        let urls: Vec<String> = values.urls(listened).iter().map(|url| advertised_url(url, place)).collect();
         default(values, advertised, &urls.join(","));
     }
 }
 
-/// The URL to advertise for a listen URL: an unspecified address such as 0.0.0.0 becomes `address`.
-fn advertised_url(url: &Url, address: IpAddr) -> String {
+/// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as 0.0.0.0, becomes its name
+/// or address.
+fn advertised_url(url: &Url, place: &Place) -> String {
     match url.bind() {
-        Ok(Address::Tcp(bound)) if bound.ip().is_unspecified() => {
-            format!("{}://{}", url.scheme().name(), SocketAddr::new(address, bound.port()))
+        Ok(Address::Tcp(bound))
+            if bound.ip().is_unspecified() || (bound.ip() == place.address && place.name.is_some()) =>
+        {
+            format!("{}://{}", url.scheme().name(), place.authority(bound.port()))
         }
         _ => url.to_string(),
     }
+}
+
+/// The default of one of etcd's flags for the help, where it is not etcd's.
+pub fn default_text(flag: &str) -> Option<&'static str> {
+    Some(match flag.trim_start_matches("peer-") {
+        "data-dir" => DATA_DIR,
+        "name" => "the host name",
+        "listen-peer-urls" => "https, port 2380 of --address",
+        "listen-client-urls" => "https://127.0.0.1:2379",
+        "initial-advertise-peer-urls" => "--listen-peer-urls",
+        "advertise-client-urls" => "--listen-client-urls",
+        "initial-cluster" => "this server alone",
+        "heartbeat-interval" => "30",
+        "election-timeout" => "50 to 160",
+        "cert-file" | "key-file" | "trusted-ca-file" => "issued by the server, in --data-dir",
+        "client-cert-auth" | "skip-client-san-verification" => "true with the server's own certificates",
+        "cert-allowed-cn" => MEMBER_NAME,
+        "log-format" => "plain text",
+        _ => return None,
+    })
 }
 
 /// The sides on which the member uses TLS but the user provides no certificates.
@@ -135,7 +160,7 @@ mod tests {
         for (name, text) in given {
             values.set(flags::find(name).unwrap(), text, Origin::CommandLine).unwrap();
         }
-        complete(&mut values, "first", "10.0.0.1".parse().unwrap());
+        complete(&mut values, "first", &Place::at("10.0.0.1"));
         values
     }
 

@@ -4,6 +4,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command, Error, FromArgMatches};
 use kontiki_store::config::flags::{Class, Flag, Group, Kind, TABLE};
 use kontiki_store::config::values::{self, Origin, Values};
 
+/// Those that `--help` shows, and not only `--help-all`.
+const COMMON: [&str; 3] = ["name", "data-dir", "log-level"];
+
 /// The etcd flags on the command line.
 #[derive(Clone, Debug, Default)]
 pub struct Flags(pub Values);
@@ -44,11 +47,15 @@ fn accepted() -> impl Iterator<Item = &'static Flag> {
 fn argument(flag: &'static Flag) -> Arg {
     let kind = flag.kind;
     let check = move |text: &str| values::check(kind, text).map(|()| text.to_owned());
-    let default = if flag.default.is_empty() { String::new() } else { format!(" [default: {}]", flag.default) };
+    let default = crate::server::default_text(flag.name).unwrap_or(flag.default);
+    let default = if default.is_empty() { String::new() } else { format!(" [default: {default}]") };
+    let help = if flag.name == "data-dir" { "Directory for the store, keys and backups." } else { flag.help };
+    let is_common = COMMON.contains(&flag.name);
     let argument = Arg::new(flag.name)
         .long(flag.name)
-        .help(format!("{}{default}", flag.help))
-        .help_heading(flag.group.title())
+        .help(format!("{help}{default}"))
+        .help_heading((!is_common).then(|| flag.group.title()))
+        .hide_short_help(!is_common)
         .hide(flag.group == Group::Hidden)
         .action(ArgAction::Set)
         .overrides_with(flag.name)

@@ -13,7 +13,7 @@ use kontiki_store::io::tls::{self, Acceptor, Certificates};
 use kontiki_store::member::Member;
 use tokio_util::sync::CancellationToken;
 
-use super::{data_dir, notify};
+use super::data_dir;
 use crate::net;
 
 /// Poll interval while waiting for this member's name to be published.
@@ -22,6 +22,8 @@ const PUBLISHED_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_m
 /// A running member with its listeners.
 pub struct Running {
     pub member: Member,
+    /// Cancelled once the member serves reads.
+    pub ready: CancellationToken,
     name: String,
     serving: Vec<tokio::task::JoinHandle<()>>,
     stop: CancellationToken,
@@ -72,8 +74,9 @@ impl Running {
                 }
             }));
         }
-        tokio::spawn(log_ready(member.clone(), attributes, addresses));
-        Ok(Self { member, name, serving, stop })
+        let ready = CancellationToken::new();
+        tokio::spawn(log_ready(member.clone(), attributes, addresses, ready.clone()));
+        Ok(Self { member, ready, name, serving, stop })
     }
 
     /// Serves until `shutdown`, or until this member is removed from its cluster; then transfers leadership,
@@ -136,7 +139,12 @@ fn log_listener(listener: &Listener) {
 }
 
 /// Logs that the member is ready once its name is published and it serves reads. Tools for etcd wait for these lines.
-async fn log_ready(member: Member, attributes: (String, Vec<String>), addresses: Vec<String>) {
+async fn log_ready(
+    member: Member,
+    attributes: (String, Vec<String>),
+    addresses: Vec<String>,
+    ready: CancellationToken,
+) {
     let mut leadership = member.leadership();
     if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
         return;
@@ -154,7 +162,5 @@ async fn log_ready(member: Member, attributes: (String, Vec<String>), addresses:
         "published local member to cluster through raft"
     );
     tracing::info!(addresses = addresses.join(","), "ready to serve client requests");
-    if let Err(error) = notify::ready() {
-        tracing::warn!(%error, "cannot notify systemd that the member is ready");
-    }
+    ready.cancel();
 }

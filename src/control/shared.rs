@@ -1,0 +1,89 @@
+//! The flags that all servers of a cluster share through the store.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use kontiki_control::cluster_settings::{Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
+use kontiki_control::server::{ControlConfig, PodNetwork};
+use kontiki_rules::network::{Network, Networks};
+
+const POOL: &str = "load-balancer-pool";
+const NODE_GRACE: &str = "node-grace";
+const TOLERATION: &str = "unreachable-toleration";
+const NODE_GRACE_S: u64 = 4;
+
+const HEADING: &str = "For the whole cluster; servers that join adopt them";
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Settings {
+    /// Addresses of all pods. Each node gets 256 of them. Must not contain addresses of machines. For dual stack, add an
+    /// IPv6 network: 10.244.0.0/16,fd00:244::/56 [default: 10.244.0.0/16].
+    #[arg(long, value_name = "RANGE", help_heading = HEADING)]
+    pod_network: Option<PodNetwork>,
+    /// Cluster IPs of Services, fixed at the first start. For dual stack, add an IPv6 network: 10.96.0.0/16,fd00:96::/112
+    /// [default: 10.96.0.0/16].
+    #[arg(long, value_name = "RANGE", help_heading = HEADING)]
+    service_network: Option<Networks>,
+    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets one
+    /// address [default: they share the addresses of the nodes].
+    #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
+    load_balancer_pool: Vec<Network>,
+    /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
+    /// servers, nodes get at least 40 to return [default: 4].
+    #[arg(long, help_heading = HEADING)]
+    node_grace: Option<u64>,
+    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local volumes
+    /// stay [default: 0 for replicas that another node can take, 300 for all other pods].
+    #[arg(long, help_heading = HEADING)]
+    unreachable_toleration: Option<i64>,
+}
+
+fn ipv4_network(text: &str) -> Result<Network, &'static str> {
+    Network::parse(text).filter(|network| network.first().is_ipv4()).ok_or("not an IPv4 network")
+}
+
+impl Settings {
+    /// Those that are given.
+    pub fn flags(&self) -> Flags {
+        let pool = Vec::from_iter(self.load_balancer_pool.iter().map(ToString::to_string)).join(",");
+        let all = [
+            (POD_NETWORK, self.pod_network.map(|network| text_of(network.0))),
+            (SERVICE_NETWORK, self.service_network.map(text_of)),
+            (POOL, Some(pool).filter(|pool| !pool.is_empty())),
+            (NODE_GRACE, self.node_grace.map(|seconds| seconds.to_string())),
+            (TOLERATION, self.unreachable_toleration.map(|seconds| seconds.to_string())),
+        ];
+        all.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
+    }
+}
+
+/// Sets the cluster's settings in a configuration that has the defaults.
+pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
+    let pods: PodNetwork = parse(flags, POD_NETWORK)?.unwrap_or_default();
+    let services = parse(flags, SERVICE_NETWORK)?.unwrap_or(config.ranges.services);
+    if pods.0.iter().zip(services.iter()).any(|(pods, services)| pods.overlaps(services)) {
+        let (pods, services) = (text_of(pods.0), text_of(services));
+        return Err(format!("--pod-network and --service-network overlap: {pods} and {services}"));
+    }
+    if services.ipv6.is_some() && pods.0.ipv6.is_none() {
+        return Err("--service-network has an IPv6 network, so --pod-network needs one too".to_owned());
+    }
+    let pool = flags.get(POOL).into_iter().flat_map(|pool| pool.split(',')).map(ipv4_network);
+    let pool: Vec<Network> = pool.collect::<Result<_, _>>().map_err(|_| invalid(POOL))?;
+    let grace = Duration::from_secs(parse(flags, NODE_GRACE)?.unwrap_or(NODE_GRACE_S));
+    (config.ranges.pods, config.ranges.services) = (Some(pods), services);
+    config.ranges.load_balancers.clone_from(&pool);
+    config.controllers.load_balancer_pool = pool;
+    (config.controllers.node_grace, config.controllers.force_remove_after) = (grace, Some(grace));
+    config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
+    Ok(())
+}
+
+fn parse<T: FromStr>(flags: &Flags, flag: &str) -> Result<Option<T>, String> {
+    flags.get(flag).map(|text| text.parse().map_err(|_| invalid(flag))).transpose()
+}
+
+fn invalid(flag: &str) -> String {
+    format!("the cluster's --{flag} cannot be read: give the flag")
+}

@@ -1,0 +1,61 @@
+//! `kontiki status`: the state of the cluster, its problems, and the command that fixes each.
+//!
+//! It asks each member on its peer port, so it needs neither quorum nor a running server on this machine. [`survey`] asks,
+//! [`report`] judges, [`text`] prints. [`note`] is the server's side.
+
+pub mod note;
+pub mod report;
+pub mod survey;
+pub mod text;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use k8s_openapi::jiff::Timestamp;
+
+use crate::{backup, net, print};
+use report::{Report, Severity};
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    #[command(flatten)]
+    access: survey::Access,
+    /// Output format.
+    #[arg(short, long, default_value = "text")]
+    output: Format,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+pub enum Format {
+    Text,
+    Json,
+}
+
+/// The exit code follows the convention of monitoring plugins: 0 is fine, 1 a warning, 2 critical.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    match show(arguments) {
+        Ok(Severity::Ok) => ExitCode::SUCCESS,
+        Ok(Severity::Warning) => ExitCode::from(1),
+        Ok(Severity::Critical) => ExitCode::from(2),
+        Err(error) => {
+            crate::print_error(&error);
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn show(arguments: &Arguments) -> Result<Severity> {
+    let access = &arguments.access;
+    let report = net::current_thread()?.block_on(async {
+        let members = access.members().await?;
+        let nodes = access.nodes(&members).await;
+        let local_backup = backup::summary(&access.server.data_dir).newest_unix_s;
+        anyhow::Ok(Report::new(&members, nodes, local_backup, Timestamp::now()))
+    })?;
+    match arguments.output {
+        Format::Text => print(text::report(&report, Timestamp::now())),
+        Format::Json => print(format!("{}\n", serde_json::to_string_pretty(&report)?)),
+    }
+    Ok(report.status)
+}

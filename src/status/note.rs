@@ -1,0 +1,70 @@
+//! What a server adds to the overview of its member: release, backups, certificates, and unfinished work.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kontiki_control::apiserver::etcd::Storage;
+use kontiki_control::{pki, rotation};
+use kontiki_store::member::Member;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::backup;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// JSON. Other releases read it, so new fields need defaults.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Note {
+    pub release: String,
+    pub started_unix_s: i64,
+    pub backup: backup::Summary,
+    /// The one that expires first. Servers renew all but those of the authorities.
+    pub certificate: Option<Expiry>,
+    pub authority: Option<Expiry>,
+    pub rotation: Option<String>,
+    pub manifest_errors: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Expiry {
+    pub unix_s: i64,
+    pub file: String,
+}
+
+/// Keeps the member's note up to date. Never returns.
+pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, mut manifests: watch::Receiver<Vec<String>>) {
+    let (started_unix_s, mut rotation) = (Timestamp::now().as_second(), None);
+    loop {
+        let dir = data_dir.clone();
+        let on_disk = tokio::task::spawn_blocking(move || of_directory(&dir)).await.unwrap_or_default();
+        let manifest_errors = manifests.borrow_and_update().clone();
+        let release = env!("CARGO_PKG_VERSION").to_owned();
+        let note = Note { release, started_unix_s, rotation, manifest_errors, ..on_disk };
+        member.set_note(serde_json::to_value(note).unwrap_or_default());
+        tokio::select! {
+            () = tokio::time::sleep(INTERVAL) => {}
+            Ok(()) = manifests.changed() => {}
+        }
+        rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage)).await.ok().flatten();
+    }
+}
+
+fn of_directory(data_dir: &Path) -> Note {
+    let first = |files: &[&str]| {
+        let expiry = |file: &&str| {
+            let time = pki::expiry(&std::fs::read_to_string(data_dir.join(file)).ok()?).ok()?;
+            Some(Expiry { unix_s: Timestamp::try_from(time).ok()?.as_second(), file: (*file).to_owned() })
+        };
+        files.iter().filter_map(expiry).min()
+    };
+    Note {
+        backup: backup::summary(data_dir),
+        certificate: first(&["pki/store-member.pem", "pki/store-client.pem"]),
+        authority: first(&["pki/ca.crt", "pki/store-ca.crt"]),
+        ..Note::default()
+    }
+}
