@@ -11,7 +11,7 @@ Installs the program, systemd units, man pages and shell completions from a Kont
 If FILE.sha256 or URL.sha256 exists, the tarball must match it.
 
   --prefix DIR   where to install [default: /usr/local]
-  --uninstall    remove what was installed; data in /var/lib/kontiki stays
+  --uninstall    remove what was installed, and all pods; data in /var/lib/kontiki stays
 END
 }
 
@@ -61,7 +61,10 @@ has_systemd() { [ -d /run/systemd/system ] && [ "$(id -u)" = 0 ]; }
 if [ -n "$uninstall" ]; then
     [ -f "$manifest" ] || fail "$manifest not found: nothing is installed in $prefix"
     if has_systemd; then
-        systemctl disable --now kontiki-server.service kontiki-node-agent.service || true
+        systemctl disable --now kontiki.service kontiki-server.service kontiki-node-agent.service || true
+    fi
+    if [ "$(id -u)" = 0 ]; then
+        "$prefix/bin/kontiki" reset --keep-data --yes || echo "Pods, links or rules may be left until the next boot." >&2
     fi
     while read -r file; do
         rm -f "$prefix/$file"
@@ -125,8 +128,7 @@ fi
 
 echo "Installed $("$prefix/bin/kontiki" --version) in $prefix."
 if has_systemd; then
-    echo "Start a server with: systemctl enable --now kontiki-server"
-    echo "Run pods on this machine: edit /etc/default/kontiki-node-agent, then systemctl enable --now kontiki-node-agent"
+    echo "Start a cluster on this machine with: systemctl enable --now kontiki"
 else
     echo "Start a cluster on this machine with: $prefix/bin/kontiki dev"
 fi

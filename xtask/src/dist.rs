@@ -93,7 +93,11 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
             place(&tree.join(to).join(file.file_name().unwrap_or_default()), &read(&file)?, mode)?;
         }
     }
-    place(&tree.join("share/kontiki/kontiki.rules.yml"), &read(&packaging.join("monitoring/kontiki.rules.yml"))?, 0o644)?;
+    place(
+        &tree.join("share/kontiki/kontiki.rules.yml"),
+        &read(&packaging.join("monitoring/kontiki.rules.yml"))?,
+        0o644,
+    )?;
     for file in ["LICENSE-APACHE", "LICENSE-MIT", "NOTICE", "README.md"] {
         place(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
     }

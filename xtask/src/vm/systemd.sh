@@ -1,5 +1,6 @@
 #!/bin/bash
-# Follows docs/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, and removes.
+# Follows docs/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, changes to
+# the single unit, and removes.
 cd /test || exit
 export KUBECONFIG='' HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
 server=kontiki-server agent=kontiki-node-agent
@@ -8,7 +9,7 @@ step() { echo "vm: $* ($(cut -d. -f1 /proc/uptime) s after boot)"; }
 
 fail() {
     echo "vm: failed: $*"
-    journalctl --quiet --lines 60 --unit $server --unit $agent | cut -c -300
+    journalctl --quiet --lines 60 --unit kontiki --unit $server --unit $agent | cut -c -300
     [ -z "$KUBECONFIG" ] || kubectl --request-timeout 20s get nodes,pods,events --output wide
     systemctl poweroff --force
     exit 1
@@ -81,10 +82,7 @@ install_and_start() {
     timers='--node-grace 600 --heartbeat-interval 300 --election-timeout 2000'
     echo "KONTIKI_SERVER_ARGS=\"$timers\"" >> /etc/default/$server
     must systemctl enable --now $server
-    # It waits for the new server by itself, but an emulated one can take longer.
-    until begun=$SECONDS; join=$(kontiki token create); do
-        ((SECONDS - begun >= 30)) || fail "kontiki token create"
-    done
+    join=$(kontiki token create) || fail "kontiki token create"
     read -r _ _ _ url _ token <<< "$join"
     printf 'KONTIKI_NODE_AGENT_ARGS="--join %s --lease-renew 30"\nKONTIKI_TOKEN=%s\n' "$url" "$token" \
         >> /etc/default/$agent
@@ -172,16 +170,31 @@ leftovers() {
     ls -d /sys/fs/cgroup/kontiki /sys/class/net/k* /usr/bin/kontiki /etc/default/kontiki* /etc/systemd/system/*/kontiki*
 } 2>/dev/null
 
+use_single_unit() {
+    step "changing to kontiki up"
+    cgroups=$(cgroups) containers=$(containers)
+    mkdir -p /etc/kontiki
+    echo '{node-grace: 600, heartbeat-interval: 300, election-timeout: 2000, lease-renew: 30}' > /etc/kontiki/config.yaml
+    must systemctl disable $server $agent
+    must systemctl enable --now kontiki
+    expect 'inactive inactive' xargs <<< "$(systemctl is-active $server $agent)"
+    must kubectl get --raw /readyz
+    pods_are_untouched
+    expect 0 systemctl show --property NRestarts --value kontiki
+}
+
 remove() {
     step "removing the package"
-    sed -i 's/^KONTIKI_NODE_AGENT_ARGS="/&--remove-pods-at-exit /' /etc/default/$agent
-    must systemctl restart $agent
-    # Only an agent that has started removes anything.
-    await hello page
-    must systemctl stop $agent
     must dpkg --purge kontiki
     expect '' leftovers
     must test -s "$KUBECONFIG"
+    step "installing it again, and resetting"
+    must dpkg --install kontiki.deb
+    must systemctl enable --now kontiki
+    pods_work
+    must kontiki reset --yes
+    expect 'inactive disabled' xargs <<< "$(systemctl is-active kontiki; systemctl is-enabled kontiki)"
+    expect '' find /var/lib /var/log /run -maxdepth 1 -name kontiki -o -name kubelet -o -name pods
 }
 
 if [ ! -e rebooted ]; then
@@ -197,6 +210,7 @@ if [ ! -e rebooted ]; then
 else
     find_pods_back
     units_are_sound
+    use_single_unit
     remove
     [ ! -e differences ] || fail "$(cat differences)"
     echo "vm: passed"
