@@ -1,2 +1,7 @@
 //! What an operator does after the first day, on simulated machines: `docs/operations.md`.
 
+mod backup;
+mod keys;
+mod lifetime;
+mod lock_out;
+mod writer;

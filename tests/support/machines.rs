@@ -77,13 +77,14 @@ impl Machine {
             "--",
             "sh",
             "-c",
-            line,
+            // Entering a mount namespace changes to its root.
+            &format!("cd || exit; {line}"),
         ]);
         let path = std::env::var_os("PATH").unwrap_or_default();
         let first = [self.dir.join("bin")].into_iter().chain(super::kubectls::tool_folders());
         let path = std::env::join_paths(first.chain(std::env::split_paths(&path))).unwrap();
         command.env("PATH", path).env("HOME", self.dir.join("home"));
-        command.current_dir(self.dir.join("home")).stdin(Stdio::null());
+        command.stdin(Stdio::null());
         command
     }
 
@@ -109,8 +110,13 @@ impl Machine {
     /// Starts the first server, and returns the commands that it prints: for servers, and for agents.
     pub fn create_cluster(&self, flags: &str) -> Vec<String> {
         self.spawn("server", &format!("kontiki server {flags}"));
+        self.join_commands("server")
+    }
+
+    /// Waits for those that a command of [`Machine::spawn`] prints.
+    pub fn join_commands(&self, name: &str) -> Vec<String> {
         wait_for("the first server to print the commands", TIMEOUT, || {
-            let printed = self.printed("server");
+            let printed = self.printed(name);
             let lines = printed.lines().map(str::trim).filter(|line| line.starts_with("kontiki ")).map(str::to_owned);
             Some(lines.collect::<Vec<_>>()).filter(|lines| lines.len() == 2 && printed.contains("kubectl get nodes"))
         })
@@ -166,6 +172,13 @@ impl Machine {
         self.end(name, "KILL");
     }
 
+    /// Kills `kontiki up` with its server and its agent, so that none of them stops in order.
+    pub fn kill_up(&self) {
+        let pid = format!("$(cat '{}')", self.pid("up"));
+        self.succeed(&format!("kill -STOP {pid} && kill -KILL $(cat /proc/{pid}/task/*/children)"));
+        self.kill("up");
+    }
+
     fn end(&self, name: &str, signal: &str) {
         self.signal(name, signal);
         self.succeed(&format!("while kill -0 $(cat '{}') 2>/dev/null; do sleep 0.05; done", self.pid(name)));
@@ -187,6 +200,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         // Pods have cgroups outside the machine's namespaces.
+        let _ = self.run(&format!("test -e '{}' && kontiki reset --keep-data --yes", self.pid("up")));
         let (agent, cgroup) = (self.pid("agent"), &self.cgroup);
         let remove = format!("kontiki node-agent --only-remove-pods --cgroup-parent {cgroup}");
         let _ = self.run(&format!("test -e '{agent}' || exit; kill -KILL $(cat '{agent}'); {remove}"));
