@@ -1,7 +1,7 @@
 //! The configuration file of `up`, `server` and `node-agent`: YAML whose keys are the names of their flags.
 //!
-//! Its entries become words of the command line before that is parsed. So every flag can be set in the file, and is checked
-//! in the same way. The command line and the environment take precedence.
+//! Its entries become words of the command line before that is parsed. So every flag can be set in the file, and is
+//! checked in the same way. The command line and the environment take precedence.
 
 mod entries;
 
@@ -24,8 +24,8 @@ const NOT_KEYS: [&str; 6] = ["config", "config-file", "help", "help-all", "versi
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Flags {
-    /// YAML file whose keys are the names of flags; the command line takes precedence [default: /etc/kontiki/config.yaml,
-    /// unless --data-dir is on the command line].
+    /// YAML file whose keys are the names of flags; the command line takes precedence [default:
+    /// /etc/kontiki/config.yaml, unless --data-dir is on the command line].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print the common flags.
@@ -182,8 +182,9 @@ mod tests {
 
     #[test]
     fn keys_become_flags() {
-        let text = "\u{feff}---\r\nname: no\r\ntls-san: [a, 10.0.0.1]\r\nno-ingress: yes\r\nremove-pods-at-exit: false\r\n\
-                    pre-vote: off\r\nnode-labels: {v: 1.10, gpu: yes}\r\nlog-outputs: [stderr, f]\r\naddress:\r\n---\r\n";
+        let text = "\u{feff}---\r\nname: no\r\ntls-san: [a, 10.0.0.1]\r\nno-ingress: yes\r\n\
+                    remove-pods-at-exit: false\r\npre-vote: off\r\nnode-labels: {v: 1.10, gpu: yes}\r\n\
+                    log-outputs: [stderr, f]\r\naddress:\r\n---\r\n";
         let expected = "--name=no --tls-san=a --tls-san=10.0.0.1 --no-ingress --pre-vote=false --node-labels=gpu=yes \
                         --node-labels=v=1.10 --log-outputs=stderr,f";
         assert_eq!(read("up", Dialect::Own, text), expected);

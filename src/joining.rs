@@ -63,8 +63,8 @@ impl Join {
         self.join.as_deref()
     }
 
-    /// Whether the token is of another cluster than the machine, which has this data directory and CA certificate. A token
-    /// that stays in a unit's settings does not become foreign when the CA is rotated.
+    /// Whether the token is of another cluster than the machine, which has this data directory and CA certificate. A
+    /// token that stays in a unit's settings does not become foreign when the CA is rotated.
     pub fn is_foreign(&self, data_dir: &Path, ca_pem: &str) -> bool {
         // The token is no longer needed; its file may be gone.
         let Ok(Some(Target { token, .. })) = self.target() else { return false };

@@ -87,8 +87,8 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
         );
     }
     Ok(kontiki_rules::text::escaped(&format!(
-        "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. Servers left: {voters}, \
-         of which {} may fail.",
+        "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. \
+         Servers left: {voters}, of which {} may fail.",
         member.peer_urls.join(","),
         voters_up - (voters / 2 + 1),
     ))

@@ -134,8 +134,8 @@ async fn save(arguments: &Save) -> Result<()> {
     let keys = tokio::time::timeout(KEYS_TIMEOUT, async { rotation::State::read(&Storage::over(connection)).await });
     if keys.await.is_ok_and(|keys| keys.is_ok_and(|keys| keys.encrypts())) {
         eprintln!(
-            "kontiki: warning: the snapshot lacks the key of its Secrets: keep the server's pki/encryption.yaml with it, \
-             or use `kontiki backup save`"
+            "kontiki: warning: the snapshot lacks the key of its Secrets: keep the server's pki/encryption.yaml \
+             with it, or use `kontiki backup save`"
         );
     }
     Ok(())

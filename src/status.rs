@@ -1,7 +1,7 @@
 //! `kontiki status`: the state of the cluster, its problems, and the command that fixes each.
 //!
-//! It asks each member on its peer port, so it needs neither quorum nor a running server on this machine. [`survey`] asks,
-//! [`report`] judges, [`text`] prints. [`note`] is the server's side.
+//! It asks each member on its peer port, so it needs neither quorum nor a running server on this machine. [`survey`]
+//! asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
 
 pub mod note;
 pub mod report;

@@ -1,7 +1,7 @@
 //! `kontiki up`: a server and a node agent on one machine, as one command.
 //!
-//! They are two processes, so that a failure of one leaves the other running; this one starts and restarts them. The agent
-//! joins through the server beside it, with a token that is made for the purpose.
+//! They are two processes, so that a failure of one leaves the other running; this one starts and restarts them. The
+//! agent joins through the server beside it, with a token that is made for the purpose.
 
 mod flags;
 mod part;

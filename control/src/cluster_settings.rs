@@ -1,8 +1,8 @@
 //! Flags that must be the same on all servers. They are kept in the store, and a server without them adopts them.
 //!
-//! A server that joins with another value is refused. A member that restarts with one changes the setting, and the others
-//! follow at their next start; only the IPv4 network of Services can never change. A setting other than a network is
-//! forgotten when the server that gave it starts without it.
+//! A server that joins with another value is refused. A member that restarts with one changes the setting, and the
+//! others follow at their next start; only the IPv4 network of Services can never change. A setting other than a
+//! network is forgotten when the server that gave it starts without it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -62,8 +62,14 @@ pub async fn adopt(
     server: &str,
     check: impl Fn(&Flags) -> Result<(), String>,
 ) -> Result<Flags, String> {
+    let mut is_logged = false;
     loop {
-        let Ok((stored, revision, implied)) = read_with_implied(storage).await else {
+        let read = read_with_implied(storage).await.inspect_err(|error| {
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::info!(%error, "waiting for the store to become available");
+            }
+        });
+        let Ok((stored, revision, implied)) = read else {
             storage.leave_current_endpoint();
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;

@@ -1,7 +1,7 @@
 //! The entries of a configuration file, with their values as they are written.
 //!
-//! YAML would turn `1.10` into 1.1 and `no` into false. So the file is read twice: for the shape of each value, and then
-//! for its text.
+//! YAML would turn `1.10` into 1.1 and `no` into false. So the file is read twice: for the shape of each value, and
+//! then for its text.
 
 use std::collections::BTreeMap;
 use std::fmt;

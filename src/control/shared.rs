@@ -17,24 +17,24 @@ const HEADING: &str = "For the whole cluster; servers that join adopt them";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Settings {
-    /// Addresses of all pods. Each node gets 256 of them. Must not contain addresses of machines. For dual stack, add an
-    /// IPv6 network: 10.244.0.0/16,fd00:244::/56 [default: 10.244.0.0/16].
+    /// Addresses of all pods. Each node gets 256 of them. Must not contain addresses of machines. For dual stack, add
+    /// an IPv6 network: 10.244.0.0/16,fd00:244::/56 [default: 10.244.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     pod_network: Option<PodNetwork>,
-    /// Cluster IPs of Services, fixed at the first start. For dual stack, add an IPv6 network: 10.96.0.0/16,fd00:96::/112
-    /// [default: 10.96.0.0/16].
+    /// Cluster IPs of Services, fixed at the first start. For dual stack, add an IPv6 network:
+    /// 10.96.0.0/16,fd00:96::/112 [default: 10.96.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     service_network: Option<Networks>,
-    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets one
-    /// address [default: they share the addresses of the nodes].
+    /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets
+    /// one address [default: they share the addresses of the nodes].
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
     load_balancer_pool: Vec<Network>,
     /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
     /// servers, nodes get at least 40 to return [default: 4].
     #[arg(long, help_heading = HEADING)]
     node_grace: Option<u64>,
-    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local volumes
-    /// stay [default: 0 for replicas that another node can take, 300 for all other pods].
+    /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local
+    /// volumes stay [default: 0 for replicas that another node can take, 300 for all other pods].
     #[arg(long, help_heading = HEADING)]
     unreachable_toleration: Option<i64>,
 }

@@ -20,7 +20,8 @@ pub const ADMINISTRATOR: &str = "kubernetes-admin";
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// Create credentials for this user instead of an administrator. They allow what RBAC grants the user or its groups.
+    /// Create credentials for this user instead of an administrator. They allow what RBAC grants the user or its
+    /// groups.
     #[arg(id = "holder", long = "user", value_name = "NAME", value_parser = user)]
     user: Option<String>,
     /// A group of --user. Repeatable.

@@ -65,7 +65,8 @@ impl Cluster {
         Ok(Storage::over(self.access.connect(last.trim()).await?))
     }
 
-    /// The cluster with `user` logged in to its store, if that is what `--user` meant before it named a kubeconfig's user.
+    /// The cluster with `user` logged in to its store, if that is what `--user` meant before it named a kubeconfig's
+    /// user.
     pub fn with_login(&self, user: &str) -> Option<Self> {
         let access = self.access.with_login(user).filter(|_| self.is_remote())?;
         Some(Self { access, ..self.clone() })

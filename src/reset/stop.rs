@@ -13,8 +13,8 @@ use crate::{local, print, up};
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the locks of the directories. Units would start their processes again, so they are stopped first. They are also
-/// disabled, unless the machine is going to join again: `is_server_only`.
+/// Returns the locks of the directories. Units would start their processes again, so they are stopped first. They are
+/// also disabled, unless the machine is going to join again: `is_server_only`.
 pub async fn all(found: &Found, is_server_only: bool) -> Result<Vec<File>> {
     print("Stopping Kontiki\n");
     let mut locks = Vec::new();

@@ -1,8 +1,8 @@
 //! Applies the manifests in a directory, at the start and whenever a file changes.
 //!
-//! Objects are applied on the server side, so fields that a file does not name stay as they are. Nothing is ever deleted: a
-//! file that is missing or half written must not take a database with it. What fails is retried, which also settles the
-//! order of a CustomResourceDefinition and its objects.
+//! Objects are applied on the server side, so fields that a file does not name stay as they are. Nothing is ever
+//! deleted: a file that is missing or half written must not take a database with it. What fails is retried, which also
+//! settles the order of a CustomResourceDefinition and its objects.
 
 mod objects;
 

@@ -1,7 +1,7 @@
 //! The server's address, and its member's peer URLs when that address changes.
 //!
-//! The file `address` in the data directory holds the address and the name under which the cluster knows this server. Only
-//! URLs that were derived from them are changed, never those that an administrator has chosen, as for NAT.
+//! The file `address` in the data directory holds the address and the name under which the cluster knows this server.
+//! Only URLs that were derived from them are changed, never those that an administrator has chosen, as for NAT.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -37,7 +37,7 @@ pub async fn end_on_removal(member: Member, shutdown: CancellationToken) {
         // The member's thread causes a shutdown too.
         biased;
         () = member.removed() => {
-            tracing::error!("this server has been removed from its cluster: to join again, run `kontiki reset --server`");
+            tracing::error!("this server was removed from its cluster: to join again, run `kontiki reset --server`");
             State::Removed.send();
             shutdown.cancel();
         }

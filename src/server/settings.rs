@@ -33,8 +33,8 @@ pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
     }
 }
 
-/// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as 0.0.0.0, becomes its name
-/// or address.
+/// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as 0.0.0.0, becomes its
+/// name or address.
 fn advertised_url(url: &Url, place: &Place) -> String {
     match url.bind() {
         Ok(Address::Tcp(bound))

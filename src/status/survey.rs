@@ -142,8 +142,8 @@ impl Access {
         }
     }
 
-    /// From the first API server that answers: that of this machine, or one beside a running member. Their caches answer
-    /// without quorum too.
+    /// From the first API server that answers: that of this machine, or one beside a running member. Their caches
+    /// answer without quorum too.
     pub async fn nodes(&self, members: &[Asked]) -> Result<Vec<Node>, String> {
         let list = async |config: kube::Config| -> Result<Vec<Node>> {
             Ok(Api::<Node>::all(client(config)?).list(&ListParams::default().match_any()).await?.items)

@@ -150,8 +150,11 @@ mod tests {
                     --pre-vote --node-labels x=1,y=2 --api-listen 0.0.0.0:7443 --pod-max-pids -1";
         let crate::Command::Up(up) = crate::Arguments::parse_from(line.split_whitespace()).command else { panic!() };
         let text = |words: &[OsString]| words.join(" ".as_ref()).into_string().unwrap();
-        expect_test::expect!["--data-dir=/d/server --part-of-up --join=https://b --address=10.0.0.1 --name=a --pre-vote=true --api-listen=0.0.0.0:7443"].assert_eq(&text(&up.server));
-        expect_test::expect!["--data-dir=/d/node-agent --join=https://127.0.0.1:7443 --log-level=info --address=10.0.0.1 --no-ingress --node-labels=x=1 --node-labels=y=2 --pod-max-pids=-1 --node-name=a"].assert_eq(&text(&up.agent));
+        let server = "--data-dir=/d/server --part-of-up --join=https://b --address=10.0.0.1 --name=a --pre-vote=true \
+                      --api-listen=0.0.0.0:7443";
+        let agent = "--data-dir=/d/node-agent --join=https://127.0.0.1:7443 --log-level=info --address=10.0.0.1 \
+                     --no-ingress --node-labels=x=1 --node-labels=y=2 --pod-max-pids=-1 --node-name=a";
+        assert_eq!([text(&up.server), text(&up.agent)], [server, agent]);
         assert_eq!(up.token.unwrap(), "K1");
         for (part, flags) in [(SERVER, up.server), (AGENT, up.agent)] {
             crate::Arguments::try_parse_from([vec!["kontiki".into(), part.into()], flags].concat()).map(drop).unwrap();

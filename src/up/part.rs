@@ -1,5 +1,5 @@
-//! A child process of `kontiki up`: the server or the node agent. It shares this process's output, and reports its state as
-//! it would to systemd.
+//! A child process of `kontiki up`: the server or the node agent. It shares this process's output, and reports its
+//! state as it would to systemd.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

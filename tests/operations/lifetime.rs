@@ -103,7 +103,8 @@ fn a_cluster_keeps_its_writes_and_its_database_from_up_to_reset() {
 /// What Kontiki could leave on a machine.
 fn traces(machine: &Machine) -> String {
     machine.succeed(&format!(
-        "ip -o link | cut -d: -f2; ip rule; nft list ruleset; cat /proc/sys/net/ipv4/ip_forward; cut -d' ' -f5 /proc/self/mountinfo; \
+        "ip -o link | cut -d: -f2; ip rule; nft list ruleset; cat /proc/sys/net/ipv4/ip_forward; \
+         cut -d' ' -f5 /proc/self/mountinfo; \
          find /var/lib /var/log /run -mindepth 1; find /sys/fs/cgroup -maxdepth 2 -name {}; \
          cat /proc/[0-9]*/comm | grep kontiki; true",
         machine.cgroup

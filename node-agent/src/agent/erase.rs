@@ -15,8 +15,8 @@ use crate::io::removal::remove_tree;
 /// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the administrator's.
 const KUBELET_ENTRIES: [&str; 5] = ["pods", "plugins", "plugins_registry", "device-plugins", "pod-resources"];
 
-/// Unmounts the volumes of pods, and deletes the files that they have outside the data directory. Other programs may use
-/// the same directories, so the kubelet's is emptied only if the agent `has_created` it.
+/// Unmounts the volumes of pods, and deletes the files that they have outside the data directory. Other programs may
+/// use the same directories, so the kubelet's is emptied only if the agent `has_created` it.
 ///
 /// # Errors
 /// The first failure, with its path.

@@ -1,7 +1,8 @@
 //! Ends an agent whose certificate the cluster has revoked.
 //!
-//! It exits, so that its next start can join again. Its pods go only if the server says that the Node was deleted, since
-//! the cluster then starts them elsewhere. Any other 401, as from a wrong clock, is an outage. Volumes always stay.
+//! It exits, so that its next start can join again. Its pods go only if the server says that the Node was deleted,
+//! since the cluster then starts them elsewhere. Any other 401, as from a wrong clock, is an outage. Volumes always
+//! stay.
 
 use std::collections::HashSet;
 

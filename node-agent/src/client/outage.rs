@@ -25,7 +25,8 @@ pub(crate) fn is_ongoing() -> bool {
     IS_ONGOING.load(Ordering::Relaxed)
 }
 
-/// Tells outages from the outcomes of requests. One that was sent before the last change says nothing about the present.
+/// Tells outages from the outcomes of requests. One that was sent before the last change says nothing about the
+/// present.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     is_ongoing: bool,

@@ -1,8 +1,8 @@
 //! Gives a member whose address has changed its new peer URLs.
 //!
-//! It cannot simply propose them: the leader calls it at the old address, so it knows no leader, and the others may have
-//! no quorum without it. It therefore announces the URLs to each member that it can reach. That one uses them from then on,
-//! and proposes the change.
+//! It cannot simply propose them: the leader calls it at the old address, so it knows no leader, and the others may
+//! have no quorum without it. It therefore announces the URLs to each member that it can reach. That one uses them from
+//! then on, and proposes the change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ impl Member {
         self.shared.listed_urls(self.shared.config.id)
     }
 
-    /// Returns once the member table has these URLs for this member. `seeds` are peer URLs of members that may have moved
-    /// too.
+    /// Returns once the member table has these URLs for this member. `seeds` are peer URLs of members that may have
+    /// moved too.
     ///
     /// # Errors
     /// `MemberUrlsInvalid`; `PeerUrlExists` when another member has one of them; `Stopped`.

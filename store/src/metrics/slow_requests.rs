@@ -1,4 +1,5 @@
-//! Limits the warnings about slow requests. Without a quorum every request is slow, and the log would hold nothing else.
+//! Limits the warnings about slow requests. Without a quorum every request is slow, and the log would hold nothing
+//! else.
 
 use std::time::Duration;
 

@@ -62,8 +62,8 @@ impl Registration {
         publish(&self.api, &registered(&self.api).await?).await
     }
 
-    /// Takes this server out of the endpoints before it stops, or pods would be sent here until its entry expires. The last
-    /// server stays.
+    /// Takes this server out of the endpoints before it stops, or pods would be sent here until its entry expires. The
+    /// last server stays.
     pub(crate) async fn withdraw(&self) {
         self.withdrawn.cancel();
         let withdrawing = async {

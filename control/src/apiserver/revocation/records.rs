@@ -58,8 +58,8 @@ pub async fn revoke(storage: &Storage, certificate: &Certificate) -> Result<(), 
     storage.create(key(&Target::Certificate(certificate.id.clone())), encode(&record), &[], 0).await.map(drop)
 }
 
-/// Revokes the `admin.kubeconfig`s that a removed member's server has written. The store never forgets such a member, so
-/// neither does the record.
+/// Revokes the `admin.kubeconfig`s that a removed member's server has written. The store never forgets such a member,
+/// so neither does the record.
 pub async fn revoke_member(storage: &Storage, id: u64) -> Result<(), StoreFailure> {
     let record = Record { epoch: 0, expires_s: u64::MAX };
     storage.create(key(&Target::Member(id)), encode(&record), &[], 0).await.map(drop)

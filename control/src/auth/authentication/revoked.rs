@@ -1,8 +1,8 @@
 //! Which certificates the cluster no longer accepts, although they have not expired.
 //!
-//! The name of a node has an epoch, which is 0 until its Node is first deleted. A certificate carries the epoch in which it
-//! was issued, and is valid in no later one. So it covers all of a node's certificates without knowing them, and compares
-//! no clocks.
+//! The name of a node has an epoch, which is 0 until its Node is first deleted. A certificate carries the epoch in
+//! which it was issued, and is valid in no later one. So it covers all of a node's certificates without knowing them,
+//! and compares no clocks.
 
 use std::collections::HashMap;
 
