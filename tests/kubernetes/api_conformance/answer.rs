@@ -238,7 +238,7 @@ fn masked_word(word: &str) -> String {
         "<time>".to_owned()
     } else if word.starts_with("eyJ") && word.len() > 100 {
         "<token>".to_owned()
-    } else if shape.starts_with("00.00.") && word.starts_with("10.96.") && !word.ends_with(".0") {
+    } else if shape.starts_with("00.00.") && word.starts_with("10.96.") && word != "10.96.0.0" {
         "<cluster IP>".to_owned()
     } else {
         let random = ["gen-", "kube-api-access-"].iter().find_map(|prefix| {
