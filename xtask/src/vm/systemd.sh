@@ -178,7 +178,7 @@ use_single_unit() {
     must systemctl disable $server $agent
     must systemctl enable --now kontiki
     expect 'inactive inactive' xargs <<< "$(systemctl is-active $server $agent)"
-    must kubectl get --raw /readyz
+    must kubectl get nodes
     pods_are_untouched
     expect 0 systemctl show --property NRestarts --value kontiki
 }
