@@ -68,6 +68,7 @@ const SLOW: &[&str] = &[
 
 /// Tests that measure time, or check that the whole machine is as it was.
 const ALONE: &[&str] = &[
+    "control/server controllers::a_pending_pod_is_bound_without_delay",
     "e2e kubernetes::failover::a_killed_leader_",
     "e2e kubernetes::failover::a_leader_transfers_",
     "e2e kubernetes::pods::pods_",
