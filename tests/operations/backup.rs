@@ -142,7 +142,9 @@ fn a_running_control_plane_follows_a_store_that_is_restored_without_a_bump() {
     let flags = format!("--etcd-servers {endpoint} --api-listen 127.0.0.1:{} --kubeconfig admin", ports[2]);
     let mut command = kontiki(&format!("control --data-dir control {flags}"));
     let _control = Process::spawn("control", &mut command, &dir.join("control.log"));
-    await_pods(0);
+    wait_for("the namespace", TIMEOUT, || {
+        kubectl("get namespace default").output().unwrap().status.success().then_some(())
+    });
     succeed(&mut kubectl("create deployment web --image web"));
     await_pods(1);
     succeed(&mut kontiki(&format!("snapshot save snapshot --endpoints {endpoint}")));
