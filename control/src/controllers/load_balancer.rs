@@ -246,6 +246,21 @@ mod tests {
     }
 
     #[test]
+    fn a_service_of_the_same_second_does_not_take_an_address_that_is_being_written() {
+        let at = |name, version: &str| {
+            let mut service = service(name, "LoadBalancer", 80, &Value::Null);
+            service["metadata"]["resourceVersion"] = version.into();
+            service
+        };
+        let address_of_z = |cluster: Cluster| {
+            let service = cluster.services.get(&Key::new("a", "z")).unwrap();
+            pool::address(&[Network::ipv4([192, 0, 2, 8], 31)], &cluster, service).unwrap()
+        };
+        let alone = address_of_z(Cluster::default().with([at("z", "9")]));
+        assert_eq!(address_of_z(Cluster::default().with([at("z", "9"), at("a", "10")])), alone);
+    }
+
+    #[test]
     fn a_pool_gives_each_address_to_one_service() {
         let balanced = |name, has: &str, wants: &str| {
             let mut service = service(name, "LoadBalancer", 80, &json!([{"ip": has}]));

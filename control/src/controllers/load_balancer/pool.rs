@@ -34,6 +34,8 @@ pub(crate) fn address(pool: &[Network], cluster: &Cluster, service: &Service) ->
     if let Some((address, _)) = owners.iter().find(|(_, owner)| **owner == service.uid()) {
         return Ok(*address);
     }
+    // Times have whole seconds. A newcomer must not come before a Service whose address is still being written.
+    waiting.sort_by_key(|other| (age(other).0, other.resource_version_number()));
     let position =
         waiting.iter().filter(|other| requested(other).is_none()).position(|other| other.uid() == service.uid());
     let position = position.ok_or("spec.loadBalancerIP is in use, or not in the pool")?;
