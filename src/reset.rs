@@ -6,6 +6,7 @@
 mod leave;
 mod stop;
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_data_dir::{durable, format};
 use kontiki_node_agent::agent::{self, erase};
 use kontiki_rules::text::escaped;
+use kontiki_store::io::wal;
 
 use crate::confirm::Confirm;
 use crate::node_agent::footprint::{self, Footprint};
@@ -146,7 +148,7 @@ impl Arguments {
             let backups = entries(&dir.join("backups")).len();
             steps.push(format!("Delete everything in {}: the store, the keys, and backups ({backups})", dir.display()));
             let wal_dir = fs::read_link(dir.join(crate::server::WAL_LINK));
-            steps.extend(wal_dir.map(|dir| format!("Delete everything in {}: the store's log", dir.display())));
+            steps.extend(wal_dir.map(|dir| format!("Delete the store's log in {}", dir.display())));
             steps.extend(leaving.is_none().then(|| leave::consequence(dir)));
         }
         format!("This will:\n{}", String::from_iter(steps.iter().map(|step| format!("  - {}\n", escaped(step)))))
@@ -159,7 +161,9 @@ fn delete(dir: &Path, role: &str) -> Result<()> {
     // On a full disk the mark finds room only later, and is not worth a failure.
     let _ = durable::write(&mark, role.as_bytes());
     let wal_dir = fs::read_link(dir.join(crate::server::WAL_LINK)).ok();
-    wal_dir.iter().flat_map(|dir| entries(dir)).try_for_each(|file| erase::remove(&file))?;
+    // A mistyped --wal-dir is linked too, and has somebody else's files.
+    let is_log = |file: &PathBuf| file.file_name().and_then(OsStr::to_str).is_some_and(wal::is_log_file);
+    wal_dir.iter().flat_map(|dir| entries(dir)).filter(is_log).try_for_each(|file| erase::remove(&file))?;
     // The footprint is needed to resume.
     let last = [dir.join(footprint::FILE), mark];
     let files = entries(dir).into_iter().filter(|path| !last.contains(path));
@@ -192,6 +196,17 @@ mod tests {
             fs::write(file, up::SERVER).unwrap();
         }
         Found::in_directory(dir.path()).map(|it| (it.root.is_some(), it.server.is_some(), it.agent.is_some()))
+    }
+
+    #[test]
+    fn of_a_separate_log_directory_only_the_log_is_deleted() {
+        let (server, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let files =
+            ["0000000000000001.wal", "3.spare", "notes.tmp", "thesis.tex"].map(|name| outside.path().join(name));
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+        std::os::unix::fs::symlink(outside.path(), server.path().join(crate::server::WAL_LINK)).unwrap();
+        delete(server.path(), up::SERVER).unwrap();
+        assert_eq!((entries(outside.path()), server.path().exists()), (files[2..].to_vec(), false));
     }
 
     #[test]

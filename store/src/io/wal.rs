@@ -33,6 +33,7 @@ mod tail;
 mod tests;
 mod writer;
 
+pub use self::files::is_log_file;
 pub use self::open::owner;
 use self::tail::Tail;
 

@@ -29,6 +29,13 @@ pub(super) const SEGMENT: &str = ".wal";
 const SPARE: &str = ".spare";
 const UNFINISHED: &str = ".tmp";
 
+/// Whether the log has written the file of this name.
+#[must_use]
+pub fn is_log_file(name: &str) -> bool {
+    let number = [SEGMENT, SPARE, UNFINISHED].iter().find_map(|suffix| name.strip_suffix(suffix));
+    number.is_some_and(|number| u64::from_str_radix(number, 16).is_ok())
+}
+
 pub(super) fn segment_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:016x}{SEGMENT}"))
 }
