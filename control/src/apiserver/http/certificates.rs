@@ -72,11 +72,12 @@ impl HttpServer {
         records::covering(self.inner.api.storage(), certificate).await?.check(certificate)
     }
 
-    /// Waits until the client's connection has to be closed.
+    /// Waits until the client's connection has to be closed: its certificate is revoked or expired, or its CA retired.
     pub(super) async fn certificate_ended(&self, peer: &Peer) {
-        match peer.certificate() {
-            Some(certificate) => self.inner.revocations.ended(certificate).await,
-            None => std::future::pending().await,
+        let Peer::Tls { certificates, leaf: Some(leaf), .. } = peer else { return std::future::pending().await };
+        tokio::select! {
+            () = self.inner.revocations.ended(leaf) => {}
+            () = self.inner.access.join.pki.distrusted(certificates) => {}
         }
     }
 

@@ -95,10 +95,8 @@ async fn connection(
         Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let chain = certificates.clone();
     let leaf = certificates.first().and_then(|der| Certificate::from_der(der)).map(Arc::new);
     let peer = Peer::Tls { address: address.ip(), certificates: Arc::new(certificates), leaf };
-    let pki = server.inner.access.join.pki.clone();
     let service = {
         let (server, peer, place) = (server.clone(), peer.clone(), place.clone());
         hyper::service::service_fn(move |request| {
@@ -112,7 +110,6 @@ async fn connection(
         // First, so that it knows the certificate as valid before any request does.
         biased;
         () = server.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
-        () = pki.distrusted(&chain) => {}
         ended = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "connection failed");
