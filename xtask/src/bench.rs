@@ -1,49 +1,58 @@
-//! Runs the criterion benchmarks and a short `kontiki bench`, and compares the results with the last run on this machine.
+//! Compares a release with etcd, runs the criterion benchmarks, and shows the changes since the last run on this machine.
 //!
 //! The history is a file of JSON lines in the target directory, because results of different machines are not comparable.
 
+mod etcd;
 mod figures;
 
 use std::fs;
 use std::io::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::process::{Failure, cargo, output, run, step, target_dir, workspace};
+use crate::process::{Failure, cargo, output, read, run, step, target_dir, workspace};
 use crate::setup;
 use figures::{Figure, from_criterion, from_kontiki_bench};
 
 const HISTORY: &str = "bench-history.jsonl";
-/// Two minutes of writes, reads, a watch and a failover.
-const SHORT: &[&str] = &[
-    "bench",
+const REPORT: &str = "bench-report";
+/// Writes, reads, watches and failovers: about ten minutes.
+const LOADS: &[&str] = &[
     "put:1",
     "put:64",
     "txn:64",
     "get:64",
     "range-1k:1",
+    "watch-latency:1",
     "watch-latency:100",
     "leader-kill",
-    "--start",
-    "--warm-up=1s",
-    "--duration=3s",
-    "--trials=5",
-    "--output=json",
+    "leader-term",
 ];
+const DEFAULTS: [(&str, &str); 3] = [("--warm-up", "500ms"), ("--duration", "3s"), ("--trials", "10")];
 
-/// Runs everything. With arguments, runs only `cargo bench` with them.
+/// The comparison with etcd.
+#[derive(Debug, Default, PartialEq)]
+struct Comparison {
+    /// Instead of those that would be built.
+    program: Option<PathBuf>,
+    etcd: Option<PathBuf>,
+    /// For `kontiki bench`.
+    rest: Vec<String>,
+}
+
+/// Runs everything. With arguments, runs only the comparison or only `cargo bench`.
 pub fn run_all(rest: &[String]) -> Result<(), Failure> {
-    setup::ensure(setup::BUILD)?;
-    let begin = SystemTime::now();
-    run(cargo("bench").arg("--package=kontiki-microbench").args(rest))?;
-    let target = target_dir()?;
-    let mut measured = criterion_since(&target.join("criterion"), begin);
-    if rest.is_empty() {
-        run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
-        step("running a short kontiki bench");
-        let results = output(Command::new(target.join("release/kontiki")).args(SHORT))?;
-        measured.extend(from_kontiki_bench(&results));
+    let (only_comparison, target) = (Comparison::parse(rest)?, target_dir()?);
+    let mut measured = Vec::new();
+    if rest.is_empty() || only_comparison.is_some() {
+        measured = only_comparison.as_ref().unwrap_or(&Comparison::default()).run(&target)?;
+    }
+    if only_comparison.is_none() {
+        setup::ensure(setup::BUILD)?;
+        let begin = SystemTime::now();
+        run(cargo("bench").arg("--package=kontiki-microbench").args(rest))?;
+        measured.extend(criterion_since(&target.join("criterion"), begin));
     }
     let history = target.join(HISTORY);
     let before = fs::read_to_string(&history).unwrap_or_default();
@@ -52,6 +61,54 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("cannot write {}: {error}", history.display())))?;
     step(&format!("noted in {}", history.display()));
     Ok(())
+}
+
+impl Comparison {
+    /// `None` if the arguments are for `cargo bench`.
+    fn parse(arguments: &[String]) -> Result<Option<Self>, Failure> {
+        let (mut comparison, mut is_asked) = (Self::default(), false);
+        let mut words = arguments.iter().map(String::as_str);
+        while let Some(word) = words.next() {
+            let (flag, value) = word.split_once('=').map_or((word, None), |(flag, value)| (flag, Some(value)));
+            let mut file = || {
+                let file = value.or_else(|| words.next());
+                file.map(PathBuf::from).ok_or_else(|| Failure::new(format!("{flag} needs a file")))
+            };
+            match flag {
+                "--compare" => {}
+                "--program" => comparison.program = Some(file()?),
+                "--etcd-bin" => comparison.etcd = Some(file()?),
+                _ => {
+                    comparison.rest.push(word.to_owned());
+                    continue;
+                }
+            }
+            is_asked = true;
+        }
+        Ok(is_asked.then_some(comparison))
+    }
+
+    /// Prints the tables, writes the report, and returns Kontiki's figures.
+    fn run(&self, target: &Path) -> Result<Vec<Figure>, Failure> {
+        let etcd = self.etcd.clone().map_or_else(etcd::ensure, Ok)?;
+        if self.program.is_none() {
+            setup::ensure(setup::BUILD)?;
+            run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
+        }
+        step("comparing Kontiki with etcd");
+        let (program, report) = (self.program.clone().unwrap_or(target.join("release/kontiki")), target.join(REPORT));
+        let mut command = Command::new(program);
+        run(command.arg("bench").arg("--etcd-bin").arg(etcd).arg("--report").arg(&report).args(self.arguments()))?;
+        Ok(from_kontiki_bench(&read(&report.join("results.json"))?))
+    }
+
+    /// Those that were given, with defaults for the others. Loads have to come first.
+    fn arguments(&self) -> Vec<String> {
+        let has_loads = self.rest.first().is_some_and(|word| !word.starts_with('-'));
+        let loads = LOADS.iter().filter(|_| !has_loads).map(|load| (*load).to_owned());
+        let missing = DEFAULTS.iter().filter(|(flag, _)| !self.rest.iter().any(|word| word.starts_with(flag)));
+        loads.chain(self.rest.iter().cloned()).chain(missing.map(|(flag, value)| format!("{flag}={value}"))).collect()
+    }
 }
 
 /// Criterion's results since `begin`.
@@ -105,6 +162,17 @@ fn table(measured: &[Figure], history: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arguments_choose_between_the_comparison_and_cargo_bench() {
+        let parse = |line: &str| Comparison::parse(&Vec::from_iter(line.split(' ').map(str::to_owned))).ok();
+        assert_eq!(parse("--bench scheduling"), Some(None));
+        assert_eq!(parse("--program"), None);
+        let comparison = parse("--program k put:1 --etcd-bin=e --trials 1").flatten().unwrap();
+        assert_eq!(comparison.arguments().join(" "), "put:1 --trials 1 --warm-up=500ms --duration=3s");
+        assert_eq!((comparison.program, comparison.etcd), (Some("k".into()), Some("e".into())));
+        assert_eq!(parse("--compare").flatten().unwrap().arguments()[..LOADS.len()], *LOADS);
+    }
 
     #[test]
     fn a_figure_is_compared_with_the_last_of_its_name() {

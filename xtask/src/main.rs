@@ -52,8 +52,9 @@ cargo xtask <command>
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
-  bench    run the criterion benchmarks and a short `kontiki bench`, and compare with the last run on this machine;
-           with arguments, run only `cargo bench` with them
+  bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
+           the changes since the last run on this machine; with --compare, --program FILE or --etcd-bin FILE only
+           compare, and pass other arguments to `kontiki bench`; with other arguments, run only `cargo bench` with them
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program

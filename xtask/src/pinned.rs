@@ -25,6 +25,9 @@ struct Pinned {
     name: &'static str,
 }
 
+/// The version of etcd that `cargo xtask bench` builds from its Go module.
+pub const ETCD_FOR_BENCHMARKS: &str = "3.7.4";
+
 /// kubectl 1.32.
 pub const DEBIAN_13: Release =
     Release { suite: "trixie", programs: &[Pinned { package: "kubectl", file: "kubectl", name: "kubectl" }] };

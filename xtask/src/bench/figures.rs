@@ -30,25 +30,25 @@ pub fn from_criterion(benchmark: &str, estimates: &str) -> Option<Figure> {
     Some(Figure { name, median: number(after(estimates, "\"median\":")?, "\"point_estimate\":")?, unit: "ns" })
 }
 
-/// Reads throughput and median latency of each run, and the median gap of each fault.
+/// Reads Kontiki's throughput and median latency under each load, and its gap after each fault: medians of all rounds.
 pub fn from_kontiki_bench(results: &str) -> Vec<Figure> {
-    let figure = |name: String, median, unit| Figure { name: format!("kontiki bench/{name}"), median, unit };
-    let mut figures = Vec::new();
-    for run in results.split("\"load\":").skip(1) {
+    let mut series: Vec<(String, &'static str, Vec<f64>)> = Vec::new();
+    let mut note = |name: String, value: Option<f64>, unit| match series.iter_mut().find(|known| known.0 == name) {
+        Some((_, _, values)) => values.extend(value),
+        None => series.extend(value.map(|value| (name, unit, vec![value]))),
+    };
+    let is_ours = |record: &&str| string(record, "\"server\":") == Some("kontiki");
+    for run in results.split("\"load\":").skip(1).filter(is_ours) {
         let (Some(load), Some(rate)) = (string(run, ""), number(run, "\"per_second\":")) else { continue };
-        figures.push(figure(format!("{load} rate"), rate, "/s"));
-        figures.extend(number(run, "\"p50\":").map(|p50| figure(load.to_owned(), p50, "µs")));
+        note(format!("{load} rate"), Some(rate), "/s");
+        note(load.to_owned(), number(run, "\"p50\":"), "µs");
     }
-    let mut gaps: Vec<(&str, Vec<f64>)> = Vec::new();
-    for trial in results.split("\"fault\":").skip(1) {
-        let (Some(fault), Some(gap)) = (string(trial, ""), number(trial, "\"gap_us\":")) else { continue };
-        match gaps.iter_mut().find(|(known, _)| *known == fault) {
-            Some((_, known)) => known.push(gap),
-            None => gaps.push((fault, vec![gap])),
-        }
+    for trial in results.split("\"fault\":").skip(1).filter(is_ours) {
+        let Some(fault) = string(trial, "") else { continue };
+        note(format!("leader-{fault} gap"), number(trial, "\"gap_us\":"), "µs");
     }
-    figures.extend(gaps.into_iter().map(|(fault, gaps)| figure(format!("leader-{fault} gap"), median(gaps), "µs")));
-    figures
+    let figure = |(name, unit, values)| Figure { name: format!("kontiki bench/{name}"), median: median(values), unit };
+    series.into_iter().map(figure).collect()
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -91,8 +91,10 @@ mod tests {
     fn runs_and_gaps_of_kontiki_bench_are_read() {
         let results = r#"{
   "runs": [
-    { "load": "put:64", "per_second": 1234.5, "latency_us": { "p50": 51, "p90": 90 }, "cost": null },
-    { "load": "get:64", "per_second": 9000.0, "latency_us": { "p50": 7 } }
+    { "load": "put:64", "server": "kontiki", "per_second": 1234.5, "latency_us": { "p50": 51, "p90": 90 }, "cost": null },
+    { "load": "get:64", "server": "etcd", "per_second": 1.0, "latency_us": { "p50": 900 } },
+    { "load": "get:64", "server": "kontiki", "per_second": 8000.0, "latency_us": { "p50": 8 } },
+    { "load": "get:64", "server": "kontiki", "per_second": 10000.0, "latency_us": { "p50": 6 } }
   ],
   "failovers": [
     { "fault": "kill", "server": "kontiki", "gap_us": 300, "watch_gap_us": 1 },
