@@ -99,7 +99,7 @@ enum Command {
     Kubeconfig(Box<kubeconfig::Arguments>),
     /// Pull, import, export, list and remove images of a node agent.
     Image(image::Arguments),
-    /// Benchmark an etcd v3 server, alone or against another one; or the Kubernetes API, or the start of pods.
+    /// Benchmark an etcd v3 server or a Kubernetes cluster, alone or against another one.
     Bench(kontiki_bench::Arguments),
     /// Save, list and restore backups of a cluster: its store and its keys.
     Backup(backup::Arguments),

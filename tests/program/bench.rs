@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::store::StoreCluster;
 use crate::support::{KONTIKI, Process, client, succeed, text, wait_for};
 use serde_json::Value;
@@ -104,6 +105,45 @@ fn the_kubernetes_benchmarks_run_and_clean_up() {
         assert!(printed.lines().last().unwrap().starts_with(last), "{printed}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
+}
+
+#[test]
+fn a_cluster_is_measured_by_its_kubeconfig_and_left_as_it_was() {
+    let dev = Dev::start(1, 0);
+    let (kubectl, kubeconfig) = (dev.kubectl(), dev.kubeconfig().to_str().unwrap());
+    let kinds = "namespaces,nodes,leases,pods,validatingwebhookconfigurations,validatingadmissionpolicies,\
+                 validatingadmissionpolicybindings";
+    let ours = || {
+        let all = kubectl.run(&["get", kinds, "--all-namespaces", "--output=custom-columns=:.metadata.name"]);
+        all.lines().filter(|name| name.starts_with("kontiki-bench-") || name.starts_with("app-")).count()
+    };
+    let (pid, common) =
+        (dev.ready["servers"][0]["pid"].to_string(), ["--kubeconfig", kubeconfig, "--shrink=1000", "-ojson"]);
+    let sizes = ["scale", "--nodes=1000,2000", "--pods=2000,3000", "--watch-per-node", "--pids", &pid];
+    let results = bench(&[&sizes[..], &["admission", "growth"], &common].concat());
+    let runs = results["runs"].as_array().unwrap();
+    assert!(runs.len() == 3 && runs.iter().all(|run| run["errors"] == 0), "{results:#}");
+    let last = runs[2]["results"].as_array().unwrap().last().unwrap();
+    assert_eq!(last["what"], "time per pod against the first size");
+    assert_eq!(ours(), 0);
+
+    let results = bench(&[&["api", "patch", "--vs", kubeconfig, "--pairs=1"][..], &common].concat());
+    let order = Vec::from_iter(results["runs"].as_array().unwrap().iter().map(|run| run["server"].clone()));
+    assert_eq!(order, ["A", "B"]);
+    assert_eq!(results["comparisons"][0]["rows"][0]["measure"], "rate");
+
+    let start = || {
+        let mut command = Command::new(KONTIKI);
+        command.args(["bench", "scale", "nodes", "--nodes=1", "--kubeconfig", kubeconfig]);
+        let process = Process::spawn("bench", &mut command, &dev.dir.path().join("bench.log"));
+        wait_for("a namespace, a node and its Lease", TIMEOUT, || (ours() == 3).then_some(()));
+        process
+    };
+    assert!(!start().terminate(TIMEOUT).success());
+    assert_eq!(ours(), 0);
+    start().kill();
+    succeed(Command::new(KONTIKI).args(["bench", "scale", "--clean-up", "--kubeconfig", kubeconfig]));
+    assert_eq!(ours(), 0);
 }
 
 /// One fault at a time: two debug clusters under load starve each other, and elect leaders for no reason.

@@ -94,21 +94,41 @@ impl Comparison {
 impl Figure {
     fn row(&self, own: &[&Sample], other: &[&Sample]) -> Option<Row> {
         let figures = |runs: &[&Sample]| runs.iter().map(|run| (self.of)(run)).collect::<Option<Vec<f64>>>();
-        let (own, other) = (figures(own)?, figures(other)?);
-        let ratios: Vec<f64> = own.iter().zip(&other).filter(|(_, b)| **b > 0.0).map(|(a, b)| a / b).collect();
+        Row::of(self.measure, self.unit, self.higher_is_better, &figures(own)?, &figures(other)?)
+    }
+}
+
+impl Row {
+    /// Compares the values of two servers, which are in the order of their rounds. `None` if there is no ratio.
+    pub(crate) fn of(
+        measure: &'static str,
+        unit: &'static str,
+        higher_is_better: bool,
+        own: &[f64],
+        other: &[f64],
+    ) -> Option<Self> {
+        let ratios: Vec<f64> = own.iter().zip(other).filter(|(_, b)| **b > 0.0).map(|(a, b)| a / b).collect();
         if ratios.is_empty() {
             return None;
         }
         let (low, high) = interval(&ratios);
         let verdict = match (ratios.len() >= PAIRS_MIN, low > 1.0, high < 1.0) {
-            (true, true, _) if self.higher_is_better => Verdict::Better,
+            (true, true, _) if higher_is_better => Verdict::Better,
             (true, true, _) => Verdict::Worse,
-            (true, _, true) if self.higher_is_better => Verdict::Worse,
+            (true, _, true) if higher_is_better => Verdict::Worse,
             (true, _, true) => Verdict::Better,
             _ => Verdict::NotShown,
         };
-        let (measure, unit, ratio) = (self.measure, self.unit, median(&ratios));
-        Some(Row { measure, unit, first: median(&own), second: median(&other), ratio, low, high, verdict })
+        Some(Self {
+            measure,
+            unit,
+            first: median(own),
+            second: median(other),
+            ratio: median(&ratios),
+            low,
+            high,
+            verdict,
+        })
     }
 }
 

@@ -4,7 +4,7 @@
 //! interval of the paired ratios excludes 1. CPU time, bytes written and memory are measured only for servers that the
 //! benchmark starts itself, with `--start` or `--etcd-bin`.
 //!
-//! [`kubernetes`] measures the API server, the scheduler and the node agent.
+//! [`kubernetes`] does the same for Kubernetes clusters.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
 
@@ -35,7 +35,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_encodings::duration;
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::access::Access;
 use self::compare::Comparison;
@@ -55,7 +55,7 @@ const NOT_OPTIMISED: &str = "this is an unoptimised build, several times slower 
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct Arguments {
     #[command(subcommand)]
-    kubernetes: Option<kubernetes::Benchmark>,
+    kubernetes: Option<Box<kubernetes::Benchmark>>,
     /// Loads to run, such as `put` or `put:64` for 64 clients; see --list [default: all].
     loads: Vec<String>,
     /// List the available loads and exit.
@@ -131,8 +131,7 @@ struct Results {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(benchmark) = &arguments.kubernetes {
-        label_build(Output::Table);
-        return until_interrupted(benchmark.run());
+        return kubernetes::run(benchmark);
     }
     if arguments.list {
         print!("{}", load::list());
@@ -147,7 +146,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     // Fail before the first load rather than in the middle.
     loads.faults().try_for_each(|fault| fault.ensure_possible(owned))?;
     label_build(arguments.output);
-    until_interrupted(measure(arguments, &loads))
+    runtime()?.block_on(async { Signals::listen()?.interrupt(measure(arguments, &loads)).await })
 }
 
 /// The label goes where the table goes, so that it stays with figures that are saved to a file.
@@ -159,20 +158,37 @@ fn label_build(output: Output) {
     }
 }
 
-fn until_interrupted(benchmark: impl Future<Output = Result<()>>) -> Result<()> {
-    // One thread: the load generator competes with the servers for the CPU.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.context("cannot start the async runtime")?.block_on(async {
-        let mut hang_up = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
-        let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        // Dropping the future stops everything that it started.
+/// One thread: the load generator competes with the servers for the CPU.
+fn runtime() -> Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")
+}
+
+/// The signals that end a benchmark.
+struct Signals {
+    interrupt: Signal,
+    hang_up: Signal,
+    terminate: Signal,
+}
+
+impl Signals {
+    fn listen() -> Result<Self> {
+        let listen = |kind| signal(kind).context("cannot listen for signals");
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            hang_up: listen(SignalKind::hangup())?,
+            terminate: listen(SignalKind::terminate())?,
+        })
+    }
+
+    /// Drops the future at the next signal, which stops everything that it started.
+    async fn interrupt(&mut self, work: impl Future<Output = Result<()>>) -> Result<()> {
         tokio::select! {
-            done = benchmark => done,
-            _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-            _ = hang_up.recv() => bail!("the terminal was closed"),
-            _ = terminate.recv() => bail!("terminated"),
+            done = work => done,
+            _ = self.interrupt.recv() => bail!("interrupted"),
+            _ = self.hang_up.recv() => bail!("the terminal was closed"),
+            _ = self.terminate.recv() => bail!("terminated"),
         }
-    })
+    }
 }
 
 async fn measure(arguments: &Arguments, loads: &Loads) -> Result<()> {

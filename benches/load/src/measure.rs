@@ -102,7 +102,7 @@ impl Usage {
     }
 
     fn of(pid: u32) -> Option<Self> {
-        let schedstat = task_nanoseconds(pid)?;
+        let schedstat = task_nanoseconds(pid)?.max(process_nanoseconds(pid)?);
         let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "))?.parse().ok()?;
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -113,6 +113,10 @@ impl Usage {
 
     pub(crate) fn cpu_us(self) -> f64 {
         self.cpu_us
+    }
+
+    pub(crate) fn written_bytes(self) -> u64 {
+        self.written_bytes
     }
 
     pub(crate) fn resident_bytes(self) -> u64 {
@@ -176,8 +180,15 @@ fn at(samples: &[(Instant, Usage)], time: Instant) -> Option<Usage> {
     })
 }
 
-/// CPU time of all threads, which is finer than the ticks of `stat`. Misses threads that have exited, but the servers'
-/// threads do not.
+/// CPU time in ticks of 10 ms, including that of threads that have exited.
+fn process_nanoseconds(pid: u32) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The times in user and in kernel mode are the 12th and 13th field after the name.
+    let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok());
+    Some(ticks.sum::<Option<u64>>()? * 10_000_000)
+}
+
+/// CPU time of the threads that still run, which is finer than ticks.
 fn task_nanoseconds(pid: u32) -> Option<u64> {
     let mut all = 0;
     for task in fs::read_dir(format!("/proc/{pid}/task")).ok()? {

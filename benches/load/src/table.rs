@@ -52,8 +52,13 @@ fn print_alone(run: &Sample) {
     }
 }
 
-fn print_comparison(comparison: &Comparison) {
-    println!("  {:<12} {:>12} {:>12}   ratio (95 %)", "", comparison.first, comparison.second);
+/// With two decimals where one would hide a difference.
+pub(crate) fn number(value: f64) -> String {
+    format!("{value:.*}", if value < 10.0 { 2 } else { 1 })
+}
+
+pub(crate) fn print_comparison(comparison: &Comparison) {
+    println!("  {:<16} {:>12} {:>12}   ratio (95 %)", "", comparison.first, comparison.second);
     let colour = std::io::stdout().is_terminal();
     for Row { measure, unit, first, second, ratio, low, high, verdict } in &comparison.rows {
         let (start, end) = match (colour, verdict) {
@@ -67,7 +72,8 @@ fn print_comparison(comparison: &Comparison) {
             Verdict::NotShown => "no difference shown",
         };
         let name = format!("{measure} {unit}");
-        println!("  {name:<12} {first:>12.1} {second:>12.1}   {start}{ratio:.2} ({low:.2}–{high:.2})  {text}{end}");
+        let (first, second) = (number(*first), number(*second));
+        println!("  {name:<16} {first:>12} {second:>12}   {start}{ratio:.2} ({low:.2}–{high:.2})  {text}{end}");
     }
 }
 

@@ -2,6 +2,8 @@
 
 /// On a node's Lease: which pods the node stops when the lease expires. The values are in [`crate::fencing`].
 pub const ENDS_PODS: &str = "kontiki/ends-exclusive-pods";
+/// On a node's Lease: the [pace](crate::heartbeat) that the node keeps. One whose flags fix its interval states none.
+pub const RENEW_SECONDS: &str = "kontiki/renew-seconds";
 /// On a pod: it has asked for fencing too late, when its node may already have started it without.
 pub const UNFENCED: &str = "kontiki/unfenced";
 /// On a local PersistentVolume: a pod has run with it, so a missing directory means lost data.

@@ -7,6 +7,7 @@ pub mod csi;
 pub mod events;
 pub mod fencing;
 pub mod gateway;
+pub mod heartbeat;
 pub mod images;
 pub mod ingress;
 pub mod labels;

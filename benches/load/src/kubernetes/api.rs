@@ -1,68 +1,114 @@
-//! `kontiki bench api`: latency, throughput and memory of the control plane. Nodes exist only as objects.
-
-use std::time::{Duration, Instant};
+//! `kontiki bench api`: latency, throughput and memory of the API server and the scheduler.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, Process, memory};
-use super::{PODS, Scale, concurrently, one_by_one, pod, rate, report};
+use super::clean_up::LABEL;
+use super::client::Verb;
+use super::nodes::{Fleet, Nodes};
+use super::turn::{CLIENTS, Turn, concurrently};
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const NODES: &str = "/api/v1/nodes";
-const IDLE_MS: u32 = 5000;
+pub(crate) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const IDLE_MS: u32 = 10_000;
+/// Pods that are patched or read. There are enough that no two clients patch the same at a time.
+const EXISTING_PODS: u32 = 500;
 
-pub(crate) async fn run(scale: Scale) -> Result<()> {
-    // Each watcher has its own connection.
-    kontiki_connections::raise_descriptor_limit();
-    let start = || Cluster::start(&["--agents=0", "--node-grace=86400"]);
-    {
-        let cluster = start().await?;
-        idle(&cluster, scale).await?;
-        requests(&cluster, scale).await?;
-        fan_out(&cluster, scale).await?;
-        scheduling(&cluster, scale).await?;
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    /// CPU, disk writes and memory of the idle control plane
+    Idle,
+    /// Create and get 1,000 pods, one at a time
+    Latency,
+    /// Create 3,000 pods with 32 clients
+    Create,
+    /// Patch a label of 500 pods 3,000 times with 32 clients
+    Patch,
+    /// Get 500 pods 20,000 times with 32 clients
+    Get,
+    /// Send changes of a ConfigMap to 1,000 watchers
+    FanOut,
+    /// Create 10,000 pods, bind them to 100 simulated nodes, and list them
+    Bind,
+    /// Establish 500 custom resource definitions
+    Definitions,
+    /// Create 100,000 ConfigMaps
+    Fill,
+}
+
+/// `requests` replaces the number of requests of the loads with 32 clients.
+pub(crate) async fn run(load: Load, turn: &Turn<'_>, requests: Option<u32>) -> Result<()> {
+    let count = |default| turn.shrink.of(requests.unwrap_or(default));
+    match load {
+        Load::Idle => idle(turn).await,
+        Load::Latency => latency(turn).await,
+        Load::Create => create(turn, &format!("create pods, {CLIENTS} clients"), count(3000)).await,
+        Load::Patch => patch(turn, count(3000)).await,
+        Load::Get => get(turn, count(20_000)).await,
+        Load::FanOut => fan_out(turn).await,
+        Load::Bind => bind(turn).await,
+        Load::Definitions => definitions(turn).await,
+        Load::Fill => fill(turn).await,
     }
-    definitions(&start().await?, scale).await?;
-    fill(&start().await?, scale).await
 }
 
-async fn idle(cluster: &Cluster, scale: Scale) -> Result<()> {
-    let interval = Duration::from_millis(scale.of(IDLE_MS).into());
-    let sample = || cluster.servers.iter().map(Process::usage).collect::<Result<Vec<_>>>();
+async fn idle(turn: &Turn<'_>) -> Result<()> {
+    if turn.cluster.servers.is_empty() {
+        eprintln!("{}: idle is not measured, because the processes are unknown: see --pids", turn.cluster.name());
+        return Ok(());
+    }
     // The first interval still has the work of starting up.
-    tokio::time::sleep(interval).await;
-    let before = sample()?;
-    tokio::time::sleep(interval).await;
-    let used_us = sample()?.into_iter().zip(before).map(|(after, before)| after.cpu_us() - before.cpu_us());
-    let percent: Vec<String> = used_us.map(|used| format!("{:.1}", used / 1e4 / interval.as_secs_f64())).collect();
-    report("CPU of idle servers", percent.join(", ") + " % of a core");
-    report("memory of idle servers", memory(&cluster.servers)?);
-    Ok(())
+    tokio::time::sleep(turn.shrink.millis(IDLE_MS / 2)).await;
+    let before = turn.reading()?;
+    tokio::time::sleep(turn.shrink.millis(IDLE_MS)).await;
+    turn.report("CPU of idle servers", turn.reading()?.steady_use(&before));
+    turn.report_memory("memory of idle servers")
 }
 
-async fn requests(cluster: &Cluster, scale: Scale) -> Result<()> {
-    let create = async |number| {
-        let mut pod = pod(&format!("unscheduled-{number}"));
-        pod["spec"]["schedulerName"] = "nobody".into();
-        cluster.create(PODS, &pod).await
-    };
-    let count = scale.of(1000);
-    one_by_one("create a pod", count, create).await?;
-    one_by_one("get a pod", count, async |number| cluster.get(&format!("{PODS}/unscheduled-{number}")).await).await
+async fn latency(turn: &Turn<'_>) -> Result<()> {
+    let (count, pods) = (turn.shrink.of(1000), Numbered::unscheduled_pods(turn));
+    turn.one_by_one("create a pod", count, async |number| pods.create(number).await).await?;
+    turn.one_by_one("get a pod", count, async |number| turn.client.get(&pods.path_of(number)).await).await
 }
 
-async fn fan_out(cluster: &Cluster, scale: Scale) -> Result<()> {
-    cluster.create(CONFIG_MAPS, &config_map("watched")).await?;
+pub(crate) async fn create(turn: &Turn<'_>, what: &str, count: u32) -> Result<()> {
+    let pods = Numbered::unscheduled_pods(turn);
+    turn.throughput(what, count, async |number| pods.create(number).await).await
+}
+
+async fn patch(turn: &Turn<'_>, count: u32) -> Result<()> {
+    let paths = existing_pods(turn, count).await?;
+    turn.throughput(&format!("patch pods, {CLIENTS} clients"), count, async |number| {
+        let patch = format!(r#"{{"metadata":{{"labels":{{"change":"{number}"}}}}}}"#);
+        turn.client.send(Verb::MergePatch, &paths[number as usize % paths.len()], patch).await.map(drop)
+    })
+    .await
+}
+
+async fn get(turn: &Turn<'_>, count: u32) -> Result<()> {
+    let paths = existing_pods(turn, count).await?;
+    let get = async |number: u32| turn.client.get(&paths[number as usize % paths.len()]).await;
+    turn.throughput(&format!("get pods, {CLIENTS} clients"), count, get).await
+}
+
+/// Creates pods for `requests` requests, and returns their paths.
+async fn existing_pods(turn: &Turn<'_>, requests: u32) -> Result<Vec<String>> {
+    let (count, pods) = (EXISTING_PODS.min(requests), Numbered::unscheduled_pods(turn));
+    concurrently("creating pods", count, async |number| pods.create(number).await).await?;
+    Ok((0..count).map(|number| pods.path_of(number)).collect())
+}
+
+async fn fan_out(turn: &Turn<'_>) -> Result<()> {
+    let maps = Numbered::config_maps(turn);
+    maps.create(0).await?;
     let mut watches = Vec::new();
-    for _ in 0..scale.of(1000) {
-        let mut watch = cluster.watch(CONFIG_MAPS, "metadata.name=watched").await?;
+    for _ in 0..turn.shrink.of(1000) {
+        let mut watch = turn.client.watch(&maps.path, "fieldSelector=metadata.name%3Dsettings-0").await?;
         watch.event().await?;
         watches.push(watch);
     }
-    one_by_one(&format!("one change to {} watchers", watches.len()), scale.of(100), async |number| {
-        cluster.patch(&format!("{CONFIG_MAPS}/watched"), &json!({"data": {"change": number.to_string()}})).await?;
+    turn.one_by_one(&format!("one change to {} watchers", watches.len()), turn.shrink.of(100), async |number| {
+        let patch = json!({"data": {"change": number.to_string()}});
+        turn.client.send(Verb::MergePatch, &maps.path_of(0), patch.to_string()).await?;
         for watch in &mut watches {
             watch.event().await?;
         }
@@ -71,31 +117,41 @@ async fn fan_out(cluster: &Cluster, scale: Scale) -> Result<()> {
     .await
 }
 
-async fn scheduling(cluster: &Cluster, scale: Scale) -> Result<()> {
-    let (nodes, pods) = (scale.of(100), scale.of(10_000));
-    let resources = json!({"cpu": "8", "memory": "32Gi", "pods": "110"});
-    let status =
-        json!({"capacity": resources, "allocatable": resources, "conditions": [{"type": "Ready", "status": "True"}]});
-    let node = |number| json!({"metadata": {"name": format!("node-{number}")}, "status": status});
-    concurrently("creating nodes", nodes, async |number| cluster.create(NODES, &node(number)).await).await?;
-    cluster.watch(NODES, "").await?.until(nodes, |node| node["spec"]["taints"][0].is_null()).await?;
-
-    let (mut bound, start) = (cluster.watch(PODS, "spec.nodeName!=").await?, Instant::now());
-    let create = async |number| cluster.create(PODS, &pod(&format!("pod-{number}"))).await;
-    tokio::try_join!(concurrently("creating pods", pods, create), bound.until(pods, |_| true))?;
-    report(&format!("create and bind {pods} pods on {nodes} nodes"), rate(pods, start.elapsed()));
-    report("memory of servers with these pods", memory(&cluster.servers)?);
-    let list = format!("{PODS}?fieldSelector=spec.nodeName!=");
-    one_by_one(&format!("list {pods} pods"), scale.of(20), async |_| cluster.get(&list).await).await
+async fn bind(turn: &Turn<'_>) -> Result<()> {
+    let (nodes, count) = (turn.shrink.of(100), turn.shrink.of(10_000));
+    let simulation = Nodes::ready(turn, Fleet { nodes, pods: count, heartbeat: None }).await?;
+    let pods = Numbered::new(turn, "pods", "pod", |name| simulated_pod(turn, name));
+    let mut bound = turn.client.watch(&pods.path, "fieldSelector=spec.nodeName!%3D").await?;
+    let all_bound = async {
+        let mut seen = 0;
+        while seen < count {
+            seen += u32::from(bound.event().await?.starts_with(br#"{"type":"ADDED""#));
+        }
+        Ok(())
+    };
+    let before = turn.reading()?;
+    tokio::try_join!(concurrently("creating pods", count, async |number| pods.create(number).await), all_bound)?;
+    turn.report_time(format!("create and bind {count} pods on {nodes} nodes"), count, &before)?;
+    turn.report_memory("memory of servers with these pods")?;
+    list(turn, count, 20).await?;
+    simulation.shared.check()
 }
 
-async fn definitions(cluster: &Cluster, scale: Scale) -> Result<()> {
+/// Lists the namespace's `count` pods.
+pub(crate) async fn list(turn: &Turn<'_>, count: u32, times: u32) -> Result<()> {
+    turn.settle().await?;
+    let path = turn.path("pods");
+    turn.one_by_one(&format!("list {count} pods"), turn.shrink.of(times), async |_| turn.client.get(&path).await).await
+}
+
+async fn definitions(turn: &Turn<'_>) -> Result<()> {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"size": {"type": "integer"}}}});
+    let group = format!("{}.example.com", turn.name);
     let definition = |number| {
         json!({
-            "metadata": {"name": format!("things{number}.example.com")},
+            "metadata": turn.metadata(&format!("things{number}.{group}")),
             "spec": {
-                "group": "example.com", "scope": "Namespaced",
+                "group": group, "scope": "Namespaced",
                 "names": {"plural": format!("things{number}"), "kind": format!("Thing{number}")},
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
             },
@@ -105,22 +161,77 @@ async fn definitions(cluster: &Cluster, scale: Scale) -> Result<()> {
         let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
         conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
     };
-    let (count, mut watch, start) = (scale.of(500), cluster.watch(DEFINITIONS, "").await?, Instant::now());
-    let create = async |number| cluster.create(DEFINITIONS, &definition(number)).await;
+    let (count, mut watch) = (turn.shrink.of(500), turn.client.watch(DEFINITIONS, &turn.selector()).await?);
+    let before = turn.reading()?;
+    let create = async |number| turn.client.create(DEFINITIONS, &definition(number)).await;
     tokio::try_join!(concurrently("creating definitions", count, create), watch.until(count, is_established))?;
-    report(&format!("establish {count} custom resource definitions"), rate(count, start.elapsed()));
-    Ok(())
+    turn.report_time(format!("establish {count} custom resource definitions"), count, &before)
 }
 
-async fn fill(cluster: &Cluster, scale: Scale) -> Result<()> {
-    let (count, start) = (scale.of(100_000), Instant::now());
-    let create = async |number| cluster.create(CONFIG_MAPS, &config_map(&format!("settings-{number}"))).await;
-    concurrently("creating ConfigMaps", count, create).await?;
-    report(&format!("create {count} ConfigMaps"), rate(count, start.elapsed()));
-    report("memory of servers with these ConfigMaps", memory(&cluster.servers)?);
-    Ok(())
+async fn fill(turn: &Turn<'_>) -> Result<()> {
+    let (count, maps, before) = (turn.shrink.of(100_000), Numbered::config_maps(turn), turn.reading()?);
+    concurrently("creating ConfigMaps", count, async |number| maps.create(number).await).await?;
+    turn.report_time(format!("create {count} ConfigMaps"), count, &before)?;
+    turn.report_memory("memory of servers with these ConfigMaps")
 }
 
-fn config_map(name: &str) -> Value {
-    json!({"metadata": {"name": name}, "data": {"value": "x".repeat(256)}})
+/// Objects that differ only in the number at the end of their names. They are serialised once.
+pub(crate) struct Numbered<'a> {
+    turn: &'a Turn<'a>,
+    path: String,
+    stem: &'a str,
+    around_number: (String, String),
+}
+
+impl<'a> Numbered<'a> {
+    pub(crate) fn new(turn: &'a Turn<'a>, resource: &str, stem: &'a str, object: impl Fn(&str) -> Value) -> Self {
+        let text = object(&format!("{stem}-$NUMBER")).to_string();
+        let (head, tail) = text.split_once("$NUMBER").expect("the object has its name");
+        Self { turn, path: turn.path(resource), stem, around_number: (head.to_owned(), tail.to_owned()) }
+    }
+
+    fn unscheduled_pods(turn: &'a Turn<'a>) -> Self {
+        Self::new(turn, "pods", "unscheduled", unscheduled_pod)
+    }
+
+    fn config_maps(turn: &'a Turn<'a>) -> Self {
+        let config_map = |name: &str| json!({"metadata": {"name": name}, "data": {"value": "x".repeat(256)}});
+        Self::new(turn, "configmaps", "settings", config_map)
+    }
+
+    pub(crate) async fn create(&self, number: u32) -> Result<()> {
+        let (head, tail) = &self.around_number;
+        let body = [head, number.to_string().as_str(), tail].concat();
+        self.turn.client.send(Verb::Create, &self.path, body).await.map(drop)
+    }
+
+    fn path_of(&self, number: u32) -> String {
+        format!("{}/{}-{number}", self.path, self.stem)
+    }
+}
+
+pub(crate) fn pod(name: &str) -> Value {
+    let requests = json!({"cpu": "10m", "memory": "16Mi"});
+    let container = json!({
+        "name": "main", "image": "bench", "imagePullPolicy": "Never", "command": ["sleep", "3600"],
+        "resources": {"requests": requests},
+    });
+    json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "bench"}},
+        "spec": {"containers": [container], "terminationGracePeriodSeconds": 0},
+    })
+}
+
+pub(crate) fn unscheduled_pod(name: &str) -> Value {
+    let mut pod = pod(name);
+    pod["spec"]["schedulerName"] = "nobody".into();
+    pod
+}
+
+/// It fits only on simulated nodes.
+pub(crate) fn simulated_pod(turn: &Turn<'_>, name: &str) -> Value {
+    let mut pod = pod(name);
+    pod["spec"]["nodeSelector"] = json!({LABEL: turn.owner});
+    pod["spec"]["tolerations"] = json!([{"key": LABEL, "value": turn.owner, "effect": "NoSchedule"}]);
+    pod
 }

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{report, report_latency};
+use super::turn::{Turn, latency_of};
 
-pub(crate) fn run(image: &Path, count: u32) -> Result<()> {
+pub(crate) fn run(turn: &Turn<'_>, image: &Path, count: u32) -> Result<()> {
     let bundle = tempfile::tempdir()?;
     unpack(image, bundle.path())?;
     for program in ["runc", "crun"] {
         let what = format!("{program} run --detach");
         match measure(program, bundle.path(), count) {
-            Ok(times) => report_latency(&what, &times),
-            Err(error) => report(&what, format!("not measured: {error:#}")),
+            Ok(times) => turn.report(what, latency_of(&times)),
+            Err(error) => eprintln!("{what}: not measured: {error:#}"),
         }
     }
     Ok(())
