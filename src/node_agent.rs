@@ -152,12 +152,13 @@ pub struct Arguments {
     /// Keep new images for at least this long [default: 2m].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     minimum_image_ttl_duration: Option<Duration>,
-    /// Seconds between renewals of the node's Lease.
-    #[arg(long, default_value_t = 1.0)]
-    lease_renew: f64,
+    /// Seconds between renewals of the node's Lease [default: 1. Without --lease-duration, up to 10 when a cluster of
+    /// more than 100 nodes asks for it].
+    #[arg(long)]
+    lease_renew: Option<f64>,
     /// Seconds without a renewal after which the Lease expires. The node then stops the pods of StatefulSets that
-    /// ask for fencing, so that the cluster can start them on other nodes [default: 4, or four renewals if those are more
-    /// than 2 seconds apart].
+    /// ask for fencing, so that the cluster can start them on other nodes [default: four renewals, or 4 with a
+    /// --lease-renew of up to 2].
     #[arg(long)]
     lease_duration: Option<u64>,
     /// Image to import at startup: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
@@ -213,7 +214,7 @@ fn check_lease(renew_s: f64, duration_s: u64) -> Result<()> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text(&arguments.log_level)?;
-    check_lease(arguments.lease_renew, arguments.lease_s())?;
+    check_lease(arguments.renew_s(), arguments.lease_s())?;
     if arguments.network != Mode::Cni && (arguments.cni_conf_dir.is_some() || arguments.cni_bin_dir.is_some()) {
         bail!("--cni-conf-dir and --cni-bin-dir need --network cni");
     }
@@ -263,8 +264,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 impl Arguments {
+    fn renew_s(&self) -> f64 {
+        self.lease_renew.unwrap_or(1.0)
+    }
+
     fn lease_s(&self) -> u64 {
-        self.lease_duration.unwrap_or_else(|| default_lease_s(self.lease_renew))
+        self.lease_duration.unwrap_or_else(|| default_lease_s(self.renew_s()))
     }
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
@@ -286,6 +291,7 @@ impl Arguments {
         config.bridge.clone_from(&self.bridge);
         config.pod_cidr = self.pod_cidr;
         config.lease_duration = Duration::from_secs(self.lease_s());
+        config.follows_pace = self.lease_renew.is_none() && self.lease_duration.is_none();
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
         config.ingress_trusted_proxies = self.ingress_trusted_proxies.clone();
@@ -315,7 +321,7 @@ impl Arguments {
             low_percent: self.image_gc_low_threshold,
             age_min: self.minimum_image_ttl_duration.unwrap_or(Policy::DEFAULT.age_min),
         };
-        config.lease_renew_interval = Duration::try_from_secs_f64(self.lease_renew).context("--lease-renew")?;
+        config.lease_renew_interval = Duration::try_from_secs_f64(self.renew_s()).context("--lease-renew")?;
         Ok(config)
     }
 

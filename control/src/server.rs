@@ -21,6 +21,7 @@ use crate::apiserver::audit::AuditLog;
 use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::etcd::Storage;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
+use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
 use crate::apiserver::{authorizers, bootstrap, definitions, revocation};
 use crate::auth::authentication::provider::Provider;
@@ -68,6 +69,8 @@ pub struct ControlConfig {
     pub certificate_lifetime: Duration,
     pub ranges: Ranges,
     pub controllers: ControllersConfig,
+    /// Whether the nodes of a large cluster are asked for fewer heartbeats, which lengthens their grace period.
+    pub stretches_heartbeats: bool,
     /// Whether controllers and scheduler run at all.
     pub run_controllers: bool,
 }
@@ -94,6 +97,7 @@ impl ControlConfig {
             certificate_lifetime: crate::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
+            stretches_heartbeats: true,
             run_controllers: true,
         }
     }
@@ -177,7 +181,10 @@ impl ControlPlane {
         let server_keys = config.admits_servers.then_some(folder);
         let join = JoinConfig { pki: pki.clone(), server_keys, shared_addresses, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
-        let http = HttpServer::new(api.clone(), access, pulse.clone(), shutdown.clone());
+        let pace = Announcer::new(config.member.clone());
+        let http = HttpServer::new(api.clone(), access, pulse.clone(), pace.clone(), shutdown.clone());
+        let pace = pace.run(storage.clone(), leadership.clone(), config.stretches_heartbeats, shutdown.clone());
+        tasks.spawn_essential("pace of heartbeats", pace);
         let server = http.clone();
         let clients = ClientFactory::new(move |name| server.in_process_client(user::component(name)));
         // An embedding program holds the CA key anyway, so full access gives nothing away.

@@ -30,7 +30,7 @@ pub struct Settings {
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
     load_balancer_pool: Vec<Network>,
     /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
-    /// servers, nodes get at least 40 to return [default: 4].
+    /// servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100 nodes].
     #[arg(long, help_heading = HEADING)]
     node_grace: Option<u64>,
     /// Seconds before pods without their own toleration are evicted from a node that is NotReady. Pods with local
@@ -76,6 +76,7 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     config.ranges.load_balancers.clone_from(&pool);
     config.controllers.load_balancer_pool = pool;
     (config.controllers.node_grace, config.controllers.force_remove_after) = (grace, Some(grace));
+    config.stretches_heartbeats = !flags.contains_key(NODE_GRACE);
     config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
     Ok(())
 }

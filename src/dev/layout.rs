@@ -19,7 +19,7 @@ pub struct Layout {
     root: PathBuf,
     /// Removed on exit.
     temporary: bool,
-    node_grace_s: u64,
+    node_grace_s: Option<u64>,
     pod_network: String,
     /// Where pods reach servers and agents. `None` without agents, which needs no root.
     address_for_pods: Option<IpAddr>,
@@ -222,7 +222,9 @@ impl Layout {
             // Those of the machine are for its real cluster.
             words.pair("--manifests", self.root.join("manifests"));
         }
-        words.pair("--node-grace", self.node_grace_s.to_string());
+        if let Some(grace_s) = self.node_grace_s {
+            words.pair("--node-grace", grace_s.to_string());
+        }
         words.flag("--end-with-parent");
         words.0.extend_from_slice(&arguments.server_flags);
         words.0
@@ -244,8 +246,10 @@ impl Layout {
         // The disk is the developer's, whose other files should not stop pods or remove images.
         words.pair("--eviction-hard", "memory.available<100Mi");
         words.pair("--image-gc-high-threshold", "100");
-        words.pair("--lease-renew", (self.node_grace_s as f64 / 4.0).max(0.5).to_string());
-        words.pair("--lease-duration", self.node_grace_s.to_string());
+        if let Some(grace_s) = self.node_grace_s {
+            words.pair("--lease-renew", (grace_s as f64 / 4.0).max(0.5).to_string());
+            words.pair("--lease-duration", grace_s.to_string());
+        }
         match agent.ingress {
             Some(ports) => {
                 words.pair("--ingress-http-address", format!("127.0.0.1:{}", ports.http));

@@ -50,9 +50,10 @@ pub struct Arguments {
     /// Image to import into every agent: NAME=PATH of a rootfs tar, docker archive or OCI layout. Repeatable.
     #[arg(long, value_name = "NAME=PATH")]
     pub image: Vec<String>,
-    /// Seconds without a heartbeat after which a node becomes NotReady.
-    #[arg(long, default_value_t = 4)]
-    pub node_grace: u64,
+    /// Seconds without a heartbeat after which a node becomes NotReady [default: 4, and up to 40 with more than 100
+    /// nodes].
+    #[arg(long)]
+    pub node_grace: Option<u64>,
     /// Output format; `json` prints one object once the cluster is ready.
     #[arg(long, default_value = "text", value_parser = ["text", "json"])]
     pub output: String,

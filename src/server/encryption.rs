@@ -36,6 +36,10 @@ impl LocalMember for Embedded {
         self.0.status().id.0
     }
 
+    fn term(&self) -> u64 {
+        self.0.leadership().borrow().term.0
+    }
+
     fn request_format(&self, format: u16) -> bool {
         self.0.request_format(format);
         self.0.format() >= format

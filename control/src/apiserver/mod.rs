@@ -15,6 +15,7 @@ pub mod etcd;
 mod fairness;
 pub(crate) mod http;
 mod openapi;
+pub(crate) mod pace;
 mod review_webhook;
 pub mod revocation;
 pub(crate) mod token_webhook;

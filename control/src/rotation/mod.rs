@@ -139,6 +139,10 @@ impl fmt::Display for Record {
 /// The store member in this process.
 pub trait LocalMember: fmt::Debug + Send + Sync {
     fn id(&self) -> u64;
+    /// The Raft term, which changes with every election.
+    fn term(&self) -> u64 {
+        0
+    }
     /// Asks for a data format, and tells whether it is in use.
     fn request_format(&self, format: u16) -> bool;
     /// Removes compacted values from the disk.

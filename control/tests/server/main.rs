@@ -11,6 +11,7 @@ mod controllers;
 mod credentials;
 mod custom_resources;
 mod health;
+mod heartbeats;
 mod kubectl;
 mod panics;
 mod revocation;

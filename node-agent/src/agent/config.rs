@@ -75,6 +75,8 @@ pub struct AgentConfig {
     pub lease_renew_interval: Duration,
     /// Time without a renewal after which the node's lease expires.
     pub lease_duration: Duration,
+    /// Whether a slower [pace](kontiki_rules::heartbeat) that the cluster announces replaces these two.
+    pub follows_pace: bool,
     pub status_interval: Duration,
     /// Such as `/var/log`. `None` keeps container logs in the data directory.
     pub log_dir: Option<PathBuf>,
@@ -147,6 +149,7 @@ impl AgentConfig {
             unsafe_sysctls: Vec::new(),
             lease_renew_interval: Duration::from_secs(1),
             lease_duration: Duration::from_secs(4),
+            follows_pace: true,
             status_interval: Duration::from_secs(300),
             log_dir: None,
             kubelet_dir: None,

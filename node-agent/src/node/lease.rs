@@ -3,8 +3,10 @@
 //! The cluster considers a node without a current lease dead. So the renewals have a task of their own, which no work on
 //! pods delays. When the lease expires, the shims stop the pods that ask for fencing, see [`crate::runtime::lease`]. The
 //! next renewal shows that there is a server again, which is then told about them.
+//!
+//! A large cluster asks for fewer renewals, see [`kontiki_rules::heartbeat`].
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock and starts a task")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock, draws jitter and starts a task")]
 
 use std::time::Duration;
 
@@ -12,9 +14,12 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::annotations::ENDS_PODS;
+use kontiki_rules::annotations::{ENDS_PODS, RENEW_SECONDS};
 use kontiki_rules::fencing;
+use kontiki_rules::heartbeat::{PACE_HEADER, Pace, Pacer};
 use kube::api::{Patch, PatchParams, PostParams, Request};
+use kube::client::Body;
+use kube::core::Status;
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -38,6 +43,7 @@ pub(crate) struct NodeLease {
     recorder: Recorder,
     renew_interval: Duration,
     duration: Duration,
+    follows_pace: bool,
 }
 
 impl NodeLease {
@@ -56,8 +62,9 @@ impl NodeLease {
             recorder,
             renew_interval: config.lease_renew_interval,
             duration: config.lease_duration,
+            follows_pace: config.follows_pace,
         };
-        retry("renew the node lease", || lease.renew(API_RESPONSE_TIMEOUT)).await;
+        retry("renew the node lease", || lease.renew(Pace::FASTEST, API_RESPONSE_TIMEOUT)).await;
         lease
     }
 
@@ -71,40 +78,65 @@ impl NodeLease {
 
     async fn renew_forever(self) {
         let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
+        let mut pacer = Pacer::default();
         loop {
             tokio::time::sleep(wait).await;
-            (wait, timeout) = match self.renew(timeout).await {
-                Ok(()) => (self.renew_interval, LEASE_RESPONSE_TIMEOUT),
+            (wait, timeout) = match self.renew(pacer.pace(), timeout).await {
+                Ok(announced) => {
+                    let paced = pacer.answered(announced.as_deref().filter(|_| self.follows_pace), rand::random());
+                    let is_stretched = pacer.pace() != Pace::FASTEST;
+                    (if is_stretched { paced } else { self.renew_interval }, LEASE_RESPONSE_TIMEOUT)
+                }
                 Err(error) => {
                     warn_unless_outage!(%error, "cannot renew the node lease");
+                    // The more nodes there are, the less often each may retry.
+                    let least =
+                        (API_RETRY_FIRST * 4).min(self.renew_interval).mul_f64(pacer.pace().interval().as_secs_f64());
                     // All servers may just be slow, so retries wait longer for them.
-                    ((wait / 8).max(API_RETRY_FIRST * 4).min(self.renew_interval), API_RESPONSE_TIMEOUT)
+                    ((wait / 8).max(least), API_RESPONSE_TIMEOUT)
                 }
             };
         }
     }
 
-    async fn renew(&self, timeout: Duration) -> Result<(), kube::Error> {
+    /// Returns the pace that the answer announces.
+    async fn renew(&self, pace: Pace, timeout: Duration) -> Result<Option<String>, kube::Error> {
         // The cluster's clock starts later, when it sees the renewal.
-        let until = lease::now() + self.duration;
+        let duration = if pace == Pace::FASTEST { self.duration } else { pace.duration() };
+        let (until, duration_s) = extension(lease::now(), duration, self.runtime.lease_end());
         let name = self.node.name_any();
-        let lease = self.object(&name);
-        let patch =
-            Request::new(self.leases.resource_url()).patch(&name, &PatchParams::default(), &Patch::Merge(&lease));
-        let mut patch = patch.map_err(kube::Error::BuildRequest)?;
-        patch.extensions_mut().insert(FailOverAfter(timeout));
-        match self.leases.clone().into_client().request_text(patch).await {
+        let mut lease = self.object(&name, duration_s);
+        // Null removes what an earlier agent has stated.
+        lease["metadata"]["annotations"][RENEW_SECONDS] = self.follows_pace.then(|| pace.to_string()).into();
+        let announced = match self.patch(&name, &lease, timeout).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {
+                if let Some(annotations) = lease["metadata"]["annotations"].as_object_mut() {
+                    annotations.retain(|_, value| !value.is_null());
+                }
                 let lease = serde_json::from_value(lease).map_err(kube::Error::SerdeError)?;
-                self.leases.create(&PostParams::default(), &lease).await.map(drop)
+                self.leases.create(&PostParams::default(), &lease).await.map(|_| None)
             }
-            other => other.map(drop),
+            other => other,
         }?;
         if let Err(error) = self.runtime.extend_lease(until) {
             tracing::error!(%error, "cannot extend the lease of the node's pods");
         }
         self.runtime.take_fenced().into_iter().for_each(|pod| self.report(pod));
-        Ok(())
+        Ok(announced)
+    }
+
+    /// The methods of [`Api`] do not return headers.
+    async fn patch(&self, name: &str, lease: &Value, timeout: Duration) -> Result<Option<String>, kube::Error> {
+        let patch = Request::new(self.leases.resource_url()).patch(name, &PatchParams::default(), &Patch::Merge(lease));
+        let mut patch = patch.map_err(kube::Error::BuildRequest)?;
+        patch.extensions_mut().insert(FailOverAfter(timeout));
+        let (head, body) = self.leases.clone().into_client().send(patch.map(Body::from)).await?.into_parts();
+        let body = body.collect_bytes().await?;
+        if !head.status.is_success() {
+            let unparsed = |_| Status::failure(head.status.as_str(), "").with_code(head.status.as_u16());
+            return Err(kube::Error::Api(serde_json::from_slice(&body).unwrap_or_else(unparsed).boxed()));
+        }
+        Ok(head.headers.get(PACE_HEADER).and_then(|pace| pace.to_str().ok()).map(str::to_owned))
     }
 
     fn report(&self, FencedPod { uid, namespace, name }: FencedPod) {
@@ -120,7 +152,7 @@ impl NodeLease {
         self.recorder.record(&Pod { metadata, ..Pod::default() }, note);
     }
 
-    fn object(&self, name: &str) -> Value {
+    fn object(&self, name: &str, duration_s: u64) -> Value {
         json!({
             "metadata": {
                 "name": name,
@@ -129,9 +161,32 @@ impl NodeLease {
             },
             "spec": {
                 "holderIdentity": name,
-                "leaseDurationSeconds": self.duration.as_secs(),
+                "leaseDurationSeconds": duration_s,
                 "renewTime": MicroTime(Timestamp::now()),
             },
         })
+    }
+}
+
+/// Until when a renewal lets the fenced pods run, and the seconds that it has to state for that.
+///
+/// A lease is never shortened, because a shim sleeps until the end that it has read. So after a step to a faster pace,
+/// the stated duration falls only as that end comes nearer.
+fn extension(now: Duration, duration: Duration, end: Duration) -> (Duration, u64) {
+    let until = end.max(now + duration);
+    let left = until - now;
+    (until, left.as_secs() + u64::from(left.subsec_nanos() > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_never_states_less_than_the_pods_may_still_run() {
+        let ms = Duration::from_millis;
+        assert_eq!(extension(ms(1500), ms(4000), ms(4500)), (ms(5500), 4));
+        assert_eq!(extension(ms(1500), ms(40_000), ms(4500)), (ms(41_500), 40));
+        assert_eq!(extension(ms(9700), ms(4000), ms(41_500)), (ms(41_500), 32), "after a step to a faster pace");
     }
 }

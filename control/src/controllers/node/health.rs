@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{COMPONENT, NOT_READY, UNREACHABLE, failed_at, is_failure, ready_status, taints_of};
 use crate::controllers::cluster::{Changed, Cluster};
 use crate::controllers::controller::Controller;
+use crate::controllers::limits;
 use crate::controllers::plan::{Action, Attempt, EventRecord, Plan, Step};
 use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
@@ -19,15 +20,10 @@ impl Controller for NodeHealth {
         COMPONENT
     }
 
-    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+    fn affected(&self, _cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         // Lease renewals need no reconcile: they are taken into account when the deadline expires.
         if let Changed::Node(change) = changed {
             keys.push(change.object().key());
-            let readiness = |node: &Option<std::sync::Arc<Node>>| node.as_ref().map(|n| ready_status(n).to_owned());
-            // Eviction from one node depends on whether any other node is alive.
-            if readiness(&change.old) != readiness(&change.new) {
-                keys.extend(cluster.nodes.iter().map(|n| n.key()));
-            }
         }
     }
 
@@ -48,11 +44,14 @@ impl Controller for NodeHealth {
         if let Some(at) = failed_at.filter(|at| *at > now) {
             plan.wake(at);
         }
+        let (is_due, is_tainted) = (failed_at.is_some_and(|at| at <= now), taints_of(node).iter().any(is_failure));
         // If no node is ready, the pods could not run anywhere else.
-        let has_failed =
-            failed_at.is_some_and(|at| at <= now) && cluster.nodes.iter().any(|n| ready_status(n) == "True");
+        let has_failed = is_due && cluster.heartbeats.is_any_ready();
+        if is_due && !has_failed && !is_tainted {
+            plan.wake(now + limits::STRANDED_REPLICA_RETRY);
+        }
         // The taint stays through an outage: it records since when the node has been gone, and that it has no vote.
-        let taints = wanted_taints(node, has_failed || taints_of(node).iter().any(is_failure), now);
+        let taints = wanted_taints(node, has_failed || is_tainted, now);
         if taints_of(node) != taints.as_slice() {
             let patch =
                 object::guarded(node.as_ref(), json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}}));

@@ -11,6 +11,8 @@
 //! An overloaded control plane hears most nodes just in time, and so is never deaf. But their heartbeats lag. The worse
 //! that is, the longer a silent node keeps its pods.
 //!
+//! A node of a large cluster states a slower [pace](kontiki_rules::heartbeat) in its Lease, and is waited for that long.
+//!
 //! All times are of our clock, because those of the agents may be wrong.
 
 use std::collections::BTreeMap;
@@ -19,11 +21,16 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::annotations::RENEW_SECONDS;
+use kontiki_rules::heartbeat::Pace;
 
 use super::lag::Lag;
-use super::{OUT_OF_SERVICE, is_failure, taints_of};
+use super::{OUT_OF_SERVICE, is_failure, ready_status, taints_of};
 use crate::controllers::limits;
 use crate::informers::object::{Object, node_condition};
+
+/// The median lag is computed again once this part of the nodes has renewed, so a renewal costs the same at any size.
+const LAG_SAMPLE_PART: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeats {
@@ -40,6 +47,14 @@ pub(crate) struct Heartbeats {
     outage_at: Option<Timestamp>,
     /// When we had last not been running for that long.
     stalled_at: Option<Timestamp>,
+    /// How many nodes have a vote, and how many are ready.
+    voters: usize,
+    ready: usize,
+    /// When any node was last heard.
+    heard_at: Timestamp,
+    /// The recent lag of at least half of the nodes, if it is enough to matter; and the renewals that it lacks.
+    lag: Duration,
+    renewals_since_lag: usize,
 }
 
 /// The last sign of life of a node.
@@ -57,6 +72,10 @@ struct Heartbeat {
     standing: Standing,
     /// The Node exists, and is not known to have failed.
     is_expected: bool,
+    is_ready: bool,
+    /// The latest end of a Lease with a slower pace. A later renewal does not take it back: that one may have been
+    /// delayed, and the node may be counting on an earlier one.
+    excused_until: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +92,14 @@ impl Heartbeat {
     fn has_vote(&self) -> bool {
         self.is_expected && (self.lease.is_some() || self.status.is_some())
     }
+
+    /// For how long after its last sign of life it may be silent.
+    fn grace(&self, least: Duration) -> Duration {
+        if self.excused_until <= self.seen_at {
+            return least;
+        }
+        self.excused_until.duration_since(self.seen_at).unsigned_abs().max(least)
+    }
 }
 
 impl Heartbeats {
@@ -86,6 +113,11 @@ impl Heartbeats {
             deaf_at: None,
             outage_at: None,
             stalled_at: None,
+            voters: 0,
+            ready: 0,
+            heard_at: Timestamp::MIN,
+            lag: Duration::ZERO,
+            renewals_since_lag: 0,
         }
     }
 
@@ -96,33 +128,49 @@ impl Heartbeats {
 
     pub(crate) fn record_lease(&mut self, lease: &Lease, now: Timestamp) {
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
-        let heartbeat = self.entry(lease.name(), now);
-        // Any change counts, because the agent's clock may be set back.
-        if renewed.is_some() && renewed != heartbeat.lease {
+        let is_new = self.update(lease.name(), now, |heartbeat| {
+            // Any change counts, because the agent's clock may be set back.
+            let Some(sent) = renewed.filter(|_| renewed != heartbeat.lease) else { return false };
             heartbeat.interval = now.duration_since(heartbeat.renewed_at).try_into().unwrap_or_default();
             (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
-            renewed.inspect(|sent| heartbeat.lag.record(*sent, now));
+            heartbeat.lag.record(sent, now);
+            if let Some(duration) = stretched_duration(lease) {
+                heartbeat.excused_until = heartbeat.excused_until.max(now + duration);
+            }
+            true
+        });
+        if is_new {
             self.hear(lease.name(), now);
+            self.renewals_since_lag += 1;
+            if self.renewals_since_lag * LAG_SAMPLE_PART >= self.nodes.len() {
+                self.measure_lag(now);
+            }
         }
     }
 
     pub(crate) fn record_node(&mut self, node: &Node, now: Timestamp) {
         let reported = node_condition(node, "Ready").and_then(|ready| Some(ready.last_heartbeat_time.as_ref()?.0));
-        let heartbeat = self.entry(node.name(), now);
-        heartbeat.is_expected = !taints_of(node).iter().any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
-        if reported.is_some() && reported != heartbeat.status {
-            heartbeat.status = reported;
+        let has_failed = taints_of(node).iter().any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
+        let is_new = self.update(node.name(), now, |heartbeat| {
+            (heartbeat.is_expected, heartbeat.is_ready) = (!has_failed, ready_status(node) == "True");
+            reported.is_some() && std::mem::replace(&mut heartbeat.status, reported) != reported
+        });
+        if is_new {
             self.hear(node.name(), now);
         }
     }
 
     pub(crate) fn forget(&mut self, node: &str) {
-        self.nodes.remove(node);
+        if let Some(heartbeat) = self.nodes.remove(node) {
+            self.voters -= usize::from(heartbeat.has_vote());
+            self.ready -= usize::from(heartbeat.is_ready);
+        }
     }
 
-    fn entry(&mut self, node: &str, now: Timestamp) -> &mut Heartbeat {
+    /// Changes what is known of a node, and keeps the counts. Returns what `change` does.
+    fn update(&mut self, node: &str, now: Timestamp, change: impl FnOnce(&mut Heartbeat) -> bool) -> bool {
         self.check_at.get_or_insert(now + self.grace / 4);
-        self.nodes.entry(node.to_owned()).or_insert(Heartbeat {
+        let heartbeat = self.nodes.entry(node.to_owned()).or_insert(Heartbeat {
             lease: None,
             status: None,
             seen_at: now,
@@ -131,14 +179,21 @@ impl Heartbeats {
             lag: Lag::default(),
             standing: Standing::Unheard,
             is_expected: false,
-        })
+            is_ready: false,
+            excused_until: Timestamp::MIN,
+        });
+        let (had_vote, was_ready) = (heartbeat.has_vote(), heartbeat.is_ready);
+        let is_new = change(heartbeat);
+        self.voters = self.voters + usize::from(heartbeat.has_vote()) - usize::from(had_vote);
+        self.ready = self.ready + usize::from(heartbeat.is_ready) - usize::from(was_ready);
+        is_new
     }
 
     fn hear(&mut self, node: &str, now: Timestamp) {
         // The first heartbeats after an outage may be retransmissions, whose sender is still stuck in a later attempt.
         let is_steady = self.deaf_at.is_none_or(|deaf_at| now >= deaf_at + self.grace);
         let Some(heartbeat) = self.nodes.get_mut(node) else { return };
-        heartbeat.seen_at = now;
+        (heartbeat.seen_at, self.heard_at) = (now, now);
         if self.is_listed {
             heartbeat.standing = if is_steady { Standing::Steady } else { Standing::Heard };
         }
@@ -170,23 +225,44 @@ impl Heartbeats {
         } else {
             self.deaf_since = None;
         }
-        let next = hearing_until.filter(|until| *until > now).unwrap_or(now + period);
+        self.measure_lag(now);
+        // A check visits every node, so heartbeats that are only just in time must not cause one each.
+        let next =
+            hearing_until.filter(|until| *until > now).map_or(now + period, |until| until.max(now + period / 10));
         self.check_at = (!self.nodes.is_empty()).then_some(next);
     }
 
     /// When more than half of the nodes will be overdue, unless we hear them again.
     fn hearing_until(&self) -> Option<Timestamp> {
         // Well before the grace period ends, or the first node of an outage would fail while the others still look fine.
-        let patience = |heartbeat: &Heartbeat| (heartbeat.interval * 5 / 4).clamp(self.grace / 2, self.grace * 7 / 8);
-        let voters = self.nodes.values().filter(|heartbeat| heartbeat.has_vote());
-        let mut due: Vec<Timestamp> = voters.map(|heartbeat| heartbeat.seen_at + patience(heartbeat)).collect();
+        let patience =
+            |heartbeat: &Heartbeat, grace: Duration| (heartbeat.interval * 5 / 4).clamp(grace / 2, grace * 7 / 8);
+        let due = |heartbeat: &Heartbeat| {
+            let grace = heartbeat.grace(self.grace);
+            let due = heartbeat.seen_at + patience(heartbeat, grace);
+            // Slow nodes would show an outage too late for the fast ones among them. But they are many, so one of them
+            // is heard at any time.
+            if grace > self.grace { due.min(self.heard_at + self.grace / 2) } else { due }
+        };
+        let mut due: Vec<Timestamp> = self.nodes.values().filter(|heartbeat| heartbeat.has_vote()).map(due).collect();
         let middle = due.len() / 2;
         (!due.is_empty()).then(|| *due.select_nth_unstable(middle).1)
     }
 
-    /// When the node was last heard, or else first seen.
-    pub(super) fn seen_at(&self, node: &str) -> Option<Timestamp> {
-        Some(self.nodes.get(node)?.seen_at)
+    /// When the node's own Lease has expired at the latest, which may be later than the stored one says.
+    pub(super) fn lease_end(&self, lease: &Lease) -> Option<Timestamp> {
+        let heartbeat = self.nodes.get(lease.name())?;
+        let mut duration = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
+        // We have not seen what it stated before.
+        if heartbeat.standing == Standing::Unheard && lease.annotation(RENEW_SECONDS).is_some() {
+            duration = duration.max(Pace::SLOWEST.duration());
+        }
+        // The node counts from before the renewal that we have seen.
+        Some(heartbeat.excused_until.max(heartbeat.seen_at + duration))
+    }
+
+    pub(super) fn is_any_ready(&self) -> bool {
+        self.ready > 0
     }
 
     /// Whether what the node has reported is current.
@@ -200,8 +276,8 @@ impl Heartbeats {
     /// compare with, and keeps the short grace period.
     pub(super) fn silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;
-        let is_alone = || self.nodes.iter().all(|(name, other)| name == node || !other.has_vote());
-        let is_prompt = heartbeat.standing == Standing::Steady || (heartbeat.standing == Standing::Heard && is_alone());
+        let is_alone = self.voters == usize::from(heartbeat.has_vote());
+        let is_prompt = heartbeat.standing == Standing::Steady || (heartbeat.standing == Standing::Heard && is_alone);
         Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
     }
 
@@ -213,20 +289,23 @@ impl Heartbeats {
         if deadline > now {
             return Some(deadline);
         }
-        let patience = (self.grace + self.lag(now) * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
+        let patience = (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
         Some(deadline.max(heartbeat.seen_at + patience).min(now + self.grace))
     }
 
-    /// The recent lag of at least half of the nodes, if it is enough to matter.
-    fn lag(&self, now: Timestamp) -> Duration {
+    fn measure_lag(&mut self, now: Timestamp) {
         let voters = self.nodes.values().filter(|heartbeat| heartbeat.has_vote());
         let mut lags: Vec<Duration> = voters.map(|heartbeat| heartbeat.lag.peak(now)).collect();
         let middle = lags.len() / 2;
         let median = (!lags.is_empty()).then(|| *lags.select_nth_unstable(middle).1);
-        median.filter(|lag| *lag >= self.grace / 8).unwrap_or_default()
+        self.lag = median.filter(|lag| *lag >= self.grace / 8).unwrap_or_default();
+        self.renewals_since_lag = 0;
     }
 
     fn deadline(&self, heartbeat: &Heartbeat, is_prompt: bool, outage: Option<Timestamp>, now: Timestamp) -> Timestamp {
+        if heartbeat.excused_until > now {
+            return heartbeat.excused_until;
+        }
         let deadline = if is_prompt {
             heartbeat.seen_at + self.grace
         } else {
@@ -239,4 +318,12 @@ impl Heartbeats {
         // The node may become steady and fail before a later deadline.
         deadline.min(now + self.grace)
     }
+}
+
+/// For how long a renewal excuses its node, if it states a slower pace. An older agent leaves the annotation of a newer
+/// one in place, but states its own duration.
+fn stretched_duration(lease: &Lease) -> Option<Duration> {
+    let pace = Pace::parse(lease.annotation(RENEW_SECONDS)?).filter(|pace| *pace != Pace::FASTEST)?;
+    let stated = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
+    (stated >= pace.duration()).then(|| pace.duration())
 }

@@ -49,9 +49,7 @@ pub(super) fn fenced_at(cluster: &Cluster, pod: &Pod, node: &Node) -> Option<Tim
         fencing::ALL if fencing::is_exclusive(pod) => Duration::ZERO,
         _ => return None,
     };
-    let duration = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
-    // The node counts from before the renewal that we have seen.
-    let expiry = cluster.heartbeats.seen_at(node.name())? + duration;
+    let expiry = cluster.heartbeats.lease_end(lease)?;
     (!may_have_local_volume(cluster, pod)).then(|| expiry + delay + limits::POD_END_TIME)
 }
 

@@ -1,4 +1,5 @@
 mod evictions;
+mod pace;
 mod replicas;
 mod silence;
 

@@ -183,6 +183,11 @@ impl Runtime {
         lease::extend(&lease::path(&self.inner.config.run_dir), until)
     }
 
+    /// Until when the lease lasts, which an earlier agent may have extended.
+    pub(crate) fn lease_end(&self) -> Duration {
+        lease::read(&lease::path(&self.inner.config.run_dir)).until
+    }
+
     /// The pods that were stopped for an expired lease since the last call.
     pub(crate) fn take_fenced(&self) -> Vec<lease::FencedPod> {
         lease::take_fenced(&lease::path(&self.inner.config.run_dir))
