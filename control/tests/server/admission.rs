@@ -1,7 +1,11 @@
 //! The admission chain as a whole: how plugins, policies and webhooks work together, and what they see.
 
+use std::collections::HashSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::join_all;
+use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -78,6 +82,25 @@ fn assert_refused((code, status): &Reply, expected: u16, part: &str) {
     assert!(*code == expected && status["message"].as_str().unwrap().contains(part), "{code}: {status}");
 }
 
+/// The writes of the lagging server wait for each other, so they share rounds. The other server takes the next free range
+/// whenever one of them is stored, which is before the followers of that write have heard of it.
+async fn nodes_get_distinct_ranges(admin: &Client, lagging: &Client) {
+    const NODES: &str = "/api/v1/nodes";
+    const SLOW: usize = 6;
+    let nodes = async || call(admin, "GET", NODES, Value::Null).await.1["items"].as_array().unwrap().clone();
+    let slow = join_all((0..SLOW).map(|number| create(lagging, NODES, named(&format!("slow-{number}")))));
+    let fast = async {
+        for number in 0..2 {
+            eventually("the lagging server stores a Node", async || nodes().await.len() > 2 * number).await;
+            create(admin, NODES, named(&format!("fast-{number}"))).await;
+        }
+    };
+    tokio::join!(slow, fast);
+    let all = nodes().await;
+    let ranges: HashSet<&str> = all.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
+    assert_eq!(ranges.len(), SLOW + 2, "{ranges:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_server_admits_as_if_it_had_seen_the_latest_objects() {
     let world = World::start().await;
@@ -97,6 +120,8 @@ async fn a_lagging_server_admits_as_if_it_had_seen_the_latest_objects() {
 
     create(admin, &format!("{NAMESPACES}/one/serviceaccounts"), named("new")).await;
     create(lagging, &format!("{NAMESPACES}/one/pods"), pod("p", &json!({"serviceAccountName": "new"}))).await;
+
+    nodes_get_distinct_ranges(admin, lagging).await;
 
     // The webhook would deny all of these, if it were asked.
     let everything = json!({"rules": rules("*")});

@@ -1,5 +1,9 @@
 //! Webhooks and admission policies of a real API server, with a webhook server that speaks TLS.
 
+use std::sync::atomic::Ordering;
+
+use crate::support::client::Client;
+use crate::support::https::Server;
 use crate::support::{Cluster, kubectls};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Serves `answer` to reviews. Returns the URL and the certificate as base64.
 pub fn serve(answer: fn(&Value) -> Value) -> (String, String) {
-    let server = crate::support::https::Server::start();
+    let server = Server::start();
     let authority = STANDARD.encode(&server.certificate);
     let url = server.url.clone();
     server.answer(move |_, body| {
@@ -309,4 +313,40 @@ spec: {policyName: calm, validationActions: [Deny]}
     cluster.ok(&kubectl, &["create", "-f", "-"], &autoscaler(50));
     let refused = cluster.refused(&kubectl, &["create", "-f", "-"], &autoscaler(5));
     assert!(refused.contains("too eager"), "{refused}");
+}
+
+#[test]
+fn connections_to_a_webhook_are_reused_replaced_when_closed_and_not_kept_for_another_authority() {
+    const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    let (cluster, server) = (Cluster::start(false), Server::start());
+    let (client, connections) = (Client::of(&cluster), server.connections.clone());
+    let configure = |authority: &str, url: &str| {
+        let (code, body) =
+            client.send("POST", CONFIGURATIONS, &configuration("Validating", url, &STANDARD.encode(authority)));
+        assert!(code < 300, "{body}");
+        // A list waits until the cache has the change.
+        client.json(CONFIGURATIONS);
+    };
+    let url = server.url.clone();
+    configure(&server.certificate, &url);
+    server.answer(|_, body| {
+        let review: Value = serde_json::from_slice(body).unwrap();
+        let response = json!({"uid": review["request"]["uid"], "allowed": true});
+        json!({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
+    });
+    let object = r#"{"metadata": {"generateName": "a-"}}"#;
+    let create = || client.send("POST", "/api/v1/namespaces/default/configmaps", object);
+    let accepted = || connections.accepted.load(Ordering::SeqCst);
+    (0..20).for_each(|_| assert_eq!(create().0, 201));
+    // A call may begin just before the connection of the last one is back in the pool.
+    let opened = accepted();
+    assert!((1..=3).contains(&opened), "{opened} connections");
+
+    connections.hangs_up.store(true, Ordering::SeqCst);
+    assert_eq!((create().0, accepted()), (201, opened + 1));
+
+    assert_eq!(client.send("DELETE", &format!("{CONFIGURATIONS}/test"), "").0, 200);
+    configure(&Server::start().certificate, &url);
+    let (code, body) = create();
+    assert!(code == 500 && body.contains("invalid peer certificate"), "{body}");
 }

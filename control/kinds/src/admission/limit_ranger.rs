@@ -26,7 +26,7 @@ impl Plugin for LimitRanger {
 
     fn mutate(&self, write: &Attributes<'_>, object: &mut Value, view: &dyn View) -> Result<(), ApiError> {
         if write.creates("", "pods") || write.resizes_pod() {
-            for range in view.list("", "limitranges", write.namespace) {
+            for range in view.list_shared("", "limitranges", write.namespace) {
                 set_defaults(object, &range);
             }
         }
@@ -41,7 +41,7 @@ impl Plugin for LimitRanger {
         if write.old.is_some_and(|old| is_set(old, "/metadata/deletionTimestamp")) {
             return Ok(());
         }
-        for range in view.list("", "limitranges", write.namespace) {
+        for range in view.list_shared("", "limitranges", write.namespace) {
             let errors = if is_claim { claim_errors(object, &range) } else { pod_errors(object, &range) };
             if !errors.is_empty() {
                 return Err(write.forbidden(&aggregate(&errors)));

@@ -29,6 +29,7 @@ pub mod unserved;
 #[cfg(test)]
 mod test_cluster;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::catalog::{self, Kind, User};
+use crate::catalog::{self, Claim, Kind, User};
 use crate::limits;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,10 +97,35 @@ impl Attributes<'_> {
 }
 
 /// Looks up objects, which may lag behind the store.
+///
+/// All follows from [`Self::get`] and [`Self::list`], which parse what they return. The API server answers the other
+/// questions from indexes, so that the cost of a write does not depend on unrelated objects.
 pub trait View: Sync {
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value>;
     /// All objects of a namespace, or of the cluster.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value>;
+    /// Like [`Self::get`], for configuration that many writes read and few change.
+    fn get_shared(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
+        self.get(group, resource, namespace, name).map(Arc::new)
+    }
+    /// Like [`Self::list`], for configuration that many writes read and few change.
+    fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        self.list(group, resource, namespace).into_iter().map(Arc::new).collect()
+    }
+    /// The objects of a built-in resource that hold any of the claims, in the order of a list.
+    fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
+        let strategy = &catalog::kind(group, resource).strategy;
+        let mut all = self.list(group, resource, None);
+        all.retain(|object| strategy.claims(object).iter().any(|claim| claims.contains(claim)));
+        all
+    }
+    fn node_label(&self, node: &str, key: &str) -> Option<String> {
+        self.get("", "nodes", None, node)?["metadata"]["labels"][key].as_str().map(str::to_owned)
+    }
+    /// The API server's index of roles and bindings, whose type only its own plugins know.
+    fn roles(&self) -> Option<&dyn Any> {
+        None
+    }
     /// The name of a kind's resource, and whether it is namespaced.
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
         let found = catalog::kinds().iter().find(|known| known.group == group && known.kind == kind)?;

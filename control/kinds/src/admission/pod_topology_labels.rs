@@ -4,9 +4,9 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{entries, object_mut, text};
+use crate::catalog::json_fields::{object_mut, text};
 
-const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
+const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 
 #[derive(Debug)]
 pub struct PodTopologyLabels;
@@ -30,11 +30,15 @@ impl Plugin for PodTopologyLabels {
 
 /// Labels a pod or a Binding, which names its node at `pointer`. The pod gets the labels of its Binding.
 pub fn copy_labels(object: &mut Value, pointer: &str, view: &dyn View) {
-    let name = Some(text(object, pointer)).filter(|name| !name.is_empty());
-    let Some(node) = name.and_then(|name| view.get("", "nodes", None, name)) else { return };
-    for (key, value) in entries(&node, "/metadata/labels").filter(|(key, _)| LABELS.contains(&key.as_str())) {
-        if let Some(labels) = object_mut(&mut object["metadata"], "labels") {
-            labels[key] = value.clone();
+    let node = text(object, pointer);
+    if node.is_empty() {
+        return;
+    }
+    for (key, value) in LABELS.map(|key| (key, view.node_label(node, key))) {
+        if let Some(value) = value
+            && let Some(labels) = object_mut(&mut object["metadata"], "labels")
+        {
+            labels[key] = value.into();
         }
     }
 }

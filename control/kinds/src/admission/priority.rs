@@ -94,7 +94,7 @@ fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Res
 
 /// The system's classes work even before their objects exist.
 fn find(name: &str, view: &dyn View) -> Option<Class> {
-    if let Some(class) = view.get(CLASSES.0, CLASSES.1, None, name) {
+    if let Some(class) = view.get_shared(CLASSES.0, CLASSES.1, None, name) {
         return Some(read(&class));
     }
     let (name, value) = SYSTEM_CLASSES.into_iter().find(|(system, _)| *system == name)?;
@@ -102,8 +102,12 @@ fn find(name: &str, view: &dyn View) -> Option<Class> {
 }
 
 fn default_class(view: &dyn View) -> Option<Class> {
-    let classes = view.list(CLASSES.0, CLASSES.1, None);
-    classes.iter().filter(|class| flag(class, "/globalDefault")).map(read).min_by_key(|class| class.value)
+    let classes = view.list_shared(CLASSES.0, CLASSES.1, None);
+    classes
+        .iter()
+        .filter(|class| flag(class, "/globalDefault"))
+        .map(|class| read(class))
+        .min_by_key(|class| class.value)
 }
 
 fn read(class: &Value) -> Class {

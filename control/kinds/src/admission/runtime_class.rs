@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use std::sync::Arc;
+
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
@@ -56,9 +58,9 @@ impl Plugin for RuntimeClass {
     }
 }
 
-fn class_of(write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<Option<Value>, ApiError> {
+fn class_of(write: &Attributes<'_>, pod: &Value, view: &dyn View) -> Result<Option<Arc<Value>>, ApiError> {
     let Some(name) = pod["spec"].get("runtimeClassName").and_then(Value::as_str) else { return Ok(None) };
-    match view.get(CLASSES.0, CLASSES.1, None, name) {
+    match view.get_shared(CLASSES.0, CLASSES.1, None, name) {
         Some(class) => Ok(Some(class)),
         None => Err(write.forbidden(&format!("pod rejected: RuntimeClass {name:?} not found"))),
     }

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use std::sync::Arc;
+
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
@@ -39,7 +41,7 @@ impl Plugin for ServiceAccount {
         let name = spec["serviceAccountName"].clone();
         set_default_zero(spec, "serviceAccount", name);
         let account = account(write, spec, view)?;
-        let automount = ["automountServiceAccountToken"; 2].into_iter().zip([&*spec, &account]);
+        let automount = ["automountServiceAccountToken"; 2].into_iter().zip([&*spec, &*account]);
         let automount = automount.filter_map(|(field, object)| object.get(field)?.as_bool()).next();
         if automount.unwrap_or(true) {
             mount_token(spec, &suffix(&uid));
@@ -70,11 +72,11 @@ impl Plugin for ServiceAccount {
 
 /// The pod's service account. The one named `default` is made soon after its namespace, so that it may be missing for a
 /// moment; any other must exist.
-fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Value, ApiError> {
+fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Arc<Value>, ApiError> {
     let (namespace, name) = (write.namespace.unwrap_or_default(), text(spec, "/serviceAccountName"));
-    match view.get("", "serviceaccounts", write.namespace, name) {
+    match view.get_shared("", "serviceaccounts", write.namespace, name) {
         Some(account) => Ok(account),
-        None if name == DEFAULT_ACCOUNT => Ok(json!({})),
+        None if name == DEFAULT_ACCOUNT => Ok(Arc::new(json!({}))),
         None => Err(write.forbidden(&format!(
             "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
         ))),

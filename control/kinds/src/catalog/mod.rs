@@ -7,6 +7,7 @@
 mod builtin;
 #[expect(clippy::module_inception, reason = "a catalog is what this module is about")]
 mod catalog;
+mod claims;
 mod columns;
 mod definition;
 mod strategy;
@@ -55,6 +56,7 @@ mod tests;
 
 pub use builtin::{kind, kinds};
 pub use catalog::Catalog;
+pub use claims::{Claim, Claims, Taken};
 pub use columns::{
     AGE_COLUMN, CREATED_AT_COLUMNS, Column, DEFAULT_COLUMNS, NAME_COLUMN, age_cell, created_at_cells, name_cell,
     published,

@@ -1,8 +1,11 @@
 //! The addresses of the cluster's pods. Each node gets a range of them, its `podCIDR`.
 
+use std::net::IpAddr;
 use std::str::FromStr;
 
 use kontiki_rules::network::{Family, Network, Networks};
+
+use super::{Claim, Claims, Taken};
 
 /// Networks with room for at least one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +32,16 @@ impl FromStr for PodNetwork {
 impl PodNetwork {
     /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all are taken.
     #[must_use]
+    pub fn free_around(&self, taken: Taken<'_>) -> Option<Vec<String>> {
+        self.0.iter().map(|network| Some(free_range(network, taken.pod_ranges())?.to_string())).collect()
+    }
+
+    /// Like [`Self::free_around`], without an index.
+    #[must_use]
     pub fn free_ranges(&self, taken: &[&str]) -> Option<Vec<String>> {
-        let mut taken: Vec<Network> = taken.iter().filter_map(|range| Network::parse(range)).collect();
-        taken.sort_unstable();
-        self.0.iter().map(|network| Some(free_range(network, &taken)?.to_string())).collect()
+        let mut stored = Claims::default();
+        stored.set("all", taken.iter().filter_map(|range| Network::parse(range)).map(Claim::PodRange).collect());
+        self.free_around(Taken { stored: &stored, pending: &Claims::default(), own: None })
     }
 }
 
@@ -44,17 +53,29 @@ fn node_prefix_length(family: Family) -> u8 {
     }
 }
 
-/// `taken` is sorted.
-fn free_range(network: Network, taken: &[Network]) -> Option<Network> {
+/// `taken` is sorted. There is one per node, so the walk compares plain numbers.
+fn free_range(network: Network, taken: impl Iterator<Item = Network>) -> Option<Network> {
     let at = |offset| Network::new(network.nth(offset), node_prefix_length(network.family()));
-    let mut free = at(0)?;
-    for range in taken {
-        if range.overlaps(free) {
-            let end = (network.offset(range.first())? + range.size()).next_multiple_of(free.size());
-            free = at(end).filter(|_| end < network.size())?;
+    let (start, host_bits) = (number(network.first()), at(0)?.size() - 1);
+    let (mut free, end) = (start, start + (network.size() - 1));
+    for range in taken.filter(|range| range.family() == network.family()) {
+        let first = number(range.first());
+        if first > (free | host_bits) {
+            break;
+        }
+        let last = first + (range.size() - 1);
+        if last >= free {
+            free = (last | host_bits).checked_add(1).filter(|next| *next <= end)?;
         }
     }
-    Some(free)
+    at(free - start)
+}
+
+fn number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
 }
 
 #[cfg(test)]
@@ -73,6 +94,7 @@ mod tests {
             ),
             ("10.244.0.0/16", &["10.244.0.0/22"], Some("10.244.4.0/24")),
             ("10.244.0.0/16", &["10.244.0.64/26"], Some("10.244.1.0/24")),
+            ("10.244.0.0/16", &["10.0.0.0/8"], None),
             ("10.244.0.0/23", &["10.244.0.0/24", "10.244.1.0/24"], None),
             ("255.255.255.0/24", &["255.255.255.0/24"], None),
             ("10.244.0.0/16,fd00::/56", &["fd00::/64"], Some("10.244.0.0/24,fd00:0:0:1::/64")),

@@ -6,8 +6,8 @@ use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use crate::auth::authorization::node::BoundPods;
-use crate::auth::authorization::rbac::Policy;
+use crate::auth::authorization::node::NoPods;
+use crate::auth::authorization::rbac::roles_in;
 use crate::auth::authorization::{self, Decision, ResourceRequest, authorize};
 
 const GROUP: &str = "certificates.k8s.io";
@@ -93,11 +93,11 @@ fn require(write: &Attributes<'_>, request: &Value, verb: &str, view: &dyn View)
 
 /// Whether the user has a right on the signer, or on all signers of its domain.
 fn is_allowed(write: &Attributes<'_>, verb: &str, signer: &str, view: &dyn View) -> bool {
-    let policy = Policy::of(view);
+    let policy = roles_in(view);
     let may = |name: &str| {
         let request = ResourceRequest { verb, group: GROUP, resource: "signers", name, ..ResourceRequest::default() };
         let request = authorization::Attributes::Resource(request);
-        authorize(write.user, &request, &policy, &BoundPods::default()) == Decision::Allowed
+        authorize(write.user, &request, &*policy, &NoPods) == Decision::Allowed
     };
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     may(signer) || may(&format!("{domain}/*"))

@@ -1,22 +1,28 @@
 //! Runs the admission chain, with the watch caches as its view of the cluster.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, pod_security};
-use kontiki_kinds::catalog::{self, Kind, User};
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::{self, Claim, User};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::dynamic::{GROUP, MUTATING, VALIDATING};
+use super::hooks::Phase;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::apiserver::admission::PLUGINS;
-use crate::apiserver::watch_cache::{Filter, WatchCache};
+use crate::apiserver::watch_cache::{Entry, WatchCache};
 use crate::auth::authentication::user;
-use crate::auth::authorization::node::BoundPods;
+use crate::auth::authorization::node::NoPods;
 use crate::auth::authorization::{self, Attributes as Request, ResourceRequest, authorize};
+
+#[derive(Debug)]
+pub(super) struct Phases {
+    mutating: Phase,
+    validating: Phase,
+}
 
 impl Api {
     /// Lets admission complete an object: plugins first, then policies, then webhooks.
@@ -29,12 +35,12 @@ impl Api {
         write: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
-        self.wait_for_view().await?;
+        let phases = self.wait_for_view().await?;
         self.check_lifecycle(write).await?;
         if write.operation != Operation::Delete {
             self.mutate_by_plugins(write, object).await?;
         }
-        if options.is_admitted { Ok(()) } else { self.run_mutating(write, object).await }
+        if options.is_admitted { Ok(()) } else { self.run_mutating(&phases.mutating, write, object).await }
     }
 
     /// Lets admission check the final object, and collects the kind's own warnings about it. Follows [`Self::mutate`].
@@ -54,7 +60,8 @@ impl Api {
             });
         }
         self.run_plugins(&mut |plugin| plugin.validate(write, object, self)).await?;
-        if options.is_admitted { Ok(()) } else { self.run_validating(write, object).await }
+        let phase = &self.wait_for_view().await?.validating;
+        if options.is_admitted { Ok(()) } else { self.run_validating(phase, write, object).await }
     }
 
     /// Runs policies and webhooks on a request that has its own kind, such as an Eviction or a Scale. Returns the options
@@ -70,11 +77,11 @@ impl Api {
         old: Option<&Value>,
         request: &mut Value,
     ) -> Result<WriteOptions, ApiError> {
-        self.wait_for_view().await?;
+        let phases = self.wait_for_view().await?;
         let write = options.attributes(operation, key, old);
         self.check_lifecycle(&write).await?;
-        self.run_mutating(&write, request).await?;
-        self.run_validating(&write, request).await?;
+        self.run_mutating(&phases.mutating, &write, request).await?;
+        self.run_validating(&phases.validating, &write, request).await?;
         Ok(WriteOptions { is_admitted: true, ..options })
     }
 
@@ -110,7 +117,7 @@ impl Api {
         let check = || match cache.get(namespace) {
             None => check_namespace(write.kind, namespace, write.name, NamespaceState::Missing),
             Some(entry) if write.operation == Operation::Create && write.subresource.is_empty() => {
-                check_namespace(write.kind, namespace, write.name, NamespaceState::of(&entry.object()))
+                check_namespace(write.kind, namespace, write.name, NamespaceState::of(&cache.parsed(&entry)))
             }
             Some(_) => Ok(()),
         };
@@ -125,19 +132,24 @@ impl Api {
         }
     }
 
-    /// Plugins never decide on an empty cache.
-    async fn wait_for_view(&self) -> Result<(), ApiError> {
-        let configuration = [MUTATING, VALIDATING].map(|phase| phase.map(|resource| (GROUP, resource))).concat();
-        let read = PLUGINS.iter().flat_map(|plugin| plugin.reads()).copied();
-        for (group, resource) in read.chain(configuration) {
-            self.cache(catalog::kind(group, resource)).wait_ready().await?;
+    /// Admission never decides on an empty cache. One that has been filled stays so.
+    async fn wait_for_view(&self) -> Result<&Phases, ApiError> {
+        if let Some(phases) = self.inner.phases.get() {
+            return Ok(phases);
         }
-        Ok(())
+        let cache = |resource: &str| self.cache(catalog::kind("admissionregistration.k8s.io", resource));
+        let phases = Phases { mutating: Phase::new("mutating", cache), validating: Phase::new("validating", cache) };
+        let read = PLUGINS.iter().flat_map(|plugin| plugin.reads());
+        let mut caches = Vec::from_iter(read.map(|(group, resource)| self.cache(catalog::kind(group, resource))));
+        caches.extend(phases.mutating.caches().into_iter().chain(phases.validating.caches()).cloned());
+        for cache in caches {
+            cache.wait_ready().await?;
+        }
+        Ok(self.inner.phases.get_or_init(|| phases))
     }
 
     /// Answers what expressions ask about the rights of a user.
     pub(super) fn authorizer<'a>(&'a self, user: &'a User) -> impl Fn(&Question) -> Decision + 'a {
-        let policy = self.policy();
         move |question| {
             let account =
                 question.service_account.as_ref().map(|(namespace, name)| user::service_account(namespace, name));
@@ -154,7 +166,7 @@ impl Api {
                 "" => Request::Resource(resource),
                 path => Request::Path { verb: &question.verb, path },
             };
-            match authorize(account.as_ref().unwrap_or(user), &request, &policy, &BoundPods::default()) {
+            match authorize(account.as_ref().unwrap_or(user), &request, self.policy(), &NoPods) {
                 authorization::Decision::Allowed => Decision { is_allowed: true, ..Decision::default() },
                 authorization::Decision::Denied(reason) | authorization::Decision::Unrelated(reason) => {
                     Decision { reason, ..Decision::default() }
@@ -165,12 +177,7 @@ impl Api {
 
     /// The watch cache from which admission reads a resource.
     pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
-        Some(self.cache(&self.served(|kind| kind.resource == resource && kind.group == group)?))
-    }
-
-    /// A served kind, in any version.
-    fn served(&self, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
-        self.catalog().kinds().iter().find(|kind| matches(kind)).cloned()
+        Some(self.cache(self.catalog().with_resource(resource).find(|kind| kind.group == group)?))
     }
 }
 
@@ -180,18 +187,43 @@ impl View for Api {
     }
 
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
-        let key = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
-        self.viewed(group, resource)?.get(&key).map(|entry| entry.object())
+        find(&*self.viewed(group, resource)?, namespace, name).map(|entry| entry.object())
     }
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value> {
         let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
-        let filter = Filter { namespace, labels: &LabelSelector::default(), fields: &FieldSelector::default() };
-        cache.snapshot(&filter, "", 0).items.iter().map(|entry| entry.object()).collect()
+        cache.within(namespace, None).iter().map(|entry| entry.object()).collect()
+    }
+
+    fn get_shared(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Arc<Value>> {
+        let cache = self.viewed(group, resource)?;
+        find(&cache, namespace, name).map(|entry| cache.parsed(&entry))
+    }
+
+    fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let Some(cache) = self.viewed(group, resource) else { return Vec::new() };
+        cache.within(namespace, None).iter().map(|entry| cache.parsed(entry)).collect()
+    }
+
+    fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
+        self.cache(catalog::kind(group, resource)).holders(claims)
+    }
+
+    fn node_label(&self, node: &str, key: &str) -> Option<String> {
+        self.cache(core_kind("nodes")).get(node)?.label(key).map(str::to_owned)
+    }
+
+    fn roles(&self) -> Option<&dyn Any> {
+        Some(self.stored_roles())
     }
 
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
-        let found = self.served(|served| served.group == group && served.kind == kind)?;
+        let catalog = self.catalog();
+        let found = catalog.kinds().iter().find(|served| served.kind == kind && served.group == group)?;
         Some((found.resource.clone(), found.namespaced))
     }
+}
+
+fn find(cache: &WatchCache, namespace: Option<&str>, name: &str) -> Option<Arc<Entry>> {
+    namespace.map_or_else(|| cache.get(name), |namespace| cache.get(&format!("{namespace}/{name}")))
 }

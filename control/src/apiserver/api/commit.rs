@@ -1,35 +1,27 @@
 //! The last stage of a write: quotas, allocation and ownership of addresses, ports and hosts, and the transaction.
 //!
 //! Quotas and allocations depend on all other objects of the kind, which other requests and other servers create at the
-//! same time. Such writes share a fence key in the store. Each decides on an up-to-date watch cache, and commits only if
-//! nobody has touched the fence since. The loser decides again. There is no separate counter that could drift from the
-//! objects, and status updates of pods do not get in the way.
+//! same time. Such writes pass a [fence](super::fence). Each decides on the indexes of an up-to-date watch cache, and
+//! commits only if no competitor has written since. The loser decides again. There is no separate counter that could
+//! drift from the objects, and status updates of pods do not get in the way.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use kontiki_kinds::admission::resource_quota::{self, ResourceQuota};
-use kontiki_kinds::admission::{Attributes, Plugin as _, ownership};
-use kontiki_kinds::catalog::{self, Context};
+use std::sync::Arc;
+
+use kontiki_kinds::admission::resource_quota::{self, Usage};
+use kontiki_kinds::admission::{Attributes, ownership};
+use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::fence::{Fence, Reserved};
 use super::{Api, ObjectKey, core_kind};
 use crate::apiserver::etcd::{Precondition, Written};
+use crate::apiserver::watch_cache::WatchCache;
 use crate::limits;
-
-/// One lock per fence key, so that writes through the same server queue up instead of retrying.
-#[derive(Debug)]
-pub(super) struct Fences([Mutex<()>; 256]);
-
-impl Default for Fences {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| Mutex::default()))
-    }
-}
 
 /// An admitted write.
 pub(super) struct Commit<'a> {
@@ -48,73 +40,179 @@ pub(super) enum Committed {
     Conflict,
 }
 
+/// How an attempt has ended, unless it has to be repeated.
+enum Outcome {
+    Stored(i64),
+    DryRun,
+    Conflict,
+}
+
 impl Api {
     /// Stores an object, and retries while its namespace or its fence changes.
-    pub(super) async fn commit(&self, commit: Commit<'_>, object: Value) -> Result<Committed, ApiError> {
-        let Commit { key, write, expected, .. } = commit;
+    pub(super) async fn commit(&self, commit: Commit<'_>, mut object: Value) -> Result<Committed, ApiError> {
+        let Commit { key, write, .. } = commit;
         verbs::check_storable(key.kind, &object, write.old)?;
         self.cache(core_kind("resourcequotas")).wait_ready().await?;
-        let fence = self.fence(write, &object);
-        let _turn = match fence {
-            Some(fence) => Some(self.inner.fences.0[usize::from(fence)].lock().await),
-            None => None,
-        };
-        let deadline = Instant::now() + limits::STORE_DEADLINE;
-        let mut is_retry = false;
-        while Instant::now() < deadline {
-            let mut preconditions = Vec::new();
-            if expected == 0 {
-                preconditions.extend(self.require_namespace(key, is_retry).await?);
-            }
-            let mut allocated = None;
-            if let Some(fence) = fence {
-                let revision = self.charge_and_allocate(&commit, allocated.insert(object.clone())).await?;
-                preconditions.push(Precondition::Fence { key: format!("/kontiki/fences/{fence}").into(), revision });
-            }
-            if write.dry_run {
-                if let Some(allocated) = &mut allocated {
-                    key.kind.strategy.hide_allocated(allocated, &object, &self.inner.ranges);
+        let outcome = match self.fence(&commit, &mut object) {
+            None => self.store(&commit, &object).await?,
+            Some(fence) => {
+                let (mut allocated, outcome) = self.store_behind(fence, &commit, &object).await?;
+                if write.dry_run {
+                    key.kind.strategy.hide_allocated(&mut allocated, &object, &self.inner.ranges);
                 }
-                return Ok(Committed::DryRun(allocated.unwrap_or(object)));
+                if write.old.is_none() {
+                    write.warnings.extend(key.kind.strategy.allocation_warning(&allocated, &self.inner.ranges));
+                }
+                object = allocated;
+                outcome
             }
-            let bytes = self.encode(key.kind, allocated.as_ref().unwrap_or(&object)).await?;
-            let (bytes, with_these_keys) = self.seal(key, bytes).await?;
-            preconditions.extend(with_these_keys);
-            let ttl_s = key.kind.strategy.storage_ttl_s().unwrap_or(0);
-            match self.inner.storage.update(key.storage_key(), bytes, expected, &preconditions, ttl_s).await? {
-                Written::Done(revision) => return Ok(Committed::Stored(allocated.unwrap_or(object), revision)),
-                Written::Conflict(_) => return Ok(Committed::Conflict),
-                Written::PreconditionFailed => is_retry = true,
+        };
+        Ok(match outcome {
+            Outcome::Stored(revision) => Committed::Stored(object, revision),
+            Outcome::DryRun => Committed::DryRun(object),
+            Outcome::Conflict => Committed::Conflict,
+        })
+    }
+
+    /// The fence of a write that competes with others. Otherwise the object is ready to be stored.
+    fn fence(&self, commit: &Commit<'_>, object: &mut Value) -> Option<&Fence> {
+        let Commit { write, ctx, .. } = *commit;
+        let strategy = &write.kind.strategy;
+        let of = |namespace| self.inner.fences.of(&write.kind.storage_prefix, namespace);
+        if !ownership::reads(write, object).is_empty() {
+            return Some(of(""));
+        }
+        let is_limited = resource_quota::applies(write, self);
+        if !strategy.allocates(object) {
+            return write.namespace.filter(|_| is_limited).map(of);
+        }
+        // An update that claims nothing new takes nothing from anybody: it commits only while the old object holds all that.
+        if let Some(old) = write.old.filter(|_| !is_limited) {
+            let (mut allocated, mut held, none) = (object.clone(), strategy.claims(old), &Claims::default());
+            held.sort_unstable();
+            let nothing = Taken { stored: none, pending: none, own: None };
+            if strategy.allocate_around(&mut allocated, nothing, &self.inner.ranges, ctx).is_ok()
+                && strategy.claims(&allocated).iter().all(|claim| held.binary_search(claim).is_ok())
+            {
+                *object = allocated;
+                return None;
             }
+        }
+        Some(of(""))
+    }
+
+    async fn store(&self, commit: &Commit<'_>, object: &Value) -> Result<Outcome, ApiError> {
+        let (deadline, mut is_retry) = (Instant::now() + limits::STORE_DEADLINE, false);
+        while Instant::now() < deadline {
+            if let Some(outcome) = self.attempt(commit, object, None, is_retry).await? {
+                return Ok(outcome);
+            }
+            is_retry = true;
         }
         Err(ApiError::too_many_requests(1))
     }
 
-    /// The fence of a write that competes with others. Scopes are hashed, so deleted namespaces leave no keys behind.
-    fn fence(&self, write: &Attributes<'_>, object: &Value) -> Option<u8> {
-        let namespace = if write.kind.strategy.allocates(object) || !ownership::reads(write, object).is_empty() {
-            ""
-        } else {
-            write.namespace.filter(|_| resource_quota::applies(write, self))?
-        };
-        Some(Sha256::digest(format!("{}/{namespace}", write.kind.storage_prefix))[0])
-    }
-
-    /// Returns a revision up to which the decision has seen all objects.
-    async fn charge_and_allocate(&self, commit: &Commit<'_>, object: &mut Value) -> Result<i64, ApiError> {
+    /// Follows the current round if it can, and otherwise leads the next. Returns the object with its allocations.
+    async fn store_behind(
+        &self,
+        fence: &Fence,
+        commit: &Commit<'_>,
+        requested: &Value,
+    ) -> Result<(Value, Outcome), ApiError> {
         let kind = commit.key.kind;
         let cache = self.viewed(&kind.group, &kind.resource).ok_or_else(ApiError::unknown_resource)?;
-        cache.wait_for_latest().await?;
-        let revision = cache.revision();
-        ResourceQuota.validate(commit.write, object, self)?;
-        for (group, resource) in ownership::reads(commit.write, object) {
-            self.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+        let others = ownership::reads(commit.write, requested);
+        let (mut turn, mut is_retry) = (fence.enter().await, false);
+        // Only a leader refuses: what a round has reserved may be counted twice, or never be stored.
+        if let Some(round) = turn.round(&cache).filter(|_| others.is_empty())
+            && let Ok(object) = self.decide(commit, requested, &cache, &mut round.reserved)
+        {
+            let held = Precondition::HoldFence { key: fence.key.clone(), token: round.token.clone() };
+            let in_flight = turn.follow().await;
+            if let Some(outcome) = self.attempt(commit, &object, Some(held), false).await? {
+                return Ok((object, outcome));
+            }
+            drop(in_flight);
+            (turn, is_retry) = (fence.enter().await, true);
         }
-        ownership::check(commit.write, object, self, &self.inner.ranges)?;
-        if kind.strategy.allocates(object) {
-            let existing: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
-            kind.strategy.allocate(object, &Vec::from_iter(&existing), &self.inner.ranges, commit.ctx)?;
+        let deadline = Instant::now() + limits::STORE_DEADLINE;
+        while Instant::now() < deadline {
+            let mut round = turn.lead(&cache).await;
+            let latest = self.inner.storage.revision().await?;
+            for (group, resource) in others {
+                self.cache(catalog::kind(group, resource)).wait_for(latest).await?;
+            }
+            cache.wait_for(latest).await?;
+            let revision = cache.revision();
+            let object = self.decide(commit, requested, &cache, &mut round.reserved)?;
+            let taken = Precondition::TakeFence { key: fence.key.clone(), revision, token: round.token.clone() };
+            if let Some(outcome) = self.attempt(commit, &object, Some(taken), is_retry).await? {
+                if matches!(outcome, Outcome::Stored(_)) {
+                    turn.open(round);
+                }
+                return Ok((object, outcome));
+            }
+            is_retry = true;
         }
-        Ok(revision)
+        Err(ApiError::too_many_requests(1))
+    }
+
+    /// Charges the quotas, checks ownership and allocates. Reserves what the returned object holds.
+    fn decide(
+        &self,
+        commit: &Commit<'_>,
+        requested: &Value,
+        cache: &Arc<WatchCache>,
+        reserved: &mut Reserved,
+    ) -> Result<Value, ApiError> {
+        let Commit { key, write, ctx, .. } = *commit;
+        let (strategy, namespace) = (&key.kind.strategy, key.namespace.unwrap_or_default());
+        let quotas = resource_quota::quotas(write, self);
+        let usage = if quotas.is_empty() {
+            Usage::of(key.kind, requested)
+        } else {
+            let mut present = cache.usage(namespace);
+            reserved.usage(namespace).for_each(|usage| present.add(usage));
+            resource_quota::check(write, requested, &quotas, &present)?
+        };
+        ownership::check(write, requested, self, &self.inner.ranges)?;
+        let mut object = requested.clone();
+        if strategy.allocates(&object) {
+            let own = write.old.map(|_| key.cache_key());
+            cache.indexed(|stored: &Claims| {
+                let taken = Taken { stored, pending: &reserved.claims, own: own.as_deref() };
+                strategy.allocate_around(&mut object, taken, &self.inner.ranges, ctx)
+            })?;
+        }
+        if !write.dry_run {
+            reserved.add(namespace, strategy.claims(&object), usage);
+        }
+        Ok(object)
+    }
+
+    /// One transaction. `None` if the namespace, the fence or the encryption keys have changed.
+    async fn attempt(
+        &self,
+        commit: &Commit<'_>,
+        object: &Value,
+        fence: Option<Precondition>,
+        is_retry: bool,
+    ) -> Result<Option<Outcome>, ApiError> {
+        let Commit { key, write, expected, .. } = *commit;
+        let mut preconditions = Vec::from_iter(fence);
+        if expected == 0 {
+            preconditions.extend(self.require_namespace(key, is_retry).await?);
+        }
+        if write.dry_run {
+            return Ok(Some(Outcome::DryRun));
+        }
+        let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
+        preconditions.extend(with_these_keys);
+        let ttl_s = key.kind.strategy.storage_ttl_s().unwrap_or(0);
+        Ok(match self.inner.storage.update(key.storage_key(), bytes, expected, &preconditions, ttl_s).await? {
+            Written::Done(revision) => Some(Outcome::Stored(revision)),
+            Written::Conflict(_) => Some(Outcome::Conflict),
+            Written::PreconditionFailed => None,
+        })
     }
 }

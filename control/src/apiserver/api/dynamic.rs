@@ -6,31 +6,18 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use kontiki_kinds::admission::dynamic::constraints::{Matcher, SeenAs, is_exempt};
+use kontiki_kinds::admission::dynamic::constraints::is_exempt;
+use kontiki_kinds::admission::dynamic::expressions::Authorizer;
 use kontiki_kinds::admission::dynamic::policy::{BoundPolicy, param_resource};
 use kontiki_kinds::admission::dynamic::review::Review;
-use kontiki_kinds::admission::{Attributes, Operation, View};
+use kontiki_kinds::admission::{Attributes, Operation};
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::verbs::meta;
+use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::Api;
-
-pub(super) const GROUP: &str = "admissionregistration.k8s.io";
-
-/// The resources of one phase: policies, their bindings, and webhooks.
-type Phase = [&'static str; 3];
-pub(super) const MUTATING: Phase =
-    ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings", "mutatingwebhookconfigurations"];
-pub(super) const VALIDATING: Phase =
-    ["validatingadmissionpolicies", "validatingadmissionpolicybindings", "validatingwebhookconfigurations"];
-
-enum Hook {
-    Policy { policy: Value, binding: Value },
-    Webhook(Value),
-}
+use super::hooks::{Hook, Phase};
 
 /// What a mutating hook has done with the object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +38,13 @@ struct Seen<'a> {
 impl Api {
     /// Runs the mutating hooks one by one. If any changes the object, the plugins run again, and then the hooks that ask for it
     /// and have not seen the result.
-    pub(super) async fn run_mutating(&self, write: &Attributes<'_>, object: &mut Value) -> Result<(), ApiError> {
-        let hooks = self.hooks(MUTATING, write);
+    pub(super) async fn run_mutating(
+        &self,
+        phase: &Phase,
+        write: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        let hooks = self.hooks(phase, write);
         let mut reinvoked = Vec::new();
         // How many of them ran before the last change.
         let mut outdated = None;
@@ -78,21 +70,24 @@ impl Api {
     }
 
     /// Runs the validating hooks concurrently.
-    pub(super) async fn run_validating(&self, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
-        let hooks = self.hooks(VALIDATING, write);
+    pub(super) async fn run_validating(
+        &self,
+        phase: &Phase,
+        write: &Attributes<'_>,
+        object: &Value,
+    ) -> Result<(), ApiError> {
+        let hooks = self.hooks(phase, write);
         try_join_all(hooks.iter().map(|hook| self.validate_by(hook, write, object))).await.map(drop)
     }
 
     async fn mutate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &mut Value) -> Result<Outcome, ApiError> {
         let Some(seen) = self.see(hook, write, object).await? else { return Ok(Outcome::Skipped) };
         let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
-        let new = match hook {
-            Hook::Policy { .. } if is_delete => return Ok(Outcome::Skipped),
-            Hook::Policy { policy, binding } => {
-                BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.mutate(&review)?
-            }
-            Hook::Webhook(webhook) if !self.is_wanted(webhook, &review)? => return Ok(Outcome::Skipped),
-            Hook::Webhook(webhook) => match self.call_webhook(webhook, &review).await? {
+        let new = match &hook.binding {
+            Some(_) if is_delete => return Ok(Outcome::Skipped),
+            Some(binding) => self.bound(hook, &binding.object, &self.authorizer(write.user)).mutate(&review)?,
+            None if !self.is_wanted(&hook.own, &review)? => return Ok(Outcome::Skipped),
+            None => match self.call_webhook(&hook.own.object, &review).await? {
                 Some(patch) if !is_delete => review.patched(&patch).map_err(ApiError::internal)?,
                 _ => return Ok(Outcome::Unchanged),
             },
@@ -115,29 +110,23 @@ impl Api {
     async fn validate_by(&self, hook: &Hook, write: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
         let Some(seen) = self.see(hook, write, object).await? else { return Ok(()) };
         let review = seen.review(write);
-        match hook {
-            Hook::Policy { policy, binding } => {
-                BoundPolicy { policy, binding, view: self, authorizer: &self.authorizer(write.user) }.validate(&review)
-            }
-            Hook::Webhook(webhook) if !self.is_wanted(webhook, &review)? => Ok(()),
-            Hook::Webhook(webhook) => self.call_webhook(webhook, &review).await.map(drop),
+        match &hook.binding {
+            Some(binding) => self.bound(hook, &binding.object, &self.authorizer(write.user)).validate(&review),
+            None if !self.is_wanted(&hook.own, &review)? => Ok(()),
+            None => self.call_webhook(&hook.own.object, &review).await.map(drop),
         }
     }
 
-    /// All hooks of a phase, in the order of their objects' names.
-    fn hooks(&self, phase: Phase, write: &Attributes<'_>) -> Vec<Hook> {
-        if is_exempt(write.kind) {
+    fn bound<'a>(&'a self, hook: &'a Hook, binding: &'a Value, authorizer: Authorizer<'a>) -> BoundPolicy<'a> {
+        BoundPolicy { policy: &hook.own.object, programs: &hook.own.programs, binding, view: self, authorizer }
+    }
+
+    /// The hooks of a phase whose rules cover the write.
+    fn hooks(&self, phase: &Phase, write: &Attributes<'_>) -> Vec<Hook> {
+        if phase.is_empty() || is_exempt(write.kind) {
             return Vec::new();
         }
-        let [policies, bindings, configurations] = phase.map(|resource| View::list(self, GROUP, resource, None));
-        let mut hooks = Vec::new();
-        for policy in &policies {
-            let own = bindings.iter().filter(|binding| text(binding, "/spec/policyName") == meta(policy, "name"));
-            hooks.extend(own.map(|binding| Hook::Policy { policy: policy.clone(), binding: binding.clone() }));
-        }
-        let webhooks = configurations.iter().flat_map(|configuration| items(configuration, "/webhooks"));
-        hooks.extend(webhooks.cloned().map(Hook::Webhook));
-        hooks
+        phase.covering(write, &self.versions(write.kind))
     }
 
     /// A write as the hook sees it. `None` if the hook does not apply.
@@ -147,16 +136,17 @@ impl Api {
         write: &Attributes<'a>,
         object: &'a Value,
     ) -> Result<Option<Seen<'a>>, ApiError> {
-        let versions = &self.versions(write.kind);
-        let Some(seen_as) = hook.seen_as(&Matcher { write, object, versions, view: self }) else { return Ok(None) };
+        let mut parts = std::iter::once(&hook.own).chain(&hook.binding);
+        if !parts.all(|part| part.constraints.selects(write, object, self)) {
+            return Ok(None);
+        }
         // A cache that has only just started would report the parameters as missing.
-        if let Hook::Policy { policy, .. } = hook
-            && let Some((group, resource, _)) = param_resource(policy, self)
+        if let Some((group, resource, _)) = param_resource(&hook.own.object, self)
             && let Some(params) = self.viewed(group, &resource)
         {
             params.wait_ready().await?;
         }
-        let SeenAs::Equivalent(kind) = seen_as else {
+        let Some(kind) = &hook.kind else {
             return Ok(Some(Seen { kind: None, object: Cow::Borrowed(object), old: write.old.map(Cow::Borrowed) }));
         };
         let old = match write.old {
@@ -169,7 +159,7 @@ impl Api {
     /// The served versions of a kind, some of which may be in another group.
     fn versions(&self, written: &Kind) -> Vec<Arc<Kind>> {
         let is_same = |other: &&Arc<Kind>| other.kind == written.kind && other.storage_prefix == written.storage_prefix;
-        self.catalog().kinds().iter().filter(is_same).cloned().collect()
+        self.catalog().with_resource(&written.resource).filter(is_same).cloned().collect()
     }
 
     async fn convert<'a>(&self, from: &Kind, to: &Kind, object: &'a Value) -> Result<Cow<'a, Value>, ApiError> {
@@ -182,21 +172,8 @@ impl Api {
 }
 
 impl Hook {
-    fn seen_as<'a>(&self, matcher: &Matcher<'a>) -> Option<SeenAs<'a>> {
-        match self {
-            Self::Webhook(webhook) => matcher.webhook(webhook),
-            Self::Policy { policy, binding } => {
-                let seen_as = matcher.policy(&policy["spec"]["matchConstraints"])?;
-                matcher.policy(&binding["spec"]["matchResources"]).and(Some(seen_as))
-            }
-        }
-    }
-
     fn is_reinvoked(&self) -> bool {
-        let settings = match self {
-            Self::Policy { policy, .. } => &policy["spec"],
-            Self::Webhook(webhook) => webhook,
-        };
+        let settings = if self.binding.is_some() { &self.own.object["spec"] } else { &self.own.object };
         settings["reinvocationPolicy"] == "IfNeeded"
     }
 }

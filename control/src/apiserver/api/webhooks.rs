@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_kinds::admission::dynamic::expressions::Scope;
 use kontiki_kinds::admission::dynamic::fails_closed;
+use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::admission::dynamic::review::{self, Answer, Review};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_schema::cel::Budget;
@@ -65,13 +66,14 @@ impl Api {
     ///
     /// # Errors
     /// 403 if one has no value, unless the webhook's failures are ignored.
-    pub(super) fn is_wanted(&self, webhook: &Value, review: &Review<'_>) -> Result<bool, ApiError> {
+    pub(super) fn is_wanted(&self, webhook: &Prepared, review: &Review<'_>) -> Result<bool, ApiError> {
+        let Prepared { object: webhook, programs, .. } = webhook;
         let conditions = items(webhook, "/matchConditions");
         if conditions.is_empty() {
             return Ok(true);
         }
         let authorizer = self.authorizer(review.write.user);
-        match Scope::new(review, self, &authorizer).matches(conditions, &mut Budget::default()) {
+        match Scope::new(programs, review, self, &authorizer).matches(conditions, &mut Budget::default()) {
             Ok(is_wanted) => Ok(is_wanted),
             Err(why) if fails_closed(webhook) => Err(review.write.forbidden(&why)),
             Err(why) => {

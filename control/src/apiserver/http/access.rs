@@ -9,33 +9,31 @@ use std::sync::Arc;
 use http::HeaderMap;
 use kontiki_kinds::catalog::{User, kind};
 use kontiki_schema::status::ApiError;
-use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
 use super::ingress_secrets::secret_of;
-use super::{Access, HttpServer};
+use super::{Access, HttpServer, Peer};
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
 use crate::auth::authentication::token::ISSUER;
 use crate::auth::authentication::{Credentials, bearer_token, user};
 use crate::auth::authorization::chain::Authorizer;
-use crate::auth::authorization::node::BoundPods;
-use crate::auth::authorization::rbac::Policy;
+use crate::auth::authorization::node::NoPods;
 use crate::auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
 use crate::clock;
 
 impl HttpServer {
     /// Authenticates a request from the network. Returns its user and its credentials.
-    pub(super) async fn authenticate(
-        &self,
-        headers: &HeaderMap,
-        certificates: &[CertificateDer<'_>],
-    ) -> Result<(User, Credentials), ApiError> {
-        let token = match certificates {
-            [] => bearer_token(headers)?.unwrap_or_default(),
-            _ => "",
-        };
-        let authenticate = || self.inner.access.authenticator.authenticate(headers, certificates, clock::unix_s());
+    pub(super) async fn authenticate(&self, headers: &HeaderMap, peer: &Peer) -> Result<(User, Credentials), ApiError> {
+        let token = bearer_token(headers)?.unwrap_or_default();
+        // The certificate has been parsed with the connection.
+        if let Peer::Tls { certificates, leaf, .. } = peer
+            && !certificates.is_empty()
+        {
+            let credentials = Credentials::of_certificate(leaf.as_deref())?;
+            return Ok((User::new(&credentials.name, credentials.groups.clone()), credentials));
+        }
+        let authenticate = || self.inner.access.authenticator.authenticate(headers, &[], clock::unix_s());
         let credentials = match self.foreign_credentials(token).await.transpose().unwrap_or_else(authenticate) {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
@@ -82,7 +80,10 @@ impl HttpServer {
 
     /// Like [`Self::user_of`], but only checks the current state of the caches.
     pub(super) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
-        credentials.user(clock::unix_s(), |resource, namespace, name| self.cached(resource, namespace, name))
+        credentials.user(clock::unix_s(), |resource, namespace, name| {
+            let cache = self.inner.api.cache(core_kind(resource));
+            cache.get(&key(namespace, name)).map(|entry| cache.parsed(&entry))
+        })
     }
 
     /// # Errors
@@ -120,16 +121,17 @@ impl HttpServer {
 
     /// Decides by roles and, for node agents, by the pods on their node.
     async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
-        let decide = |policy: &Policy| match user::node_name(user) {
+        let policy = self.inner.api.policy();
+        let decide = || match user::node_name(user) {
             Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
-            Some(node) => match self.inner.bound_pods.read(|pods| authorize(user, request, policy, pods)) {
+            Some(node) => match authorize(user, request, policy, &*self.inner.bound_pods) {
                 Decision::Allowed => Decision::Allowed,
                 _ if self.reads_ingress_secret(request) || self.reads_own_storage(node, request) => Decision::Allowed,
                 denied => denied,
             },
-            None => authorize(user, request, policy, &BoundPods::default()),
+            None => authorize(user, request, policy, &NoPods),
         };
-        match decide(&self.inner.api.policy()) {
+        match decide() {
             Decision::Allowed => Ok(Decision::Allowed),
             // A role, a binding or a pod may be missing in the caches.
             Decision::Denied(_) | Decision::Unrelated(_) => {
@@ -143,7 +145,7 @@ impl HttpServer {
                 if user::node_name(user).is_some() && lists_peers(request) {
                     self.network_policies().wait_for_latest().await?;
                 }
-                Ok(decide(&self.inner.api.policy()))
+                Ok(decide())
             }
         }
     }
@@ -153,9 +155,12 @@ impl HttpServer {
     }
 
     pub(super) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
-        let key = if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") };
-        self.inner.api.cache(core_kind(resource)).get(&key).map(|entry| entry.object())
+        self.inner.api.cache(core_kind(resource)).get(&key(namespace, name)).map(|entry| entry.object())
     }
+}
+
+fn key(namespace: &str, name: &str) -> String {
+    if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
 /// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their labels, so agents may make it

@@ -27,7 +27,7 @@ impl HttpServer {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let pod = self.inner.api.get(key, false).await?;
             cache.wait_for_latest().await?;
-            let budgets: Vec<Value> = cache.all().iter().map(|entry| entry.object()).collect();
+            let budgets: Vec<Value> = cache.within(key.namespace, None).iter().map(|entry| entry.object()).collect();
             let mut attempt = options.clone();
             match eviction::decide(&pod, &budgets)? {
                 Eviction::Free => {}

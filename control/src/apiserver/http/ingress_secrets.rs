@@ -2,13 +2,12 @@
 
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::HttpServer;
-use crate::apiserver::watch_cache::Filter;
+use crate::auth::authorization::node::mentions;
 use crate::auth::authorization::{Attributes, ResourceRequest};
 
 const GROUP: &str = "networking.k8s.io";
@@ -34,10 +33,9 @@ impl HttpServer {
     pub(super) fn reads_ingress_secret(&self, request: &Attributes<'_>) -> bool {
         let Some((namespace, secret)) = secret_of(request) else { return false };
         let ingresses = self.inner.api.cache(kind(GROUP, "ingresses"));
-        let (labels, fields) = (LabelSelector::default(), FieldSelector::default());
-        let in_namespace = Filter { namespace: Some(namespace), labels: &labels, fields: &fields };
-        let named = ingresses.snapshot(&in_namespace, "", 0).items.into_iter();
-        let mut named = named.map(|entry| entry.object()).filter(|ingress| names(ingress, secret)).peekable();
+        // Every node asks for every such Secret. Ingresses that do not mention its name are not parsed.
+        let named = ingresses.within(Some(namespace), None).into_iter().filter(|entry| mentions(&entry.json, secret));
+        let mut named = named.map(|entry| ingresses.parsed(&entry)).filter(|ingress| names(ingress, secret)).peekable();
         if named.peek().is_none() {
             return false;
         }

@@ -1,16 +1,21 @@
 //! Requests to servers that objects name by URL or Service: webhooks and aggregated API servers.
 
-use std::sync::{Arc, Weak};
+#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+
+use std::sync::Weak;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::header::{CONTENT_TYPE, HOST};
-use http::{Request, Response, Uri};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HOST, UPGRADE};
+use http::{Method, Request, Response, Uri};
+use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
 use kontiki_connections::unverified_tls;
 use kontiki_kinds::catalog::json_fields::text;
 use rustls::{ClientConfig, RootCertStore};
@@ -18,12 +23,14 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::pool::{Pool, Remote, Trust};
 use super::services::Server;
 use super::{HttpServer, Inner};
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
-use crate::http_client::send_once;
+use crate::http_client::handshake;
 use crate::limits;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -37,12 +44,7 @@ pub(super) struct Destination {
     host: String,
     /// Precedes the path of requests.
     path: String,
-    /// The PEM bundle that signs the server's certificate; empty for the system's authorities.
-    authority: Vec<u8>,
-    /// Whether the server's certificate is verified.
-    is_verified: bool,
-    /// Whether this server proves itself by a certificate.
-    names_us: bool,
+    trust: Trust,
 }
 
 #[derive(Debug)]
@@ -57,13 +59,15 @@ impl Destination {
     /// # Errors
     /// As [`Self::new`].
     pub(super) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
-        Ok(Self { is_verified, names_us: true, ..Self::new(config)? })
+        let Self { place, host, path, trust } = Self::new(config)?;
+        Ok(Self { place, host, path, trust: Trust { is_verified, names_us: true, ..trust } })
     }
 
     /// # Errors
     /// Why the configuration names no server.
     pub(super) fn new(config: &Value) -> Result<Self, String> {
         let authority = STANDARD.decode(text(config, "/caBundle")).map_err(|error| format!("caBundle: {error}"))?;
+        let trust = Trust { authority, is_verified: true, names_us: false };
         let service = &config["service"];
         if service.is_object() {
             let (namespace, name) = (text(service, "/namespace"), text(service, "/name"));
@@ -74,22 +78,35 @@ impl Destination {
             };
             let path = text(service, "/path").to_owned();
             let host = format!("{name}.{namespace}.svc");
-            return Ok(Self { place, host, path, authority, is_verified: true, names_us: false });
+            return Ok(Self { place, host, path, trust });
         }
         let url: Uri = text(config, "/url").parse().map_err(|error| format!("url: {error}"))?;
         let host = url.host().filter(|_| url.scheme_str() == Some("https")).ok_or("url: must be https://host/path")?;
         let place = Place::Url { host: host.to_owned(), port: url.port_u16().unwrap_or(443) };
         let path = url.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-        Ok(Self { place, host: host.to_owned(), path, authority, is_verified: true, names_us: false })
+        Ok(Self { place, host: host.to_owned(), path, trust })
+    }
+
+    /// `identity` has the client certificate.
+    fn tls(&self, identity: Option<&ClientConfig>) -> Result<ClientConfig, String> {
+        let mut tls = if self.trust.is_verified {
+            ClientConfig::builder().with_root_certificates(self.roots()?).with_no_client_auth()
+        } else {
+            unverified_tls::config().map_err(|error| error.to_string())?
+        };
+        if let Some(identity) = identity {
+            tls.client_auth_cert_resolver = identity.client_auth_cert_resolver.clone();
+        }
+        Ok(tls)
     }
 
     fn roots(&self) -> Result<RootCertStore, String> {
         let mut roots = RootCertStore::empty();
-        if self.authority.is_empty() {
+        if self.trust.authority.is_empty() {
             let (added, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             return if added > 0 { Ok(roots) } else { Err("this machine trusts no authorities".to_owned()) };
         }
-        for certificate in CertificateDer::pem_slice_iter(&self.authority) {
+        for certificate in CertificateDer::pem_slice_iter(&self.trust.authority) {
             let certificate = certificate.map_err(|error| format!("caBundle: {error}"))?;
             roots.add(certificate).map_err(|error| format!("caBundle: {error}"))?;
         }
@@ -102,40 +119,72 @@ impl HttpServer {
     pub(super) async fn send_out(
         &self,
         destination: &Destination,
-        mut request: Request<Body>,
+        request: Request<Body>,
     ) -> Result<Response<Incoming>, String> {
-        let stream = self.open(&destination.place).await?;
-        let mut tls = match destination.is_verified {
-            true => ClientConfig::builder().with_root_certificates(destination.roots()?).with_no_client_auth(),
-            false => unverified_tls::config().map_err(|error| error.to_string())?,
-        };
-        if destination.names_us {
-            tls.client_auth_cert_resolver = self.inner.access.agent_tls.get().client_auth_cert_resolver.clone();
+        let is_read = request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
+        if is_read && request.body().is_end_stream() {
+            return self.send_repeatable(destination, request.map(|_| Bytes::new())).await;
         }
-        let name = ServerName::try_from(destination.host.clone()).map_err(|error| error.to_string())?;
-        let tls = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
-        let tls = tls.map_err(|error| format!("tls: {error}"))?;
-        if let Ok(host) = destination.host.parse() {
-            request.headers_mut().insert(HOST, host);
-        }
-        send_once(tls, "a configured server", request).await.map_err(|error| error.to_string())
+        // Anything else must not be sent twice, so it gets a connection that cannot have been closed while it was idle.
+        let remote = self.remote(destination).await?;
+        self.connect_to(destination, &remote).await?.send_request(to(destination, request)).await.map_err(text_of)
     }
 
-    async fn open(&self, place: &Place) -> Result<Box<dyn Stream>, String> {
-        let (namespace, name, port) = match place {
-            Place::Url { host, port } => return dial(host, *port).await,
-            Place::Service { namespace, name, port } => (namespace, name, *port),
-        };
-        let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };
-        match self.server_of_service(key, port).await.map_err(|error| error.message)? {
-            (Server::Host(host), port) => dial(&host, port).await,
-            (Server::Pod(name), port) => {
-                let key = ObjectKey { kind: core_kind("pods"), name: &name, ..key };
-                let pod = self.inner.api.get(key, false).await.map_err(|error| error.message)?;
-                let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, &name, port).await;
-                Ok(Box::new(opened.map_err(|error| error.message)?))
+    /// Uses an idle connection if there is one. Its server may be closing it at this moment, and nobody can tell whether
+    /// the request has arrived. So it is then sent again, on a new connection. Reviews allow that: a write that meets a
+    /// conflict repeats them too.
+    async fn send_repeatable(
+        &self,
+        destination: &Destination,
+        request: Request<Bytes>,
+    ) -> Result<Response<Incoming>, String> {
+        let (pool, request) = (&self.inner.outgoing, to(destination, request));
+        let remote = self.remote(destination).await?;
+        if let Some(mut sender) = pool.take(&remote) {
+            let unanswered = Unanswered { pool, remote: &remote };
+            if let Ok(response) = sender.send_request(request.clone().map(Body::from)).await {
+                std::mem::forget(unanswered);
+                pool.keep(remote, sender);
+                return Ok(response);
             }
         }
+        let mut sender = self.connect_to(destination, &remote).await?;
+        let response = sender.send_request(request.map(Body::from)).await.map_err(text_of)?;
+        pool.keep(remote, sender);
+        Ok(response)
+    }
+
+    /// Chooses the server for one request.
+    async fn remote(&self, destination: &Destination) -> Result<Remote, String> {
+        let (server, port) = match &destination.place {
+            Place::Url { host, port } => (Server::Host(host.clone()), *port),
+            Place::Service { namespace, name, port } => {
+                let key = ObjectKey { kind: core_kind("services"), namespace: Some(namespace), name };
+                self.server_of_service(key, *port).await.map_err(|error| error.message)?
+            }
+        };
+        let identity = destination.trust.names_us.then(|| self.inner.access.agent_tls.get());
+        let tls = self
+            .inner
+            .outgoing
+            .tls(&destination.trust, identity, Instant::now(), |identity| destination.tls(identity))?;
+        Ok(Remote { tls, host: destination.host.clone(), server, port })
+    }
+
+    async fn connect_to(&self, destination: &Destination, remote: &Remote) -> Result<SendRequest<Body>, String> {
+        let stream: Box<dyn Stream> = match &remote.server {
+            Server::Host(host) => dial(host, remote.port).await?,
+            Server::Pod(name) => {
+                let Place::Service { namespace, .. } = &destination.place else { unreachable!("a URL names no pod") };
+                let key = ObjectKey { kind: core_kind("pods"), namespace: Some(namespace), name };
+                let pod = self.inner.api.get(key, false).await.map_err(|error| error.message)?;
+                let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port).await;
+                Box::new(opened.map_err(|error| error.message)?)
+            }
+        };
+        let name = ServerName::try_from(remote.host.clone()).map_err(text_of)?;
+        let tls = TlsConnector::from(remote.tls.clone()).connect(name, stream).await;
+        handshake(tls.map_err(|error| format!("tls: {error}"))?, "a configured server").await.map_err(text_of)
     }
 
     /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's authorities.
@@ -154,14 +203,37 @@ impl HttpServer {
         let answer_size_max = limits::REQUEST_BODY_SIZE_MAX + 2 * body.len();
         let request = Request::post(&path)
             .header(CONTENT_TYPE, "application/json")
-            .body(Body::from(body))
+            .body(Bytes::from(body))
             .map_err(|error| error.to_string())?;
-        let exchange = async { json_of(self.send_out(&destination, request).await?, answer_size_max).await };
+        let exchange = async { json_of(self.send_repeatable(&destination, request).await?, answer_size_max).await };
         tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| {
             let (Place::Url { port, .. } | Place::Service { port, .. }) = destination.place;
             Err(format!("Post \"https://{}:{port}{path}\": context deadline exceeded", destination.host))
         })
     }
+}
+
+/// Dropped if a reused connection fails or times out. The server's other idle ones would cost a request each.
+struct Unanswered<'a> {
+    pool: &'a Pool,
+    remote: &'a Remote,
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.pool.forget(self.remote);
+    }
+}
+
+fn to<B>(destination: &Destination, mut request: Request<B>) -> Request<B> {
+    if let Ok(host) = destination.host.parse() {
+        request.headers_mut().insert(HOST, host);
+    }
+    request
+}
+
+fn text_of(error: impl std::fmt::Display) -> String {
+    error.to_string()
 }
 
 async fn dial(host: &str, port: u16) -> Result<Box<dyn Stream>, String> {

@@ -33,7 +33,7 @@ impl HttpServer {
                 if namespace.is_empty() {
                     return Err(ApiError::bad_request("no namespace on request"));
                 }
-                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, &self.inner.api.policy()))
+                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, self.inner.api.policy()))
             }
             ("authorization.k8s.io", "subjectaccessreviews", None) => {
                 ("SubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)

@@ -46,11 +46,21 @@ impl HttpServer {
 
     /// The external name or a random ready endpoint of a Service, and its port.
     pub(super) async fn server_of_service(&self, key: ObjectKey<'_>, port: u16) -> Result<(Server, u16), ApiError> {
-        let service = self.inner.api.get(key, false).await?;
-        if text(&service, "/spec/type") == "ExternalName" {
-            return Ok((Server::Host(text(&service, "/spec/externalName").to_owned()), port));
+        // The cache may be stale, so only the store can refuse.
+        let cache = self.inner.api.cache(key.kind);
+        if let Some(entry) = cache.get(&format!("{}/{}", key.namespace.unwrap_or_default(), key.name))
+            && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
+        {
+            return Ok(found);
         }
-        random(&self.endpoints(&service, &port.to_string()).await?, key.name)
+        self.server_of(&self.inner.api.get(key, false).await?, port).await
+    }
+
+    async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
+        if text(service, "/spec/type") == "ExternalName" {
+            return Ok((Server::Host(text(service, "/spec/externalName").to_owned()), port));
+        }
+        random(&self.endpoints(service, &port.to_string()).await?, meta(service, "name"))
     }
 
     async fn endpoints(&self, service: &Value, port: &str) -> Result<Vec<(Server, u16)>, ApiError> {
@@ -68,7 +78,7 @@ impl HttpServer {
         let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={name}"))?;
         let filter = Filter { namespace: Some(namespace), labels: &labels, fields: &FieldSelector::default() };
         let slices = cache.snapshot(&filter, "", 0).items;
-        Ok(slices.iter().flat_map(|slice| ready_endpoints(&slice.object(), port_name)).collect())
+        Ok(slices.iter().flat_map(|slice| ready_endpoints(&cache.parsed(slice), port_name)).collect())
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::catalog::kind;
+use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::HttpServer;
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
-use crate::auth::authorization::node::Referent;
+use crate::auth::authorization::node::{BoundPods as _, Referent};
 use crate::auth::authorization::{Attributes, ResourceRequest};
 
 impl HttpServer {
@@ -22,16 +22,12 @@ impl HttpServer {
         };
         let is_used = |volume: &Value| {
             let (namespace, claim) = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
-            self.inner.bound_pods.read(|pods| pods.refers_to(node, Referent::Claim, namespace, claim))
-        };
-        let names_secret = |volume: &Value| {
-            let secrets = ["nodeStageSecretRef", "nodePublishSecretRef"].map(|field| &volume["spec"]["csi"][field]);
-            secrets.iter().any(|secret| secret["namespace"] == namespace && secret["name"] == name)
+            self.inner.bound_pods.refers_to(node, Referent::Claim, namespace, claim)
         };
         match resource {
             "volumeattachments" => cache.get(name).is_some_and(|entry| entry.object()["spec"]["nodeName"] == node),
             "persistentvolumes" => cache.get(name).is_some_and(|entry| is_used(&entry.object())),
-            _ => cache.all().iter().map(|entry| entry.object()).any(|volume| names_secret(&volume) && is_used(&volume)),
+            _ => cache.holders(&[Claim::Secret(format!("{namespace}/{name}").into())]).iter().any(is_used),
         }
     }
 

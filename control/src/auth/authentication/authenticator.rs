@@ -1,5 +1,6 @@
 //! Authenticates requests by client certificate or ServiceAccount token.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use http::HeaderMap;
@@ -11,8 +12,8 @@ use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::certificate::Certificate;
 use super::token::{self, Claims, RequiredObject, SigningKey};
 use super::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, service_account};
 use crate::limits;
@@ -34,9 +35,17 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// CN is the user name, each O a group. 401 for a certificate that could not be parsed, or names no user.
+    pub fn of_certificate(certificate: Option<&Certificate>) -> Result<Self, ApiError> {
+        let named = certificate.filter(|certificate| !certificate.user.is_empty());
+        let Certificate { user, groups, .. } = named.ok_or_else(ApiError::unauthorized)?;
+        let groups = groups.iter().cloned().chain([AUTHENTICATED.to_owned()]).collect();
+        Ok(Self { name: user.clone(), groups, token: None })
+    }
+
     /// The user; `None` if the token's account or bound object was deleted or replaced. `find` looks up an object by
     /// resource, namespace (empty for cluster scope) and name.
-    pub fn user(&self, now_s: u64, find: impl Fn(&str, &str, &str) -> Option<Value>) -> Option<User> {
+    pub fn user<V: Borrow<Value>>(&self, now_s: u64, find: impl Fn(&str, &str, &str) -> Option<V>) -> Option<User> {
         let mut user = User::new(&self.name, self.groups.clone());
         let Some(claims) = &self.token else { return Some(user) };
         user.uid.clone_from(&claims.service_account_uid);
@@ -51,9 +60,10 @@ impl Credentials {
             // Another server's clock set the end of the pod's grace period.
             let skew_s = if resource == "pods" { limits::TOKEN_CLOCK_SKEW_S } else { 0 };
             let is_valid = |object: &Value| meta(object, "uid") == uid && !is_deleted(object, now_s, skew_s);
-            let object = find(resource, namespace, name).filter(is_valid)?;
+            let found = find(resource, namespace, name)?;
+            let object = Some(found.borrow()).filter(|object| is_valid(object))?;
             let extra: &[(&str, &str)] = match resource {
-                "pods" => &[("pod-name", name), ("pod-uid", uid), ("node-name", text(&object, "/spec/nodeName"))],
+                "pods" => &[("pod-name", name), ("pod-uid", uid), ("node-name", text(object, "/spec/nodeName"))],
                 "nodes" => &[("node-name", name)],
                 _ => &[],
             };
@@ -78,7 +88,7 @@ impl Authenticator {
         now_s: u64,
     ) -> Result<Credentials, ApiError> {
         match (peer_certs.first(), bearer_token(headers)?) {
-            (Some(leaf), _) => user_of_certificate(leaf),
+            (Some(leaf), _) => Credentials::of_certificate(Certificate::from_der(leaf).as_ref()),
             (None, Some(token)) => {
                 let credentials = self.read_token(token, now_s)?;
                 let audiences = credentials.token.iter().flat_map(|claims| &claims.audiences);
@@ -113,20 +123,6 @@ pub fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(token.trim())),
         _ => Err(ApiError::unauthorized()),
     }
-}
-
-/// CN is the user name, each O a group.
-fn user_of_certificate(leaf: &CertificateDer<'_>) -> Result<Credentials, ApiError> {
-    let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| ApiError::unauthorized())?;
-    let subject = certificate.subject();
-    let name = subject.iter_common_name().next().and_then(|cn| cn.as_str().ok()).unwrap_or_default();
-    if name.is_empty() {
-        return Err(ApiError::unauthorized());
-    }
-    let mut groups: Vec<String> =
-        subject.iter_organization().filter_map(|o| o.as_str().ok()).map(str::to_owned).collect();
-    groups.push(AUTHENTICATED.to_owned());
-    Ok(Credentials { name: name.to_owned(), groups, token: None })
 }
 
 #[cfg(test)]

@@ -12,8 +12,10 @@ use ring::signature::{
 };
 use serde_json::Value;
 
+use super::verified::Verified;
+
 #[derive(Default)]
-pub struct Keys(Vec<Key>);
+pub struct Keys(Vec<Key>, Verified);
 
 struct Key {
     id: String,
@@ -41,7 +43,8 @@ impl Keys {
     #[must_use]
     pub fn new(set: &Value) -> Self {
         let keys = set["keys"].as_array().into_iter().flatten();
-        Self(keys.filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig")).filter_map(key).collect())
+        let keys = keys.filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig"));
+        Self(keys.filter_map(key).collect(), Verified::default())
     }
 
     /// The claims of a token that one of the keys has signed.
@@ -49,7 +52,8 @@ impl Keys {
     pub fn verify(&self, token: &str) -> Option<Value> {
         jwt::verify(token, |proof| {
             let mut candidates = self.0.iter().filter(|key| proof.key_id.is_none_or(|id| key.id == id));
-            candidates.any(|key| key.material.verifies(proof.algorithm, proof.message, proof.signature))
+            let verifies = |key: &Key| key.material.verifies(proof.algorithm, proof.message, proof.signature);
+            self.1.is_genuine(token, || candidates.any(verifies))
         })
     }
 }

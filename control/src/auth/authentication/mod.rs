@@ -12,6 +12,7 @@ pub(crate) mod token;
 pub(crate) mod token_request;
 pub(crate) mod token_review;
 pub(crate) mod user;
+mod verified;
 pub mod webhook;
 
 pub use authenticator::{Authenticator, Credentials, bearer_token};

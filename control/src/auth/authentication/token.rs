@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::verified::Verified;
 use crate::limits;
 
 /// Issuer of all tokens, and the API server's own audience.
@@ -57,6 +58,7 @@ pub struct SigningKey {
 struct Pair {
     key: EcdsaKeyPair,
     id: String,
+    verified: Verified,
 }
 
 impl fmt::Debug for SigningKey {
@@ -154,7 +156,7 @@ impl Pair {
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &SystemRandom::new()).ok()?;
         let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
         spki.update(key.public_key().as_ref());
-        Some(Self { key, id: URL_SAFE_NO_PAD.encode(spki.finalize()) })
+        Some(Self { key, id: URL_SAFE_NO_PAD.encode(spki.finalize()), verified: Verified::default() })
     }
 
     fn web_key(&self) -> Value {
@@ -165,7 +167,10 @@ impl Pair {
 
     fn verified_payload(&self, token: &str) -> Option<Payload> {
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, self.key.public_key().as_ref());
-        jwt::verify(token, |proof| proof.algorithm == "ES256" && key.verify(proof.message, proof.signature).is_ok())
+        jwt::verify(token, |proof| {
+            proof.algorithm == "ES256"
+                && self.verified.is_genuine(token, || key.verify(proof.message, proof.signature).is_ok())
+        })
     }
 }
 
@@ -213,7 +218,7 @@ impl SigningKey {
     }
 
     fn sign(&self, payload: &Payload) -> Option<String> {
-        let Pair { key, id } = &self.pairs.read()[0];
+        let Pair { key, id, .. } = &self.pairs.read()[0];
         let header = json!({"alg": "ES256", "kid": id, "typ": "JWT"});
         jwt::sign(&header, payload, |message| key.sign(&self.random, message).ok())
     }

@@ -5,7 +5,7 @@ use kontiki_kinds::verbs::selector::FieldSelector;
 use kontiki_schema::status::ApiError;
 
 use super::node::{self, BoundPods};
-use super::rbac::{self, Policy};
+use super::rbac::Roles;
 use super::roles::BUILT_IN;
 use crate::auth::authentication::user::{self, ANONYMOUS, MASTERS};
 
@@ -74,15 +74,11 @@ const HEALTH: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 /// `policy` has the stored roles. `pods` may lag behind the store: see [`Decision::Unrelated`].
 #[must_use]
-pub fn authorize(user: &User, request: &Attributes<'_>, policy: &Policy, pods: &BoundPods) -> Decision {
+pub fn authorize(user: &User, request: &Attributes<'_>, policy: &dyn Roles, pods: &dyn BoundPods) -> Decision {
     // Hard-coded, so that no change to the rules can lock administrators out.
     if user::is_in(user, MASTERS) {
         return Decision::Allowed;
     }
-    let namespace = match request {
-        Attributes::Resource(resource) => resource.namespace,
-        Attributes::Path { .. } => "",
-    };
     if let Attributes::Path { verb: "get" | "head", path } = request
         && HEALTH
             .iter()
@@ -90,8 +86,7 @@ pub fn authorize(user: &User, request: &Attributes<'_>, policy: &Policy, pods: &
     {
         return Decision::Allowed;
     }
-    let mut rules = BUILT_IN.rules(user, namespace).chain(policy.rules(user, namespace));
-    if rules.any(|rule| rbac::allows(rule, request)) {
+    if BUILT_IN.allows(user, request) || policy.allows(user, request) {
         return Decision::Allowed;
     }
     match user::node_name(user) {
@@ -168,7 +163,7 @@ mod tests {
     use crate::auth::authentication::user::{AUTHENTICATED, UNAUTHENTICATED};
 
     fn refused(user: &User, request: &Attributes<'_>) -> Option<ApiError> {
-        match authorize(user, request, &Policy::defaults(), &BoundPods::default()) {
+        match authorize(user, request, &super::super::rbac::Policy::defaults(), &node::NoPods) {
             Decision::Allowed => None,
             Decision::Denied(why) | Decision::Unrelated(why) => Some(denial(user, request, &why)),
         }

@@ -8,7 +8,7 @@ use kontiki_kinds::catalog::json_fields::{is_set, text};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::rbac::{Policy, allows, role_key};
+use super::rbac::{Roles as _, allows, role_key, roles_in};
 use super::roles::BUILT_IN;
 use super::{Attributes as Request, ResourceRequest};
 use crate::auth::authentication::user::{APISERVER, MASTERS, is_in};
@@ -41,7 +41,7 @@ impl Plugin for RoleEscalation {
         if write.old.is_some_and(|old| granting.iter().all(|field| old.pointer(field) == object.pointer(field))) {
             return Ok(());
         }
-        let policy = Policy::of(view);
+        let policy = roles_in(view);
         let namespace = write.namespace.unwrap_or_default();
         let (verb, resource, name, wanted) = if is_role {
             let rules: Vec<PolicyRule> = serde_json::from_value(object["rules"].clone()).unwrap_or_default();
@@ -50,10 +50,11 @@ impl Plugin for RoleEscalation {
             let (role_kind, name) = (text(object, "/roleRef/kind"), text(object, "/roleRef/name"));
             let in_namespace = write.namespace.filter(|_| role_kind == "Role");
             let resource = if role_kind == "Role" { "roles" } else { "clusterroles" };
-            ("bind", resource, name, policy.role(&role_key(in_namespace, name)).to_vec())
+            ("bind", resource, name, policy.role(&role_key(in_namespace, name)).unwrap_or_default().to_vec())
         };
         let exempt = ResourceRequest { verb, group: GROUP, resource, namespace, name, ..ResourceRequest::default() };
-        let own = || BUILT_IN.rules(user, namespace).chain(policy.rules(user, namespace));
+        let roles = [BUILT_IN.rules(user, namespace), policy.rules(user, namespace)].concat();
+        let own = || roles.iter().flat_map(|rules| rules.iter());
         if own().any(|rule| allows(rule, &Request::Resource(exempt))) {
             return Ok(());
         }

@@ -1,21 +1,22 @@
 //! Role-based access control: matches requests against rules, and finds the rules of a user.
 //!
-//! Rules are the API's own `PolicyRule`. A [`Policy`] does not depend on where its roles and bindings come from, so
-//! stored ones can join the built-in ones.
+//! Rules are the API's own `PolicyRule`. Decisions ask [`Roles`], which does not say where roles and bindings come from:
+//! the built-in ones are a [`Policy`], and the API server keeps one for each of its caches of stored ones.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use k8s_openapi::api::rbac::v1::{
-    self as rbac, ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding, RoleRef,
-};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
 use kontiki_kinds::admission::View;
 use kontiki_kinds::catalog::User;
-use serde::de::DeserializeOwned;
+use kontiki_kinds::verbs::meta;
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Attributes, ResourceRequest};
+use super::{Attributes, ResourceRequest, defaults};
 use crate::auth::authentication::user::{MASTERS, is_in};
+
+pub(crate) type Rules = Arc<[PolicyRule]>;
 
 /// The subject of a binding. A service account is the user `system:serviceaccount:<namespace>:<name>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -35,92 +36,37 @@ pub struct Binding {
     pub namespace: Option<String>,
 }
 
-/// Roles and their bindings.
-#[derive(Debug, Default)]
-pub struct Policy {
-    roles: HashMap<String, Vec<PolicyRule>>,
-    bindings: HashMap<Subject, Vec<Binding>>,
-}
+/// Roles and their bindings. No question takes longer because of those of other users or namespaces.
+pub trait Roles: std::fmt::Debug + Send + Sync {
+    /// By [`role_key`].
+    fn role(&self, key: &str) -> Option<Rules>;
 
-impl Policy {
-    #[must_use]
-    pub fn new(
-        roles: impl IntoIterator<Item = (String, Vec<PolicyRule>)>,
-        bindings: impl IntoIterator<Item = Binding>,
-    ) -> Self {
-        let mut policy = Self { roles: roles.into_iter().collect(), bindings: HashMap::new() };
-        for binding in bindings {
-            policy.bindings.entry(binding.subject.clone()).or_default().push(binding);
-        }
-        policy
+    /// Those of the cluster first, then those of the namespace; empty for cluster scope.
+    fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>>;
+
+    /// The rules of each of these bindings.
+    fn rules(&self, user: &User, namespace: &str) -> Vec<Rules> {
+        self.bindings(user, namespace).iter().filter_map(|binding| self.role(&binding.role)).collect()
     }
 
-    /// The policy of stored roles and bindings.
-    #[must_use]
-    pub fn of(view: &dyn View) -> Self {
-        let list = |resource: &str| view.list("rbac.authorization.k8s.io", resource, None);
-        let cluster_roles = list("clusterroles").into_iter().filter_map(parsed::<ClusterRole>);
-        let roles = list("roles").into_iter().filter_map(parsed::<Role>);
-        let roles =
-            roles.map(|role| (role_key(role.metadata.namespace.as_deref(), &name_of(&role.metadata)), role.rules));
-        let cluster = cluster_roles.map(|role| (name_of(&role.metadata), role.rules));
-        let roles = roles.chain(cluster).map(|(key, rules)| (key, rules.unwrap_or_default()));
-        let mut policy = Self::new(roles.collect::<Vec<_>>(), []);
-        for binding in list("clusterrolebindings").into_iter().filter_map(parsed::<ClusterRoleBinding>) {
-            policy.bind(&binding.metadata, &binding.role_ref, binding.subjects);
-        }
-        for binding in list("rolebindings").into_iter().filter_map(parsed::<RoleBinding>) {
-            policy.bind(&binding.metadata, &binding.role_ref, binding.subjects);
-        }
-        policy
+    /// The first binding that allows a request.
+    fn granting(&self, user: &User, request: &Attributes<'_>) -> Option<Arc<Binding>> {
+        let namespace = if let Attributes::Resource(resource) = request { resource.namespace } else { "" };
+        let grants = |rules: Rules| rules.iter().any(|rule| allows(rule, request));
+        self.bindings(user, namespace).into_iter().find(|binding| self.role(&binding.role).is_some_and(grants))
     }
 
-    fn bind(&mut self, metadata: &ObjectMeta, role: &RoleRef, subjects: Option<Vec<rbac::Subject>>) {
-        let namespace = metadata.namespace.as_deref();
-        let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
-        for subject in subjects.unwrap_or_default() {
-            let subject = match subject.kind.as_str() {
-                "User" => Subject::User(subject.name),
-                "Group" => Subject::Group(subject.name),
-                "ServiceAccount" => {
-                    let own = subject.namespace.as_deref().or(namespace).unwrap_or_default();
-                    Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
-                }
-                _ => continue,
-            };
-            let namespace = namespace.map(str::to_owned);
-            let binding = Binding { name: name_of(metadata), subject, role: role.clone(), namespace };
-            self.bindings.entry(binding.subject.clone()).or_default().push(binding);
-        }
-    }
-
-    /// The policy of a new cluster.
-    #[cfg(test)]
-    pub(crate) fn defaults() -> Self {
-        Self::of(&super::escalation::testing::Defaults)
-    }
-
-    /// The rules of a role; empty if it does not exist.
-    #[must_use]
-    pub fn role(&self, name: &str) -> &[PolicyRule] {
-        self.roles.get(name).map_or(&[], Vec::as_slice)
-    }
-
-    /// The user's rules in a namespace; empty for cluster scope.
-    pub fn rules<'a>(&'a self, user: &'a User, namespace: &'a str) -> impl Iterator<Item = &'a PolicyRule> {
-        self.bindings_of(user, namespace).flat_map(|binding| self.role(&binding.role))
+    fn allows(&self, user: &User, request: &Attributes<'_>) -> bool {
+        self.granting(user, request).is_some()
     }
 
     /// Names the binding that allows a request, in upstream's words. Administrators need none.
-    #[must_use]
-    pub(crate) fn reason(&self, user: &User, request: &Attributes<'_>) -> Option<String> {
+    fn reason(&self, user: &User, request: &Attributes<'_>) -> Option<String> {
         if is_in(user, MASTERS) {
             return None;
         }
-        let namespace = if let Attributes::Resource(resource) = request { resource.namespace } else { "" };
-        let grants = |binding: &&Binding| self.role(&binding.role).iter().any(|rule| allows(rule, request));
-        let granting = self.bindings_of(user, namespace).filter(grants);
-        let Binding { name, subject, role, namespace } = granting.min_by_key(|binding| binding.namespace.is_some())?;
+        let granting = self.granting(user, request)?;
+        let Binding { name, subject, role, namespace } = &*granting;
         let binding = match namespace {
             Some(namespace) => format!("RoleBinding \"{name}/{namespace}\""),
             None => format!("ClusterRoleBinding {name:?}"),
@@ -138,29 +84,150 @@ impl Policy {
         };
         Some(format!("RBAC: allowed by {binding} of {role} to {subject}"))
     }
+}
 
-    fn bindings_of<'a>(&'a self, user: &'a User, namespace: &'a str) -> impl Iterator<Item = &'a Binding> {
-        let subjects = std::iter::once(Subject::User(user.name.clone()))
-            .chain(user.groups.iter().map(|group| Subject::Group(group.clone())));
-        subjects
-            .filter_map(|subject| self.bindings.get(&subject))
-            .flatten()
-            .filter(move |binding| binding.namespace.as_deref().is_none_or(|n| n == namespace))
+/// The roles that admission plugins decide by: the server's, or else all that the view lists.
+pub(crate) fn roles_in(view: &dyn View) -> Arc<dyn Roles> {
+    if let Some(roles) = view.roles().and_then(|roles| roles.downcast_ref::<Arc<dyn Roles>>()) {
+        return roles.clone();
     }
+    let mut policy = Policy::default();
+    for resource in ["clusterroles", "roles", "clusterrolebindings", "rolebindings"] {
+        view.list("rbac.authorization.k8s.io", resource, None)
+            .iter()
+            .for_each(|object| policy.insert(resource, object));
+    }
+    Arc::new(policy)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Policy {
+    roles: HashMap<String, Rules>,
+    /// By namespace, which is empty for the cluster.
+    bindings: HashMap<String, Subjects>,
+}
+
+/// The bindings of each subject, sorted by name.
+#[derive(Debug, Default)]
+struct Subjects {
+    users: HashMap<String, Vec<Arc<Binding>>>,
+    groups: HashMap<String, Vec<Arc<Binding>>>,
+}
+
+impl Policy {
+    #[must_use]
+    pub(crate) fn new(
+        roles: impl IntoIterator<Item = (String, Vec<PolicyRule>)>,
+        bindings: impl IntoIterator<Item = Binding>,
+    ) -> Self {
+        let roles = roles.into_iter().map(|(key, rules)| (key, rules.into())).collect();
+        let mut policy = Self { roles, bindings: HashMap::new() };
+        bindings.into_iter().for_each(|binding| policy.bind(binding));
+        policy
+    }
+
+    /// The policy of a new cluster.
+    #[must_use]
+    pub(crate) fn defaults() -> Self {
+        let mut policy = Self::default();
+        defaults::objects().iter().for_each(|each| policy.insert(each.resource, &each.object));
+        policy
+    }
+
+    /// Adds an object of one of RBAC's resources. One written by a later version may not be valid, and then grants nothing.
+    pub(crate) fn insert(&mut self, resource: &str, object: &Value) {
+        if resource.ends_with("bindings") {
+            bindings_in(resource, object).into_iter().for_each(|binding| self.bind(binding));
+        } else if let Ok(rules) = Vec::<PolicyRule>::deserialize(&object["rules"]) {
+            self.roles.insert(role_key(namespace_of(resource, object), meta(object, "name")), rules.into());
+        }
+    }
+
+    /// Undoes [`Self::insert`].
+    pub(crate) fn remove(&mut self, resource: &str, object: &Value) {
+        if resource.ends_with("bindings") {
+            bindings_in(resource, object).iter().for_each(|binding| self.unbind(binding));
+        } else {
+            self.roles.remove(&role_key(namespace_of(resource, object), meta(object, "name")));
+        }
+    }
+
+    fn bind(&mut self, binding: Binding) {
+        let subjects = self.bindings.entry(binding.namespace.clone().unwrap_or_default()).or_default();
+        let (by_name, name) = subjects.of(&binding.subject);
+        let bound = by_name.entry(name.to_owned()).or_default();
+        bound.insert(bound.partition_point(|other| other.name <= binding.name), Arc::new(binding));
+    }
+
+    fn unbind(&mut self, binding: &Binding) {
+        let namespace = binding.namespace.as_deref().unwrap_or_default();
+        let Some(subjects) = self.bindings.get_mut(namespace) else { return };
+        let (by_name, name) = subjects.of(&binding.subject);
+        let Some(bound) = by_name.get_mut(name) else { return };
+        bound.retain(|other| other.name != binding.name);
+        if bound.is_empty() {
+            by_name.remove(name);
+        }
+        if subjects.users.is_empty() && subjects.groups.is_empty() {
+            self.bindings.remove(namespace);
+        }
+    }
+}
+
+impl Roles for Policy {
+    fn role(&self, key: &str) -> Option<Rules> {
+        self.roles.get(key).cloned()
+    }
+
+    fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>> {
+        let scopes = std::iter::once("").chain(Some(namespace).filter(|namespace| !namespace.is_empty()));
+        let mut found = Vec::new();
+        for Subjects { users, groups } in scopes.filter_map(|scope| self.bindings.get(scope)) {
+            let of_groups = user.groups.iter().filter_map(|group| groups.get(group));
+            found.extend(users.get(&user.name).into_iter().chain(of_groups).flatten().cloned());
+        }
+        found
+    }
+}
+
+impl Subjects {
+    fn of<'a>(&mut self, subject: &'a Subject) -> (&mut HashMap<String, Vec<Arc<Binding>>>, &'a str) {
+        match subject {
+            Subject::User(name) => (&mut self.users, name),
+            Subject::Group(name) => (&mut self.groups, name),
+        }
+    }
+}
+
+/// One for each subject of a stored binding.
+fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
+    let subjects = Vec::<rbac::Subject>::deserialize(&object["subjects"]);
+    let (Ok(role), Ok(subjects)) = (RoleRef::deserialize(&object["roleRef"]), subjects) else { return Vec::new() };
+    let namespace = namespace_of(resource, object);
+    let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
+    let bind = |subject: rbac::Subject| {
+        let subject = match subject.kind.as_str() {
+            "User" => Subject::User(subject.name),
+            "Group" => Subject::Group(subject.name),
+            "ServiceAccount" => {
+                let own = subject.namespace.as_deref().or(namespace).unwrap_or_default();
+                Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
+            }
+            _ => return None,
+        };
+        let name = meta(object, "name").to_owned();
+        Some(Binding { name, subject, role: role.clone(), namespace: namespace.map(str::to_owned) })
+    };
+    subjects.into_iter().filter_map(bind).collect()
+}
+
+fn namespace_of<'a>(resource: &str, object: &'a Value) -> Option<&'a str> {
+    (!resource.starts_with("cluster")).then(|| meta(object, "namespace"))
 }
 
 /// Key of a role: `namespace/name`, or `name` of a ClusterRole.
 pub(super) fn role_key(namespace: Option<&str>, name: &str) -> String {
     namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"))
-}
-
-fn name_of(metadata: &ObjectMeta) -> String {
-    metadata.name.clone().unwrap_or_default()
-}
-
-/// Stored objects are valid. One written by a later version may not be, and then grants nothing.
-fn parsed<T: DeserializeOwned>(object: Value) -> Option<T> {
-    serde_json::from_value(object).ok()
 }
 
 /// Whether a rule allows the request.
@@ -268,7 +335,7 @@ mod tests {
         );
         let count = |name: &str, group: &str, namespace| {
             let user = User::new(name, vec![group.to_owned()]);
-            policy.rules(&user, namespace).count()
+            policy.rules(&user, namespace).len()
         };
         assert_eq!([count("ann", "", "team"), count("ann", "", "third"), count("ann", "", "")], [1, 0, 0]);
         assert_eq!([count("bob", "ops", "team"), count("bob", "ops", ""), count("ops", "", "team")], [1, 1, 0]);

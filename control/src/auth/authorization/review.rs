@@ -8,7 +8,7 @@ use kontiki_kinds::verbs::selector::FieldSelector;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-use super::rbac::Policy;
+use super::rbac::Roles;
 use super::roles::BUILT_IN;
 use super::{Attributes, ResourceRequest};
 use crate::auth::authentication::user::{self, MASTERS};
@@ -106,11 +106,10 @@ pub(crate) fn subject(spec: &Value) -> Result<User, ApiError> {
 
 /// The status of a SelfSubjectRulesReview.
 #[must_use]
-pub(crate) fn rules(user: &User, namespace: &str, policy: &Policy) -> Value {
-    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) = BUILT_IN
-        .rules(user, namespace)
-        .chain(policy.rules(user, namespace))
-        .partition(|rule| rule.non_resource_urls.is_some());
+pub(crate) fn rules(user: &User, namespace: &str, policy: &dyn Roles) -> Value {
+    let roles = [BUILT_IN.rules(user, namespace), policy.rules(user, namespace)].concat();
+    let (paths, resources): (Vec<&PolicyRule>, Vec<&PolicyRule>) =
+        roles.iter().flat_map(|rules| rules.iter()).partition(|rule| rule.non_resource_urls.is_some());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if user::node_name(user).is_some() && !user::is_in(user, MASTERS) {
         status["incomplete"] = true.into();
@@ -123,7 +122,8 @@ pub(crate) fn rules(user: &User, namespace: &str, policy: &Policy) -> Value {
 mod tests {
     use super::*;
     use crate::auth::authentication::user::{AUTHENTICATED, NODES};
-    use crate::auth::authorization::node::BoundPods;
+    use crate::auth::authorization::node::NoPods;
+    use crate::auth::authorization::rbac::Policy;
     use crate::auth::authorization::testing::user;
     use crate::auth::authorization::{Decision, authorize};
 
@@ -140,8 +140,7 @@ mod tests {
             (Value::Null, false),
         ] {
             let spec = json!({"resourceAttributes": {"verb": "list", "resource": "pods", "fieldSelector": selector}});
-            let decision =
-                authorize(&agent, &AccessReview::new(&spec).attributes(), &Policy::default(), &BoundPods::default());
+            let decision = authorize(&agent, &AccessReview::new(&spec).attributes(), &Policy::default(), &NoPods);
             assert_eq!(decision == Decision::Allowed, is_allowed, "{selector}");
         }
         let spec = json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}});

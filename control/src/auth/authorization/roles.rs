@@ -319,12 +319,12 @@ fn words(text: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::auth::authentication::user::service_account;
-    use crate::auth::authorization::rbac::allows;
+    use crate::auth::authorization::rbac::Roles as _;
     use crate::auth::authorization::testing::on;
     use kontiki_kinds::catalog::User;
 
     fn may(user: &User, verb: &'static str, place: &'static str) -> bool {
-        BUILT_IN.rules(user, "").any(|rule| allows(rule, &on(verb, place)))
+        BUILT_IN.allows(user, &on(verb, place))
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -17,8 +18,16 @@ pub struct Server {
     pub port: u16,
     /// As PEM.
     pub certificate: String,
+    pub connections: Arc<Connections>,
     listener: std::net::TcpListener,
     tls: rustls::ServerConfig,
+}
+
+#[derive(Default)]
+pub struct Connections {
+    pub accepted: AtomicUsize,
+    /// Closes the connection of the next request instead of answering it.
+    pub hangs_up: AtomicBool,
 }
 
 impl Server {
@@ -39,6 +48,7 @@ impl Server {
             url: format!("https://{name}:{port}"),
             port,
             certificate,
+            connections: Arc::default(),
             listener,
             tls: tls.expect("the key fits the certificate"),
         }
@@ -59,15 +69,17 @@ impl Server {
             runtime.block_on(async move {
                 let listener = tokio::net::TcpListener::from_std(self.listener).expect("use the socket");
                 while let Ok((stream, _)) = listener.accept().await {
-                    let (acceptor, answer) = (acceptor.clone(), answer.clone());
+                    self.connections.accepted.fetch_add(1, Ordering::SeqCst);
+                    let (acceptor, answer, connections) = (acceptor.clone(), answer.clone(), self.connections.clone());
                     tokio::spawn(async move {
                         let Ok(stream) = acceptor.accept(stream).await else { return };
                         let respond = |request: Request<Incoming>| async {
                             let (head, body) = request.into_parts();
-                            let body = body.collect().await?.to_bytes();
-                            hyper::Result::Ok(Response::new(Full::<bytes::Bytes>::from(
-                                answer(&head, &body).to_string(),
-                            )))
+                            let body = body.collect().await.map_err(std::io::Error::other)?.to_bytes();
+                            if connections.hangs_up.swap(false, Ordering::SeqCst) {
+                                return Err(std::io::Error::other("hanging up"));
+                            }
+                            Ok(Response::new(Full::<bytes::Bytes>::from(answer(&head, &body).to_string())))
                         };
                         let service = hyper::service::service_fn(respond);
                         let _ = hyper::server::conn::http1::Builder::new()

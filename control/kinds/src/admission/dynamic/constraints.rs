@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::admission::{Attributes, Operation, View};
 use crate::catalog::Kind;
+use crate::catalog::checks::strings;
 use crate::catalog::json_fields::{items, text};
 use crate::verbs::selector::LabelSelector;
 
@@ -24,50 +25,70 @@ pub enum SeenAs<'a> {
     Equivalent(&'a Arc<Kind>),
 }
 
-/// Matches a write against webhooks, policies and bindings.
-#[derive(Clone, Copy)]
-pub struct Matcher<'a> {
-    pub write: &'a Attributes<'a>,
-    pub object: &'a Value,
-    /// All served versions of the written kind.
-    pub versions: &'a [Arc<Kind>],
-    pub view: &'a dyn View,
+/// The writes that a webhook, a policy or a binding is for.
+#[derive(Debug)]
+pub struct Constraints {
+    /// `None` for all writes.
+    rules: Option<Vec<Rule>>,
+    excluded: Vec<Rule>,
+    is_exact: bool,
+    namespaces: Option<LabelSelector>,
+    objects: Option<LabelSelector>,
 }
 
-impl<'a> Matcher<'a> {
-    /// `None` if the webhook does not apply.
+#[derive(Debug)]
+struct Rule {
+    operations: Vec<String>,
+    groups: Vec<String>,
+    versions: Vec<String>,
+    /// Resource and subresource.
+    resources: Vec<(String, String)>,
+    names: Vec<String>,
+    /// `None` for both scopes.
+    is_namespaced: Option<bool>,
+}
+
+impl Constraints {
     #[must_use]
-    pub fn webhook(&self, webhook: &Value) -> Option<SeenAs<'a>> {
-        self.covered(webhook, "/rules").filter(|_| self.is_selected(webhook))
+    pub fn of_webhook(webhook: &Value) -> Self {
+        Self { rules: Some(rules(webhook, "/rules")), ..Self::of_policy(webhook) }
     }
 
     /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may have no rules.
     #[must_use]
-    pub fn policy(&self, constraints: &Value) -> Option<SeenAs<'a>> {
-        let seen = match items(constraints, "/resourceRules") {
-            [] => SeenAs::Written,
-            _ => self.covered(constraints, "/resourceRules")?,
-        };
-        let is_excluded = self.covered(constraints, "/excludeResourceRules").is_some();
-        (!is_excluded && self.is_selected(constraints)).then_some(seen)
+    pub fn of_policy(constraints: &Value) -> Self {
+        Self {
+            rules: Some(rules(constraints, "/resourceRules")).filter(|rules| !rules.is_empty()),
+            excluded: rules(constraints, "/excludeResourceRules"),
+            is_exact: constraints["matchPolicy"] == "Exact",
+            namespaces: selector(&constraints["namespaceSelector"]),
+            objects: selector(&constraints["objectSelector"]),
+        }
+    }
+
+    /// `None` unless the rules cover the write. `versions` are all served versions of the written kind.
+    #[must_use]
+    pub fn covers<'a>(&self, write: &Attributes<'_>, versions: &'a [Arc<Kind>]) -> Option<SeenAs<'a>> {
+        let seen = self.rules.as_ref().map_or(Some(SeenAs::Written), |rules| self.covered(rules, write, versions))?;
+        self.covered(&self.excluded, write, versions).is_none().then_some(seen)
+    }
+
+    /// Whether the labels of the namespace and of the object match. Earlier hooks may have changed the latter.
+    #[must_use]
+    pub fn selects(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
+        self.namespaces.as_ref().is_none_or(|selector| selects_namespace(selector, write, object, view))
+            && self.objects.as_ref().is_none_or(|selector| selects_object(selector, write, object))
     }
 
     /// The version that one of the rules covers. Other versions than the written one count unless the match is `Exact`.
-    fn covered(&self, constraints: &Value, rules: &str) -> Option<SeenAs<'a>> {
-        let rules = items(constraints, rules);
-        if rules.iter().any(|rule| covers(rule, self.write)) {
+    fn covered<'a>(&self, rules: &[Rule], write: &Attributes<'_>, versions: &'a [Arc<Kind>]) -> Option<SeenAs<'a>> {
+        if rules.iter().any(|rule| rule.covers(write, write.kind)) {
             return Some(SeenAs::Written);
         }
-        if constraints["matchPolicy"] == "Exact" {
+        if self.is_exact {
             return None;
         }
-        let equivalent = |rule| self.versions.iter().find(|kind| covers(rule, &Attributes { kind, ..*self.write }));
-        rules.iter().find_map(equivalent).map(SeenAs::Equivalent)
-    }
-
-    fn is_selected(&self, constraints: &Value) -> bool {
-        selects_namespace(&constraints["namespaceSelector"], self.write, self.object, self.view)
-            && selects_object(&constraints["objectSelector"], self.write, self.object)
+        rules.iter().find_map(|rule| versions.iter().find(|kind| rule.covers(write, kind))).map(SeenAs::Equivalent)
     }
 }
 
@@ -82,25 +103,40 @@ pub fn operation(operation: Operation) -> &'static str {
     }
 }
 
-fn covers(rule: &Value, write: &Attributes<'_>) -> bool {
-    let has = |field: &str, wanted: &str| items(rule, field).iter().any(|entry| entry == "*" || entry == wanted);
-    let Attributes { kind, subresource, .. } = write;
-    let is_in_scope = match text(rule, "/scope") {
-        "Cluster" => write.namespace.is_none(),
-        "Namespaced" => write.namespace.is_some(),
-        _ => true,
-    };
-    let names = items(rule, "/resourceNames");
-    let is_resource = |entry: &Value| {
-        let (resource, part) = entry.as_str().unwrap_or_default().split_once('/').unwrap_or((text(entry, ""), ""));
-        (resource == "*" || resource == kind.resource) && (part == "*" || part == *subresource)
-    };
-    is_in_scope
-        && has("/operations", operation(write.operation))
-        && has("/apiGroups", &kind.group)
-        && has("/apiVersions", &kind.version)
-        && items(rule, "/resources").iter().any(is_resource)
-        && (names.is_empty() || names.iter().any(|name| name == write.name))
+fn rules(constraints: &Value, pointer: &str) -> Vec<Rule> {
+    items(constraints, pointer).iter().map(Rule::of).collect()
+}
+
+impl Rule {
+    fn of(rule: &Value) -> Self {
+        let list = |pointer| Vec::from_iter(strings(rule, pointer).into_iter().map(str::to_owned));
+        let resources =
+            strings(rule, "/resources").into_iter().map(|entry| entry.split_once('/').unwrap_or((entry, "")));
+        Self {
+            operations: list("/operations"),
+            groups: list("/apiGroups"),
+            versions: list("/apiVersions"),
+            resources: resources.map(|(resource, part)| (resource.to_owned(), part.to_owned())).collect(),
+            names: list("/resourceNames"),
+            is_namespaced: match text(rule, "/scope") {
+                "Cluster" => Some(false),
+                "Namespaced" => Some(true),
+                _ => None,
+            },
+        }
+    }
+
+    /// Whether it covers the write, if that were to this version of its kind.
+    fn covers(&self, write: &Attributes<'_>, kind: &Kind) -> bool {
+        let is = |entry: &str, wanted: &str| entry == "*" || entry == wanted;
+        let has = |list: &[String], wanted: &str| list.iter().any(|entry| is(entry, wanted));
+        self.resources.iter().any(|(resource, part)| is(resource, &kind.resource) && is(part, write.subresource))
+            && self.is_namespaced.is_none_or(|is_namespaced| is_namespaced == write.namespace.is_some())
+            && has(&self.operations, operation(write.operation))
+            && has(&self.groups, &kind.group)
+            && has(&self.versions, &kind.version)
+            && (self.names.is_empty() || self.names.iter().any(|name| name == write.name))
+    }
 }
 
 fn selector(value: &Value) -> Option<LabelSelector> {
@@ -112,20 +148,18 @@ fn has_labels(selector: &LabelSelector, object: &Value) -> bool {
 }
 
 /// Matches the labels of the object's namespace. A Namespace matches by its own labels, other cluster-scoped objects always.
-fn selects_namespace(wanted: &Value, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
-    let Some(selector) = selector(wanted) else { return true };
+fn selects_namespace(selector: &LabelSelector, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
     let is_namespace = write.kind.group.is_empty() && write.kind.resource == "namespaces";
     match write.namespace {
-        _ if is_namespace => has_labels(&selector, object),
+        _ if is_namespace => has_labels(selector, object),
         None => true,
-        Some(name) => view.get("", "namespaces", None, name).is_some_and(|found| has_labels(&selector, &found)),
+        Some(name) => view.get_shared("", "namespaces", None, name).is_some_and(|found| has_labels(selector, &found)),
     }
 }
 
 /// Matches the new object or the old one, so that removing a label does not evade admission.
-fn selects_object(wanted: &Value, write: &Attributes<'_>, object: &Value) -> bool {
-    let Some(selector) = selector(wanted) else { return true };
-    has_labels(&selector, object) || write.old.is_some_and(|old| has_labels(&selector, old))
+fn selects_object(selector: &LabelSelector, write: &Attributes<'_>, object: &Value) -> bool {
+    has_labels(selector, object) || write.old.is_some_and(|old| has_labels(selector, old))
 }
 
 #[cfg(test)]
@@ -147,12 +181,12 @@ mod tests {
             (json!(["*/scale"]), "status", false),
             (json!(["services"]), "", false),
         ] {
-            let is_covered =
-                write("", "pods", |write| covers(&rule(resources.clone()), &Attributes { subresource, ..*write }));
+            let rule = Rule::of(&rule(resources.clone()));
+            let is_covered = write("", "pods", |write| rule.covers(&Attributes { subresource, ..*write }, write.kind));
             assert_eq!(is_covered, expected, "{resources} {subresource}");
         }
         let scope = json!({"scope": "Cluster", "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
-        assert!(!write("", "pods", |write| covers(&scope, write)));
+        assert!(!write("", "pods", |write| Rule::of(&scope).covers(write, write.kind)));
     }
 
     #[test]
@@ -163,15 +197,12 @@ mod tests {
                 "resources": ["horizontalpodautoscalers"],
             });
             let webhook = json!({"rules": [rule], "matchPolicy": policy});
-            let (view, object) = (Cluster::with([]), json!({}));
             write("autoscaling", "horizontalpodautoscalers", |write| {
                 let is_same = |kind: &&Arc<Kind>| kind.storage_prefix == write.kind.storage_prefix;
                 let versions: Vec<Arc<Kind>> = crate::catalog::kinds().iter().filter(is_same).cloned().collect();
-                Matcher { write, object: &object, versions: &versions, view: &view }.webhook(&webhook).map(|seen| {
-                    match seen {
-                        SeenAs::Written => "as written".to_owned(),
-                        SeenAs::Equivalent(kind) => kind.version.clone(),
-                    }
+                Constraints::of_webhook(&webhook).covers(write, &versions).map(|seen| match seen {
+                    SeenAs::Written => "as written".to_owned(),
+                    SeenAs::Equivalent(kind) => kind.version.clone(),
                 })
             })
         };
@@ -188,9 +219,7 @@ mod tests {
         let cluster = Cluster::with([namespace]);
         let selects = |constraints: Value| {
             let pod = json!({"metadata": {"labels": {"app": "web"}}});
-            write("", "pods", |write| {
-                Matcher { write, object: &pod, versions: &[], view: &cluster }.policy(&constraints).is_some()
-            })
+            write("", "pods", |write| Constraints::of_policy(&constraints).selects(write, &pod, &cluster))
         };
         assert!(selects(json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}})));
         assert!(!selects(

@@ -1,21 +1,68 @@
 //! CEL expressions of webhooks and policies, and the variables they read.
 
+use std::cell::OnceCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use kontiki_schema::cel::{Budget, Decision, Place, Program, Question, Type, Value as CelValue};
+use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use super::review::Review;
-use crate::admission::View;
+use crate::admission::{Attributes, View};
 use crate::catalog::json_fields::{items, text};
 
 /// Answers what `authorizer` is asked.
 pub type Authorizer<'a> = &'a dyn Fn(&Question) -> Decision;
 
+/// The expressions of one version of a webhook or a policy. Each is compiled when it first runs.
+#[derive(Debug, Default)]
+pub struct Programs {
+    validations: RwLock<ByText>,
+    mutations: RwLock<ByText>,
+}
+
+type ByText = HashMap<Box<str>, Result<Arc<Expression>, String>>;
+
+#[derive(Debug)]
+struct Expression {
+    program: Program,
+    /// These two take time to build, and few expressions need them.
+    reads_request: bool,
+    reads_authorizer: bool,
+}
+
+impl Programs {
+    fn get(&self, text: &str, place: Place) -> Result<Arc<Expression>, String> {
+        let known = match place {
+            Place::Validation => &self.validations,
+            Place::Mutation => &self.mutations,
+        };
+        if let Some(expression) = known.read().get(text) {
+            return expression.clone();
+        }
+        let expression = Expression::compile(text, place).map(Arc::new);
+        known.write().insert(text.into(), expression.clone());
+        expression
+    }
+}
+
+impl Expression {
+    fn compile(text: &str, place: Place) -> Result<Self, String> {
+        let dynamic = ["object", "oldObject", "request", "namespaceObject", "params", "variables"];
+        let mut types = Vec::from(dynamic.map(|name| (name, Type::Dyn)));
+        types.push(("authorizer", Type::AUTHORIZER));
+        let program = Program::compile(text, &types, place).map_err(|error| error.to_string())?.program;
+        Ok(Self { reads_request: program.reads("request"), reads_authorizer: program.reads("authorizer"), program })
+    }
+}
+
 /// The variables of an expression.
 pub struct Scope<'a> {
-    object: &'a Value,
-    old: &'a Value,
-    request: Value,
-    namespace: Value,
+    programs: &'a Programs,
+    review: Review<'a>,
+    request: OnceCell<Value>,
+    namespace: Option<Arc<Value>>,
     params: &'a Value,
     authorizer: Authorizer<'a>,
     /// The policy's own variables that have a value.
@@ -26,15 +73,12 @@ pub struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     #[must_use]
-    pub fn new(review: &Review<'a>, view: &dyn View, authorizer: Authorizer<'a>) -> Self {
-        let Review { write, object, .. } = *review;
-        let namespace = write.namespace.and_then(|name| view.get("", "namespaces", None, name)).unwrap_or_default();
-        let (request, old) = (review.request(""), write.old.unwrap_or(&Value::Null));
+    pub fn new(programs: &'a Programs, review: &Review<'a>, view: &dyn View, authorizer: Authorizer<'a>) -> Self {
         Self {
-            object,
-            old,
-            request,
-            namespace,
+            programs,
+            review: *review,
+            request: OnceCell::new(),
+            namespace: review.write.namespace.and_then(|name| view.get_shared("", "namespaces", None, name)),
             params: &Value::Null,
             authorizer,
             variables: json!({}),
@@ -52,28 +96,20 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// Why it has no value.
     pub fn run(&self, text: &str, place: Place, budget: &mut Budget) -> Result<Value, String> {
-        let question = Question {
-            group: text_of(&self.request, "/resource/group"),
-            resource: text_of(&self.request, "/resource/resource"),
-            subresource: text_of(&self.request, "/subResource"),
-            namespace: text_of(&self.request, "/namespace"),
-            name: text_of(&self.request, "/name"),
-            ..Question::default()
-        };
-        let authorizer = self.authorizer;
+        let expression = self.programs.get(text, place)?;
+        let Expression { program, reads_request, reads_authorizer } = &*expression;
+        let Review { write, object, .. } = &self.review;
+        let request = if *reads_request { self.request.get_or_init(|| self.review.request("")) } else { &Value::Null };
+        let question = if *reads_authorizer { question(write) } else { Question::default() };
         let values: [(&str, CelValue<'_>); 7] = [
-            ("object", self.object.into()),
-            ("oldObject", self.old.into()),
-            ("request", (&self.request).into()),
-            ("namespaceObject", (&self.namespace).into()),
+            ("object", (*object).into()),
+            ("oldObject", write.old.unwrap_or(&Value::Null).into()),
+            ("request", request.into()),
+            ("namespaceObject", self.namespace.as_deref().unwrap_or(&Value::Null).into()),
             ("params", self.params.into()),
             ("variables", (&self.variables).into()),
-            ("authorizer", CelValue::authorizer(authorizer, question)),
+            ("authorizer", CelValue::authorizer(self.authorizer, question)),
         ];
-        let types = values
-            .each_ref()
-            .map(|(name, _)| (*name, if *name == "authorizer" { Type::AUTHORIZER } else { Type::Dyn }));
-        let program = Program::compile(text, &types, place).map_err(|error| error.to_string())?.program;
         let value = program.run(&values, budget).map_err(|error| self.explain(error.to_string()))?;
         value.to_json().map_err(|error| error.to_string())
     }
@@ -116,6 +152,38 @@ impl<'a> Scope<'a> {
     }
 }
 
-fn text_of(value: &Value, pointer: &str) -> String {
-    text(value, pointer).to_owned()
+/// What `authorizer.requestResource` asks about.
+fn question(write: &Attributes<'_>) -> Question {
+    Question {
+        group: write.kind.group.clone(),
+        resource: write.kind.resource.clone(),
+        subresource: write.subresource.to_owned(),
+        namespace: write.namespace.unwrap_or_default().to_owned(),
+        name: write.name.to_owned(),
+        ..Question::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::dynamic::testing::{Cluster, write};
+
+    #[test]
+    fn an_expression_is_compiled_once_for_all_writes() {
+        const TEXT: &str = "request.userInfo.username + string(object.size)";
+        let programs = Programs::default();
+        let run = |size: u8| {
+            let (object, authorizer) = (&json!({"size": size}), |_: &Question| Decision::default());
+            let value = write("", "pods", |write| {
+                let review = Review { write: *write, object, requested: write.kind };
+                let scope = Scope::new(&programs, &review, &Cluster::default(), &authorizer);
+                scope.run(TEXT, Place::Validation, &mut Budget::default())
+            });
+            (value.unwrap(), programs.validations.read()[TEXT].clone().unwrap())
+        };
+        let (first, second) = (run(1), run(2));
+        assert_eq!([first.0, second.0], ["ann1", "ann2"]);
+        assert!(Arc::ptr_eq(&first.1, &second.1));
+    }
 }

@@ -1,11 +1,12 @@
 //! Admission that objects configure: webhooks, ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 //!
 //! Everything here is pure. [`constraints`] selects what applies to a write, [`expressions`] evaluates CEL, [`review`] is the
-//! protocol of webhooks. The API server sends the requests.
+//! protocol of webhooks. The API server keeps the [`prepared`] objects, and sends the requests.
 
 pub mod constraints;
 pub mod expressions;
 pub mod policy;
+pub mod prepared;
 pub mod review;
 #[cfg(test)]
 mod testing;

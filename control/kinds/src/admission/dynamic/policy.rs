@@ -1,11 +1,13 @@
 //! Evaluates ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
 
+use std::sync::Arc;
+
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
 
-use super::expressions::{Authorizer, Scope};
+use super::expressions::{Authorizer, Programs, Scope};
 use super::review::Review;
 use super::{denied, fails_closed};
 use crate::admission::{Attributes, View};
@@ -22,6 +24,8 @@ const ANNOTATION_SIZE_MAX: usize = 10 * 1024;
 #[derive(Clone, Copy)]
 pub struct BoundPolicy<'a> {
     pub policy: &'a Value,
+    /// Those of the policy.
+    pub programs: &'a Programs,
     pub binding: &'a Value,
     pub view: &'a dyn View,
     pub authorizer: Authorizer<'a>,
@@ -42,7 +46,7 @@ impl BoundPolicy<'_> {
     /// If it denies the write.
     pub fn validate(&self, review: &Review<'_>) -> Result<(), ApiError> {
         for params in self.params(&review.write)? {
-            let scope = Scope::new(review, self.view, self.authorizer).with_params(&params);
+            let scope = Scope::new(self.programs, review, self.view, self.authorizer).with_params(&params);
             for violation in self.evaluate(&review.write, scope) {
                 self.enforce(&review.write, &violation)?;
             }
@@ -65,7 +69,7 @@ impl BoundPolicy<'_> {
         Ok(object)
     }
 
-    fn params(&self, write: &Attributes<'_>) -> Result<Vec<Value>, ApiError> {
+    fn params(&self, write: &Attributes<'_>) -> Result<Vec<Arc<Value>>, ApiError> {
         match params(self.policy, self.binding, write, self.view) {
             Ok(found) => Ok(found),
             Err(_) if !fails_closed(&self.policy["spec"]) => Ok(Vec::new()),
@@ -146,7 +150,7 @@ impl BoundPolicy<'_> {
     fn mutate_with(&self, review: &Review<'_>, params: &Value, object: &mut Value) -> Result<(), String> {
         for (index, mutation) in items(self.policy, "/spec/mutations").iter().enumerate() {
             let (review, mut budget) = (Review { object, ..*review }, Budget::default());
-            let mut scope = Scope::new(&review, self.view, self.authorizer).with_params(params);
+            let mut scope = Scope::new(self.programs, &review, self.view, self.authorizer).with_params(params);
             if index == 0 && !scope.matches(items(self.policy, "/spec/matchConditions"), &mut budget)? {
                 break;
             }
@@ -190,10 +194,10 @@ pub fn param_resource<'a>(policy: &'a Value, view: &dyn View) -> Option<(&'a str
 }
 
 /// The parameters of a binding; a single `null` if the policy takes none.
-fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn View) -> Result<Vec<Value>, String> {
+fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn View) -> Result<Vec<Arc<Value>>, String> {
     let (kind, reference) = (&policy["spec"]["paramKind"], &binding["spec"]["paramRef"]);
     if kind.is_null() || reference.is_null() {
-        return Ok(vec![Value::Null]);
+        return Ok(vec![Arc::default()]);
     }
     let Some((group, resource, is_namespaced)) = param_resource(policy, view) else {
         return Err(format!("failed to find resource referenced by paramKind: '{}'", kind["kind"]));
@@ -207,14 +211,15 @@ fn params(policy: &Value, binding: &Value, write: &Attributes<'_>, view: &dyn Vi
         ),
         namespace => Some(namespace),
     };
-    let found: Vec<Value> = match text(reference, "/name") {
+    let found: Vec<Arc<Value>> = match text(reference, "/name") {
         "" => {
             let selector = LabelSelector::of_object(&reference["selector"]).unwrap_or_default();
-            let has_labels =
-                |object: &Value| selector.matches(|key| object["metadata"]["labels"].get(key).and_then(Value::as_str));
-            view.list(group, &resource, namespace).into_iter().filter(has_labels).collect()
+            let has_labels = |object: &Arc<Value>| {
+                selector.matches(|key| object["metadata"]["labels"].get(key).and_then(Value::as_str))
+            };
+            view.list_shared(group, &resource, namespace).into_iter().filter(has_labels).collect()
         }
-        name => view.get(group, &resource, namespace, name).into_iter().collect(),
+        name => view.get_shared(group, &resource, namespace, name).into_iter().collect(),
     };
     if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
         return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
@@ -251,8 +256,13 @@ mod tests {
         let limit =
             json!({"kind": "ConfigMap", "metadata": {"name": "limit", "namespace": "default"}, "data": {"max": "2"}});
         let cluster = Cluster::with([limit]);
-        let bound =
-            BoundPolicy { policy: &policy, binding: &binding, view: &cluster, authorizer: &|_| Decision::default() };
+        let bound = BoundPolicy {
+            policy: &policy,
+            programs: &Programs::default(),
+            binding: &binding,
+            view: &cluster,
+            authorizer: &|_| Decision::default(),
+        };
         let pod = json!({"kind": "Pod", "metadata": {"name": "a", "labels": {"size": "3"}}});
         write("", "pods", |write| bound.validate(&Review { write: *write, object: &pod, requested: write.kind }))
             .map_err(|error| error.message)
@@ -296,7 +306,13 @@ mod tests {
             {"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'add', path: '/metadata/labels/c', value: object.metadata.labels.a}]"}},
         ]});
         let (policy, binding) = (&policy("Mutating", spec), &binding("Mutating", json!({"policyName": "p"})));
-        let bound = BoundPolicy { policy, binding, view: &Cluster::default(), authorizer: &|_| Decision::default() };
+        let bound = BoundPolicy {
+            policy,
+            programs: &Programs::default(),
+            binding,
+            view: &Cluster::default(),
+            authorizer: &|_| Decision::default(),
+        };
         let object = &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}});
         let pod =
             write("", "pods", |write| bound.mutate(&Review { write: *write, object, requested: write.kind })).unwrap();

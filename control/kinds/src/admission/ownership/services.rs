@@ -11,9 +11,9 @@ use kontiki_rules::network::{Family, Network};
 use serde_json::Value;
 
 use crate::admission::{Attributes, View};
-use crate::catalog::Ranges;
-use crate::catalog::checks::strings;
+use crate::catalog::core::service::external_ips;
 use crate::catalog::json_fields::{integer, items, text};
+use crate::catalog::{Claim, Ranges};
 
 /// Number and protocol.
 type Port<'a> = (i64, &'a str);
@@ -27,9 +27,7 @@ struct Claims<'a> {
 
 impl<'a> Claims<'a> {
     fn of(service: &'a Value) -> Self {
-        let balanced = items(service, "/status/loadBalancer/ingress").iter().map(|point| text(point, "/ip"));
-        let addresses = strings(service, "/spec/externalIPs").into_iter().chain(balanced);
-        Self { addresses: addresses.filter_map(|text| text.parse().ok()).collect(), ports: ports(service, "/port") }
+        Self { addresses: external_ips(service).collect(), ports: ports(service, "/port") }
     }
 }
 
@@ -63,7 +61,7 @@ pub(super) fn refusal(write: &Attributes<'_>, object: &Value, view: &dyn View, r
         return None;
     }
     let added = Added { all, only_new };
-    let machines = machines(view);
+    let machines = machines(&added.all.addresses, view);
     for (address, taken) in &machines {
         if let Some(port) = added.find([*address].into_iter(), taken) {
             return Some(format!("{port} belongs to a server, a node agent or the Ingress proxy"));
@@ -86,7 +84,9 @@ pub(super) fn refusal(write: &Attributes<'_>, object: &Value, view: &dyn View, r
     }
     let of_machines = || added.all.addresses.iter().copied().filter(|address| machines.contains_key(address));
     let machine = of_machines().max_by_key(|address| added.only_new.addresses.contains(address));
-    let services = view.list("", "services", None);
+    let node_ports = added.all.ports.iter().filter(|_| machine.is_some()).map(|(number, _)| Claim::NodePort(*number));
+    let contested = Vec::from_iter(added.all.addresses.iter().copied().map(Claim::ExternalAddress).chain(node_ports));
+    let services = view.holders("", "services", &contested);
     services.iter().filter(|other| text(other, "/metadata/namespace") != namespace).find_map(|other| {
         let claims = Claims::of(other);
         let taken = added.find(claims.addresses.iter().copied(), &claims.ports);
@@ -98,8 +98,8 @@ pub(super) fn refusal(write: &Attributes<'_>, object: &Value, view: &dyn View, r
     })
 }
 
-/// The addresses of nodes and servers, each with the ports that Kontiki itself needs there.
-fn machines(view: &dyn View) -> HashMap<IpAddr, BTreeSet<Port<'static>>> {
+/// The addresses of the servers, and of the nodes that have a `wanted` one, each with the ports that Kontiki needs there.
+fn machines(wanted: &BTreeSet<IpAddr>, view: &dyn View) -> HashMap<IpAddr, BTreeSet<Port<'static>>> {
     let mut machines = HashMap::<IpAddr, BTreeSet<Port<'static>>>::new();
     let mut add = |addresses: Vec<&str>, ports: Vec<i64>| {
         for address in addresses.into_iter().filter_map(|text| text.parse().ok()) {
@@ -112,7 +112,7 @@ fn machines(view: &dyn View) -> HashMap<IpAddr, BTreeSet<Port<'static>>> {
         server_ports.extend(items(subset, "/ports").iter().filter_map(|port| integer(port, "/port")));
         add(items(subset, "/addresses").iter().map(|address| text(address, "/ip")).collect(), server_ports.clone());
     }
-    for node in view.list("", "nodes", None) {
+    for node in view.holders("", "nodes", &Vec::from_iter(wanted.iter().copied().map(Claim::NodeAddress))) {
         let proxy = sockets(node["metadata"]["annotations"][SOCKETS_ANNOTATION].as_str().unwrap_or_default());
         let agent = integer(&node, "/status/daemonEndpoints/kubeletEndpoint/Port");
         // A server that is down is not among the endpoints, so any node may be one.

@@ -92,7 +92,8 @@ impl Plugin for PodSecurity {
         if is_pod && write.old.is_some_and(|old| !is_significant(pod, old)) {
             return Ok(());
         }
-        let namespace = view.get("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
+        let namespace =
+            view.get_shared("", "namespaces", None, write.namespace.unwrap_or_default()).unwrap_or_default();
         let (policy, _) = Policy::of(&namespace, settings.defaults);
         if is_pod {
             write.audit.set(format!("{PREFIX}enforce-policy"), policy.enforce.to_string());

@@ -1,7 +1,9 @@
 //! ResourceQuota: limits what the objects of a namespace use together.
 //!
-//! The plugin measures current usage from its view. The API server runs it last, on a view that stays up to date until
-//! the write commits. A controller shows the usage in the status.
+//! The API server runs [`check`] last, on [`Totals`] that stay up to date until the write commits. A controller shows the
+//! usage in the status.
+
+use std::sync::Arc;
 
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::ApiError;
@@ -11,11 +13,15 @@ use super::pod_resources::{Amounts, add, amounts};
 use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::json_fields::{is_set, text};
 
+mod ledger;
 mod scopes;
 mod usage;
 
+pub use ledger::{Ledger, Totals, Usage};
+use scopes::Scopes;
 use usage::of_object;
 
+/// [`check`] as a plugin, which measures all objects of the namespace in its view.
 #[derive(Debug)]
 pub struct ResourceQuota;
 
@@ -25,11 +31,11 @@ impl Plugin for ResourceQuota {
     }
 
     fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
-        for quota in quotas(write, view) {
-            let present = view.list(&write.kind.group, &write.kind.resource, write.namespace);
-            charge(write, &measured(quota, write, &present), object)?;
+        let mut present = Totals::default();
+        for other in view.list(&write.kind.group, &write.kind.resource, write.namespace) {
+            present.add(&Usage::of(write.kind, &other));
         }
-        Ok(())
+        check(write, object, &quotas(write, view), &present).map(drop)
     }
 }
 
@@ -39,10 +45,54 @@ pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
     !quotas(write, view).is_empty()
 }
 
-fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Value> {
-    let mut quotas = if is_charged(write) { view.list("", "resourcequotas", write.namespace) } else { Vec::new() };
+/// The quotas that limit this write.
+#[must_use]
+pub fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Arc<Value>> {
+    let mut quotas =
+        if is_charged(write) { view.list_shared("", "resourcequotas", write.namespace) } else { Vec::new() };
     quotas.retain(|quota| !limited(&hard(quota), &write.kind.group, &write.kind.resource).is_empty());
     quotas
+}
+
+/// Returns what the object uses. `present` is what the objects of its kind use in its namespace.
+///
+/// # Errors
+/// 403 if it exceeds a quota, or does not say how much it needs.
+pub fn check(
+    write: &Attributes<'_>,
+    object: &Value,
+    quotas: &[Arc<Value>],
+    present: &Totals,
+) -> Result<Usage, ApiError> {
+    let (new, old) = (Usage::of(write.kind, object), write.old.map(|old| Usage::of(write.kind, old)));
+    for quota in quotas.iter().filter(|quota| new.scopes.match_all(quota)) {
+        let name = text(quota, "/metadata/name");
+        let limits = limited(&hard(quota), &write.kind.group, &write.kind.resource);
+        if write.is("", "pods")
+            && let Some(why) = usage::unspecified(&object["spec"], &limits)
+        {
+            return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
+        }
+        let mut requested = masked(&new.amounts, &limits);
+        if let Some(old) = old.as_ref().filter(|old| old.scopes.match_all(quota)) {
+            for (resource, amount) in &mut requested {
+                amount.nanos -= old.amounts.get(resource).map_or(0, |before| before.nanos);
+            }
+        }
+        requested.retain(|_, amount| amount.nanos > 0);
+        let mut used = zeroed(&limits);
+        present.within(quota).for_each(|sum| add(&mut used, &masked(sum, &limits)));
+        requested.retain(|resource, amount| used[resource].nanos.saturating_add(amount.nanos) > limits[resource].nanos);
+        if !requested.is_empty() {
+            return Err(write.forbidden(&format!(
+                "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
+                shown(&requested),
+                shown(&masked(&used, &requested)),
+                shown(&masked(&limits, &requested))
+            )));
+        }
+    }
+    Ok(new)
 }
 
 /// Objects are charged when they are created. Services, claims and, by a resize, pods can also grow.
@@ -75,70 +125,16 @@ pub fn status<'a>(
 
 /// What the objects of one kind use, by the limits that concern it.
 fn used(quota: &Value, hard: &Amounts, (group, resource): (&str, &str), objects: &[Value]) -> Amounts {
-    let mut used = limited(hard, group, resource);
-    used.values_mut().for_each(|amount| *amount = Quantity { nanos: 0, format: Format::DecimalSi });
-    for object in objects.iter().filter(|object| scopes::match_all(quota, resource, object)) {
+    let mut used = zeroed(&limited(hard, group, resource));
+    for object in objects.iter().filter(|object| Scopes::of(resource, object).match_all(quota)) {
         let usage = masked(&of_object(group, resource, object), &used);
         add(&mut used, &usage);
     }
     used
 }
 
-/// The quota with its use by the objects of the written kind.
-fn measured(mut quota: Value, write: &Attributes<'_>, present: &[Value]) -> Value {
-    let hard = hard(&quota);
-    let used = used(&quota, &hard, (&write.kind.group, &write.kind.resource), present);
-    let status = json!({"hard": list(&hard), "used": list(&used)});
-    if let Value::Object(quota) = &mut quota {
-        quota.insert("status".to_owned(), status);
-    }
-    quota
-}
-
-/// Answers 403 if `object` exceeds the quota, or does not say how much it needs.
-fn charge(write: &Attributes<'_>, quota: &Value, object: &Value) -> Result<(), ApiError> {
-    let (hard, used) = (hard(quota), amounts(&quota["status"]["used"]));
-    let (group, resource) = (write.kind.group.as_str(), write.kind.resource.as_str());
-    let limited = limited(&hard, group, resource);
-    if limited.is_empty() || !scopes::match_all(quota, resource, object) {
-        return Ok(());
-    }
-    let name = text(quota, "/metadata/name");
-    if write.is("", "pods")
-        && let Some(why) = usage::unspecified(&object["spec"], &limited)
-    {
-        return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
-    }
-    if limited.keys().any(|resource| !used.contains_key(resource)) {
-        let resources = limited.into_keys().collect::<Vec<_>>().join(",");
-        return Err(write.forbidden(&format!("status unknown for quota: {name}, resources: {resources}")));
-    }
-    let mut requested = of_object(group, resource, object);
-    if let Some(old) = write.old.filter(|old| scopes::match_all(quota, resource, old)) {
-        for (resource, before) in of_object(group, resource, old) {
-            if let Some(amount) = requested.get_mut(&resource) {
-                amount.nanos = (amount.nanos - before.nanos).max(0);
-            }
-        }
-    }
-    requested.retain(|resource, amount| amount.nanos != 0 && hard.contains_key(resource));
-    if requested.is_empty() {
-        return Ok(());
-    }
-    let mut total = used.clone();
-    add(&mut total, &requested);
-    let is_exceeded = |resource: &String| total[resource].nanos > hard[resource].nanos;
-    let exceeded: Amounts =
-        requested.iter().filter(|(name, _)| is_exceeded(name)).map(|(k, v)| (k.clone(), *v)).collect();
-    if !exceeded.is_empty() {
-        return Err(write.forbidden(&format!(
-            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            shown(&exceeded),
-            shown(&masked(&used, &exceeded)),
-            shown(&masked(&hard, &exceeded))
-        )));
-    }
-    Ok(())
+fn zeroed(amounts: &Amounts) -> Amounts {
+    amounts.keys().map(|name| (name.clone(), Quantity { nanos: 0, format: Format::DecimalSi })).collect()
 }
 
 /// The quota's limits. Its status has them once a controller has seen the quota.

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 
 use kontiki_rules::names;
+use kontiki_rules::network::Network;
 use kontiki_rules::quantity;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{entries, flag, is_set, items, or_none, text};
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Ranges, Strategy};
+use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, field_rules, json_fields, name_cell};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
@@ -99,17 +100,32 @@ impl Strategy for Node {
         !is_set(object, "/spec/podCIDR")
     }
 
-    fn allocate(
+    fn claims(&self, object: &Value) -> Vec<Claim> {
+        let ranges = checks::strings(object, "/spec/podCIDRs").into_iter().chain([text(object, "/spec/podCIDR")]);
+        let addresses =
+            items(object, "/status/addresses").iter().filter_map(|entry| text(entry, "/address").parse().ok());
+        let claims = ranges.filter_map(Network::parse).map(Claim::PodRange).chain(addresses.map(Claim::NodeAddress));
+        BTreeSet::from_iter(claims).into_iter().collect()
+    }
+
+    fn allocation_warning(&self, object: &Value, ranges: &Ranges) -> Option<String> {
+        let networks = ranges.pods.filter(|_| self.allocates(object))?.0;
+        let networks = Vec::from_iter(networks.iter().map(|network| network.to_string())).join(",");
+        Some(format!(
+            "the pod network {networks} has no free range, so the node gets no spec.podCIDR and cannot start pods: \
+             delete unused Nodes, or choose a larger --pod-network"
+        ))
+    }
+
+    fn allocate_around(
         &self,
         object: &mut Value,
-        existing: &[&Value],
+        taken: Taken<'_>,
         ranges: &Ranges,
         _ctx: &Context,
     ) -> Result<(), ApiError> {
-        let listed = existing.iter().flat_map(|node| items(node, "/spec/podCIDRs")).filter_map(Value::as_str);
-        let taken: Vec<&str> = existing.iter().map(|node| text(node, "/spec/podCIDR")).chain(listed).collect();
         // Without a range, the node still joins, and its agent reports what is missing.
-        let Some(free) = ranges.pods.and_then(|network| network.free_ranges(&taken)) else { return Ok(()) };
+        let Some(free) = ranges.pods.and_then(|network| network.free_around(taken)) else { return Ok(()) };
         if object["spec"].is_null() {
             object["spec"] = json!({});
         }

@@ -11,7 +11,7 @@ use crate::catalog::field_rules::{required, unsupported};
 use crate::catalog::json_fields::{
     entries, is_set, items, items_mut, object_mut, remove, same, set_default, set_default_zero, text,
 };
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell};
+use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell};
 
 /// Access modes and how tables abbreviate them.
 const ACCESS_MODES: [(&str, &str); 4] =
@@ -68,6 +68,12 @@ impl Strategy for PersistentVolume {
         if let Some(source) = spec.get_mut("hostPath").filter(|source| source.is_object()) {
             set_default(source, "type", "");
         }
+    }
+
+    fn claims(&self, object: &Value) -> Vec<Claim> {
+        let secrets = ["nodeStageSecretRef", "nodePublishSecretRef"].map(|field| &object["spec"]["csi"][field]);
+        let key = |secret: &Value| Some(format!("{}/{}", secret["namespace"].as_str()?, secret["name"].as_str()?));
+        secrets.into_iter().filter_map(key).map(|key| Claim::Secret(key.into())).collect()
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {

@@ -11,7 +11,7 @@ use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{first_set, integer, items, or_none, text};
-use crate::catalog::{Column, Strategy, addresses, age_cell, checks, field_rules, name_cell, published};
+use crate::catalog::{Claim, Column, Strategy, addresses, age_cell, checks, field_rules, name_cell, published};
 
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 const HOSTS_SHOWN_MAX: usize = 3;
@@ -94,6 +94,13 @@ impl Strategy for Ingress {
         warnings
     }
 
+    fn claims(&self, object: &Value) -> Vec<Claim> {
+        let of_rules = items(object, "/spec/rules").iter().map(|rule| text(rule, "/host"));
+        let of_tls = items(object, "/spec/tls").iter().flat_map(|tls| checks::strings(tls, "/hosts"));
+        let hosts = BTreeSet::from_iter(of_rules.chain(of_tls).filter(|host| !host.is_empty()));
+        hosts.into_iter().flat_map(|host| [Claim::Host(host.into()), Claim::Below(wildcard(host))]).collect()
+    }
+
     fn columns(&self) -> &[Column] {
         published("Ingress")
     }
@@ -133,6 +140,11 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, item) in paths.iter().enumerate() {
         http_path(item, &format!("{path}.http.paths[{index}]"), errors);
     }
+}
+
+/// The wildcard that covers a host. That of a wildcard is itself.
+pub(crate) fn wildcard(host: &str) -> Box<str> {
+    format!("*.{}", host.split_once('.').map_or("", |(_, parent)| parent)).into()
 }
 
 fn host_name(host: &str, path: String, errors: &mut Vec<FieldError>) {

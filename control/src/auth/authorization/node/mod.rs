@@ -5,10 +5,11 @@
 
 mod pods;
 
-pub(crate) use pods::{BoundPods, Referent, first_reference};
+pub(crate) use pods::{BoundPods, NoPods, Referent, first_reference, mentions};
 
 use kontiki_rules::gateway;
 
+use super::rbac::Roles as _;
 use super::roles::{BUILT_IN, NODE_ROLE};
 use super::{Attributes, Decision, ResourceRequest, rbac};
 
@@ -17,7 +18,7 @@ pub(crate) const LEASES: &str = "kube-node-lease";
 
 /// Authorizes a request from the agent of `node`.
 #[must_use]
-pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) -> Decision {
+pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> Decision {
     let Attributes::Resource(resource) = request else { return denied("") };
     match (resource.group, resource.resource, resource.subresource) {
         ("", "secrets", "") if lists_gateways(resource) => Decision::Allowed,
@@ -51,7 +52,9 @@ pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &BoundPods) 
             "get" | "update" | "patch" | "delete" if resource.name == node => Decision::Allowed,
             _ => denied("can only access CSINode with the same name as the requesting node"),
         },
-        _ if BUILT_IN.role(NODE_ROLE).iter().any(|rule| rbac::allows(rule, request)) => Decision::Allowed,
+        _ if BUILT_IN.role(NODE_ROLE).unwrap_or_default().iter().any(|rule| rbac::allows(rule, request)) => {
+            Decision::Allowed
+        }
         _ => denied(""),
     }
 }
@@ -71,7 +74,7 @@ fn denied(why: &str) -> Decision {
 }
 
 /// Allows reads of a single object, by name or by a selector that pins the name.
-fn authorize_read(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &BoundPods) -> Decision {
+fn authorize_read(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &dyn BoundPods) -> Decision {
     match request.verb {
         "get" | "list" | "watch" if request.namespace.is_empty() => {
             denied("can only read namespaced object of this type")
@@ -82,7 +85,7 @@ fn authorize_read(node: &str, request: &ResourceRequest<'_>, referent: Referent,
     }
 }
 
-fn related(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &BoundPods) -> Decision {
+fn related(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: &dyn BoundPods) -> Decision {
     if pods.refers_to(node, referent, request.namespace, request.name) {
         return Decision::Allowed;
     }
@@ -90,7 +93,7 @@ fn related(node: &str, request: &ResourceRequest<'_>, referent: Referent, pods: 
 }
 
 /// NodeRestriction, which sees the pod, checks writes.
-fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &BoundPods) -> Decision {
+fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &dyn BoundPods) -> Decision {
     match (request.subresource, request.verb) {
         ("", "list" | "watch") => match (is_scoped(node, request), request.name) {
             (true, _) => Decision::Allowed,

@@ -1,12 +1,8 @@
 //! The pods bound to each node, and the objects they refer to.
 //!
-//! Updated from the watch cache of pods. A pod's references are parsed on demand, so a large cluster costs one map
-//! entry per pod.
+//! A question looks only at the node's pods in one namespace, and parses only those that mention the name. So nothing is
+//! kept per pod, and the size of the cluster does not matter.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::OnceLock;
-
-use bytes::Bytes;
 use kontiki_kinds::catalog::core::pod::is_mirror;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::verbs::meta;
@@ -24,49 +20,37 @@ pub enum Referent {
     ServiceAccount,
 }
 
-#[derive(Debug, Default)]
-pub struct BoundPods {
-    /// By node, then by namespace and name.
-    nodes: HashMap<String, BTreeMap<(String, String), BoundPod>>,
-}
-
-#[derive(Debug)]
-struct BoundPod {
-    /// The encoded object.
-    json: Bytes,
-    references: OnceLock<Vec<(Referent, String)>>,
-}
-
-impl BoundPods {
-    /// Inserts or replaces a pod. `json` is the encoded object.
-    pub fn insert(&mut self, node: &str, namespace: &str, name: &str, json: Bytes) {
-        let pod = BoundPod { json, references: OnceLock::new() };
-        let pods = self.nodes.entry(node.to_owned()).or_default();
-        pods.insert((namespace.to_owned(), name.to_owned()), pod);
-    }
-
-    pub fn remove(&mut self, node: &str, namespace: &str, name: &str) {
-        let Some(pods) = self.nodes.get_mut(node) else { return };
-        pods.remove(&(namespace.to_owned(), name.to_owned()));
-        if pods.is_empty() {
-            self.nodes.remove(node);
-        }
-    }
+pub trait BoundPods {
+    /// Whether `test` holds for the name and the JSON of any pod of this node and namespace.
+    fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool;
 
     /// Whether a pod bound to `node` is the object or refers to it.
-    #[must_use]
-    pub fn refers_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
-        let Some(pods) = self.nodes.get(node) else { return false };
-        if referent == Referent::Pod {
-            return pods.contains_key(&(namespace.to_owned(), name.to_owned()));
-        }
-        let in_namespace =
-            pods.range((namespace.to_owned(), String::new())..).take_while(|((other, _), _)| other == namespace);
-        in_namespace.into_iter().any(|(_, pod)| {
-            let references = pod.references.get_or_init(|| references(&pod.json));
-            references.iter().any(|(kind, referred)| *kind == referent && referred == name)
+    fn refers_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
+        self.any(node, namespace, &|pod, json| {
+            let may_refer = match referent {
+                Referent::Pod => return pod == name,
+                // The claim of an ephemeral volume is named after its pod.
+                Referent::Claim => name.starts_with(pod) || mentions(json, name),
+                Referent::Secret | Referent::ConfigMap | Referent::ServiceAccount => mentions(json, name),
+            };
+            may_refer && references(json).iter().any(|(kind, referred)| *kind == referent && referred == name)
         })
     }
+}
+
+/// For users that are not nodes.
+pub(crate) struct NoPods;
+
+impl BoundPods for NoPods {
+    fn any(&self, _node: &str, _namespace: &str, _test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
+        false
+    }
+}
+
+/// Whether an encoded object may refer to a name. JSON escapes none of the characters that names of objects have.
+#[must_use]
+pub(crate) fn mentions(json: &[u8], name: &str) -> bool {
+    str::from_utf8(json).is_ok_and(|json| json.contains(name))
 }
 
 /// References of a pod. Mirror pods have none, because the agent itself writes them.

@@ -28,18 +28,21 @@ const POD: &str = "{metadata: {name: web, namespace: team, uid: u1}, spec: {node
                                               {serviceAccountToken: {path: t, audience: vault}}]}},
               {name: d, persistentVolumeClaim: {claimName: disk}}, {name: own, ephemeral: {}}]}}";
 
-fn pods() -> BoundPods {
-    let mut pods = BoundPods::default();
-    let mut add = |text: &str| {
-        let pod = object(text);
-        let field = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap().to_owned();
-        pods.insert(
-            &field("/spec/nodeName"),
-            &field("/metadata/namespace"),
-            &field("/metadata/name"),
-            serde_json::to_vec(&pod).unwrap().into(),
-        );
-    };
+struct Pods(Vec<Value>);
+
+impl BoundPods for Pods {
+    fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
+        let is_there = |pod: &&Value| pod["spec"]["nodeName"] == node && pod["metadata"]["namespace"] == namespace;
+        self.0
+            .iter()
+            .filter(is_there)
+            .any(|pod| test(pod["metadata"]["name"].as_str().unwrap(), pod.to_string().as_bytes()))
+    }
+}
+
+fn pods() -> Pods {
+    let mut pods = Pods(Vec::new());
+    let mut add = |text: &str| pods.0.push(object(text));
     add(POD);
     add("{metadata: {name: db, namespace: team}, spec: {nodeName: b, serviceAccountName: keeper,
           volumes: [{name: s, secret: {secretName: of-b}}]}}");
@@ -176,7 +179,7 @@ fn agents_list_pods_only_by_their_node_name() {
 fn access_ends_with_the_pod() {
     let mut pods = pods();
     assert!(pods.refers_to("a", Referent::Secret, "team", "mounted"));
-    pods.remove("a", "team", "web");
+    pods.0.retain(|pod| pod["metadata"]["name"] != "web");
     assert!(!pods.refers_to("a", Referent::Secret, "team", "mounted"));
     assert!(!pods.refers_to("a", Referent::Pod, "team", "web"));
 }

@@ -12,18 +12,27 @@ use serde_json::{Value, json};
 
 use super::{is_external, is_only_a_name, needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer, is_set, items, text};
-use crate::catalog::{Context, Ranges, checks};
+use crate::catalog::{Claim, Context, Ranges, Taken, checks};
+
+pub(super) fn claims(service: &Value) -> Vec<Claim> {
+    let mut claims = Vec::from_iter(cluster_ips_of(service).into_iter().map(Claim::ClusterIp));
+    claims.extend(node_ports_of(&service["spec"]).map(Claim::NodePort));
+    claims.extend(external_ips(service).map(Claim::ExternalAddress));
+    if service["spec"]["type"] == "LoadBalancer" || is_set(service, "/spec/externalIPs") {
+        let ports = items(service, "/spec/ports").iter().filter_map(|port| integer(port, "/port"));
+        claims.extend(ports.map(Claim::ExternalPort));
+    }
+    claims
+}
+
+/// The `externalIPs`, and the addresses of the load balancer.
+pub(crate) fn external_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
+    let balanced = items(service, "/status/loadBalancer/ingress").iter().map(|point| text(point, "/ip"));
+    checks::strings(service, "/spec/externalIPs").into_iter().chain(balanced).filter_map(|text| text.parse().ok())
+}
 
 /// Allocates missing addresses and ports, and rejects requested ones that are taken or out of range.
-pub(crate) fn allocate(
-    service: &mut Value,
-    existing: &[&Value],
-    ranges: &Ranges,
-    ctx: &Context,
-) -> Result<(), ApiError> {
-    let uid = text(service, "/metadata/uid").to_owned();
-    let others: Vec<&Value> =
-        existing.iter().copied().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid).collect();
+pub(super) fn allocate(service: &mut Value, taken: Taken<'_>, ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
     let mut errors = Vec::new();
     if is_only_a_name(&service["spec"]) {
         errors.extend(single_stack_error(&service["spec"]));
@@ -33,12 +42,12 @@ pub(crate) fn allocate(
         }
     } else if needs_cluster_ip(&service["spec"]) {
         match networks(&service["spec"], ranges) {
-            Ok(networks) => cluster_ips(service, &others, &networks, ctx, &mut errors)?,
+            Ok(networks) => cluster_ips(service, taken, &networks, ctx, &mut errors)?,
             Err(refusals) => errors = refusals,
         }
     }
     if needs_node_port(&service["spec"]) {
-        node_ports(service, &others, ranges, ctx, &mut errors)?;
+        node_ports(service, taken, ranges, ctx, &mut errors)?;
     }
     if errors.is_empty() {
         return Ok(());
@@ -98,7 +107,7 @@ fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldErro
 
 fn cluster_ips(
     service: &mut Value,
-    others: &[&Value],
+    taken: Taken<'_>,
     networks: &[Network],
     ctx: &Context,
     errors: &mut Vec<FieldError>,
@@ -114,13 +123,13 @@ fn cluster_ips(
     if text(service, "/spec/clusterIP") == "None" {
         return Ok(());
     }
-    let used: HashSet<IpAddr> = others.iter().flat_map(|other| cluster_ips_of(other)).collect();
+    let is_used = |address: &IpAddr| taken.contains(&Claim::ClusterIp(*address));
     let mut addresses = cluster_ips_of(service);
     for (index, wanted) in addresses.iter().enumerate() {
         let network = networks[index % networks.len()];
         let reason = if !network.offset(*wanted).is_some_and(|offset| (1..network.size() - 1).contains(&offset)) {
             format!("the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {network}")
-        } else if used.contains(wanted) {
+        } else if is_used(wanted) {
             "provided IP is already allocated".to_owned()
         } else {
             continue;
@@ -133,7 +142,7 @@ fn cluster_ips(
         // The low end of the range is used last, like upstream, because people choose static addresses from it.
         let reserved = (size / 16).clamp(16, 256).min(size - 1);
         let offsets = probe(seed(&ctx.uid), reserved, size - 1).chain(1..reserved);
-        let free = offsets.map(|offset| network.nth(offset.into())).find(|address| !used.contains(address));
+        let free = offsets.map(|offset| network.nth(offset.into())).find(|address| !is_used(address));
         addresses.push(free.ok_or_else(|| {
             let name = text(service, "/metadata/name");
             ApiError::internal(format!("failed to allocate a serviceIP for Service {name:?}: range is full"))
@@ -151,12 +160,11 @@ fn cluster_ips_of(service: &Value) -> Vec<IpAddr> {
 
 fn node_ports(
     service: &mut Value,
-    others: &[&Value],
+    taken: Taken<'_>,
     ranges: &Ranges,
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
-    let mut used: HashSet<i64> = others.iter().flat_map(|other| node_ports_of(&other["spec"])).collect();
     let (first, last) = (i64::from(*ranges.node_ports.start()), i64::from(*ranges.node_ports.end()));
     let ports = items(service, "/spec/ports").iter().enumerate();
     let ports = ports.map(|(index, port)| (format!("spec.ports[{index}].nodePort"), integer(port, "/nodePort")));
@@ -165,19 +173,19 @@ fn node_ports(
         let Some(number) = number.filter(|number| *number != 0) else { continue };
         let detail = if !(first..=last).contains(&number) {
             format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
-        } else if used.contains(&number) {
+        } else if taken.contains(&Claim::NodePort(number)) {
             "provided port is already allocated".to_owned()
         } else {
             continue;
         };
         errors.push(FieldError::invalid(path, &json!(number), &detail));
     }
-    used.extend(node_ports_of(&service["spec"]));
-    // These may be ports of the nodes' addresses as well.
-    let external =
-        others.iter().filter(|other| other["spec"]["type"] == "LoadBalancer" || is_set(other, "/spec/externalIPs"));
-    used.extend(external.flat_map(|other| items(other, "/spec/ports")).filter_map(|port| integer(port, "/port")));
-    let mut free = probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !used.contains(&(*port as i64)));
+    let own: HashSet<i64> = node_ports_of(&service["spec"]).collect();
+    // External ports may be ports of the nodes' addresses as well.
+    let is_used = |port| {
+        own.contains(&port) || taken.contains(&Claim::NodePort(port)) || taken.contains(&Claim::ExternalPort(port))
+    };
+    let mut free = probe(seed(&ctx.uid), first as u64, last as u64 + 1).filter(|port| !is_used(*port as i64));
     let mut fill = |object: &mut Value, field: &str| {
         if object[field].as_i64().unwrap_or(0) == 0 {
             let number =
@@ -195,16 +203,16 @@ fn node_ports(
     }
     // A port has the same node port for all its protocols, unless another port has taken that.
     let key = |port: &Value, field: &str| port[field].as_i64().filter(|number| *number != 0);
-    let (mut by_port, mut taken) = (HashMap::new(), HashSet::new());
+    let (mut by_port, mut assigned) = (HashMap::new(), HashSet::new());
     for port in items(spec, "/ports") {
         if let Some(number) = key(port, "nodePort") {
             by_port.entry(key(port, "port")).or_insert(number);
-            taken.insert((port["protocol"].clone(), number));
+            assigned.insert((port["protocol"].clone(), number));
         }
     }
     for port in json_fields::items_mut(spec, "ports").filter(|port| key(port, "nodePort").is_none()) {
         match by_port.get(&key(port, "port")) {
-            Some(&number) if taken.insert((port["protocol"].clone(), number)) => port["nodePort"] = number.into(),
+            Some(&number) if assigned.insert((port["protocol"].clone(), number)) => port["nodePort"] = number.into(),
             _ => fill(port, "nodePort")?,
         }
         by_port.entry(key(port, "port")).or_insert(key(port, "nodePort").unwrap_or(0));

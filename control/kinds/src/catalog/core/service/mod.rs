@@ -7,11 +7,13 @@ use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, is_set, items, keep_field, or_none, text};
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Ranges, Strategy};
+use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
 mod allocate;
 mod validate;
+
+pub(crate) use allocate::external_ips;
 
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
@@ -115,14 +117,18 @@ impl Strategy for Service {
         true
     }
 
-    fn allocate(
+    fn claims(&self, object: &Value) -> Vec<Claim> {
+        allocate::claims(object)
+    }
+
+    fn allocate_around(
         &self,
         object: &mut Value,
-        existing: &[&Value],
+        taken: Taken<'_>,
         ranges: &Ranges,
         ctx: &Context,
     ) -> Result<(), ApiError> {
-        allocate::allocate(object, existing, ranges, ctx)
+        allocate::allocate(object, taken, ranges, ctx)
     }
 
     fn hide_allocated(&self, object: &mut Value, requested: &Value, ranges: &Ranges) {

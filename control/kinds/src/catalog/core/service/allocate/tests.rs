@@ -1,7 +1,12 @@
 use expect_test::expect;
 
 use super::*;
+use crate::catalog::kind;
 use crate::catalog::testing::{context, object, yaml};
+
+fn allocate(service: &mut Value, others: &[&Value], ranges: &Ranges, ctx: &Context) -> Result<(), ApiError> {
+    kind("", "services").strategy.allocate(service, others, ranges, ctx)
+}
 
 /// The spec after allocation, or the error.
 fn allocated(spec: &str, others: &[&str]) -> String {
