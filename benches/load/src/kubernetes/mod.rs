@@ -159,8 +159,8 @@ impl Step<'_> {
 
     /// Whether what earlier steps have left in the servers' memory would distort its figures.
     fn wants_new_cluster(self) -> bool {
-        use api::Load::{Bind, Definitions, Fill, Idle};
-        matches!(self, Self::Api(Idle | Bind | Definitions | Fill, _) | Self::Pods(..) | Self::Scale(..))
+        use api::Load::{Definitions, Fill, Idle};
+        matches!(self, Self::Api(Idle | Definitions | Fill, _) | Self::Pods(..) | Self::Scale(..))
     }
 
     /// For `kontiki dev`.
