@@ -9,6 +9,7 @@ pub mod apply;
 pub mod cel;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod json;
 mod limits;
 pub mod nesting;
 pub mod patch;

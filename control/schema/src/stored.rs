@@ -4,12 +4,16 @@
 //! others from it. [`parse`] cuts off what is too deep, and [`check_types`] finds the rest. No error repeats a value,
 //! because errors are logged.
 
+mod outline;
+
 use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_rules::quantity::Quantity;
 use serde_json::Value;
+
+pub use outline::{Outline, outline};
 
 use crate::limits::SERVED_DEPTH_MAX;
 use crate::status::ApiError;
@@ -85,7 +89,7 @@ fn string_end(json: &[u8], start: usize) -> Option<usize> {
 /// 400 if it has the one key that our parser cannot read.
 pub fn check_keys(value: &Value) -> Result<(), ApiError> {
     match value {
-        Value::Object(map) if map.contains_key(RESERVED_KEY) => {
+        Value::Object(map) if map.keys().any(|key| key == RESERVED_KEY) => {
             Err(ApiError::bad_request(format!("the key {RESERVED_KEY:?} is reserved")))
         }
         Value::Object(map) => map.values().try_for_each(check_keys),
@@ -137,18 +141,28 @@ fn check_element(element: Element, value: &Value) -> Result<(), String> {
         Element::Int64 => value.is_i64(),
         Element::Double => value.is_number(),
         Element::Bool => value.is_boolean(),
-        Element::Bytes => value.as_str().is_some_and(|text| STANDARD.decode(text).is_ok()),
-        Element::Quantity => value.is_number() || value.as_str().is_some_and(|text| Quantity::parse(text).is_ok()),
+        Element::Quantity if value.is_number() => true,
+        Element::Time | Element::MicroTime if value.is_null() => true,
+        Element::Bytes | Element::Quantity | Element::Time | Element::MicroTime => {
+            value.as_str().is_some_and(|text| is_text_of(element, text))
+        }
         Element::IntOrString => value.is_string() || is_int32(),
-        Element::Time | Element::MicroTime => value.is_null() || value.as_str().is_some_and(is_time),
         Element::Raw | Element::Fields | Element::SchemaOr(..) => true,
     };
     if is_right { Ok(()) } else { Err(String::new()) }
 }
 
-/// Go has no years before 0, which are written with a sign.
-fn is_time(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_ascii_digit()) && text.parse::<jiff::Timestamp>().is_ok()
+/// Whether a string has the format of its type.
+fn is_text_of(element: Element, text: &str) -> bool {
+    match element {
+        Element::Bytes => STANDARD.decode(text).is_ok(),
+        Element::Quantity => Quantity::parse(text).is_ok(),
+        // Go has no years before 0, which are written with a sign.
+        Element::Time | Element::MicroTime => {
+            text.starts_with(|first: char| first.is_ascii_digit()) && text.parse::<jiff::Timestamp>().is_ok()
+        }
+        _ => true,
+    }
 }
 
 #[cfg(test)]

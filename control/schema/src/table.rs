@@ -135,14 +135,20 @@ pub enum Merge {
 #[derive(Debug)]
 pub struct Table {
     messages: Vec<Message>,
-    /// Keys such as (`batch/v1`, `Job`) and, in the core group, (`/v1`, `Pod`).
-    kinds: HashMap<(&'static str, &'static str), MessageId>,
+    /// The API versions of each kind, such as `batch/v1` or, in the core group, `/v1`.
+    kinds: HashMap<&'static str, Vec<(&'static str, MessageId)>>,
     names: HashMap<&'static str, MessageId>,
 }
 
 impl Message {
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.binary_search_by(|field| field.name.cmp(name)).ok().map(|at| &self.fields[at])
+        self.position(name).map(|at| &self.fields[at])
+    }
+
+    /// The place of a field in [`Self::fields`].
+    pub(crate) fn position(&self, name: &str) -> Option<usize> {
+        // Lengths differ far more often than not, so this compares fewer bytes than a binary search.
+        self.fields.iter().position(|field| field.name.len() == name.len() && field.name == name)
     }
 
     pub fn fields(&self) -> &[Field] {
@@ -171,12 +177,16 @@ impl Table {
 
     /// The message of a kind. `DeleteOptions` and `Status` exist in every group.
     pub fn kind(&self, gvk: &Gvk) -> Option<&Message> {
-        let Gvk { group, version, kind } = gvk;
-        if let "DeleteOptions" | "Status" = kind.as_str() {
+        self.kind_in(&gvk.group, &gvk.version, &gvk.kind)
+    }
+
+    /// Like [`Self::kind`].
+    pub fn kind_in(&self, group: &str, version: &str, kind: &str) -> Option<&Message> {
+        if let "DeleteOptions" | "Status" = kind {
             return self.named(&format!("meta.v1.{kind}"));
         }
-        let api_version = format!("{group}/{version}");
-        self.kinds.get(&(api_version.as_str(), kind.as_str())).map(|id| self.message(*id))
+        let served = |(api_version, _): &&(&str, MessageId)| api_version.split_once('/') == Some((group, version));
+        self.kinds.get(kind)?.iter().find(served).map(|(_, id)| self.message(*id))
     }
 
     fn parse(text: &'static str) -> Self {
@@ -198,9 +208,9 @@ impl Table {
             let mut message = Message { name, is_kind: false, is_atomic: false, fields: fields.drain(..).collect() };
             for word in words {
                 match word.rsplit_once('/') {
-                    Some(kind) => {
+                    Some((api_version, kind)) => {
                         message.is_kind = true;
-                        table.kinds.insert(kind, table.names[name]);
+                        table.kinds.entry(kind).or_default().push((api_version, table.names[name]));
                     }
                     None => message.is_atomic = word == "atomic",
                 }

@@ -7,9 +7,9 @@ use std::borrow::Cow;
 use kontiki_rules::quantity;
 use serde_json::{Map, Value};
 
-use crate::Gvk;
 use crate::structural::{Additional, ListType, MapType, Schema, Type};
 use crate::table::{self, Element, Field, List, Merge, Message, Table};
+use crate::{Gvk, json};
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug)]
@@ -167,26 +167,30 @@ impl<'a> TypeRef<'a> {
     /// Adds the fields of a built-in kind that Go always writes, even if they have no value. Typed clients rely on them.
     pub fn complete(self, value: &mut Value) {
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else { return };
-        for field in message.fields() {
-            match (object.get_mut(field.name), field.shape) {
-                (None, _) if field.is_required => drop(object.insert(field.name.to_owned(), Self::unset(field))),
-                (None, _) | (_, table::Shape::MapOfLists) => {}
-                (Some(value), table::Shape::One) => Self::Field(field).complete(value),
+        for (name, value) in object.iter_mut() {
+            let Some(field) = message.field(name) else { continue };
+            match (value, field.shape) {
+                (value, table::Shape::One) => Self::Field(field).complete(value),
                 // Upstream stores protobuf, in which an empty list is an absent one. Only definitions are stored as JSON.
-                (Some(list), table::Shape::List)
+                (list, table::Shape::List)
                     if field.is_required
                         && list.as_array().is_some_and(Vec::is_empty)
                         && !message.name.starts_with("apiextensions.") =>
                 {
                     *list = Value::Null;
                 }
-                (Some(Value::Array(items)), table::Shape::List) => {
+                (Value::Array(items), table::Shape::List) => {
                     items.iter_mut().for_each(|item| Self::Item(field).complete(item));
                 }
-                (Some(Value::Object(members)), table::Shape::Map) => {
+                (Value::Object(members), table::Shape::Map) => {
                     members.values_mut().for_each(|member| Self::Item(field).complete(member));
                 }
-                (Some(_), _) => {}
+                _ => {}
+            }
+        }
+        for field in message.fields().iter().filter(|field| field.is_required) {
+            if json::member(object, field.name).is_none() {
+                object.insert(field.name.to_owned(), Self::unset(field));
             }
         }
     }

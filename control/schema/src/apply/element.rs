@@ -6,6 +6,8 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
+use crate::json;
+
 /// A step, with texts and values borrowed from the object or from its `managedFields`.
 #[derive(Clone, Debug)]
 pub(super) enum Element<'a> {
@@ -50,7 +52,7 @@ impl<'a> Element<'a> {
     /// The inverse of [`Self::parse`].
     pub(super) fn encode(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
+            Self::Field(name) => ["f:", name].concat(),
             Self::Key(fields) => {
                 let fields = fields.iter().map(|(name, value)| format!("{}:{value}", Value::from(name.as_ref())));
                 format!("k:{{{}}}", fields.collect::<Vec<_>>().join(","))
@@ -155,9 +157,7 @@ pub(super) fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(_), Value::Number(_)) => a == b || order(a, b).is_eq(),
         (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(x, y)| is_same(x, y)),
-        (Value::Object(x), Value::Object(y)) => {
-            x.len() == y.len() && x.iter().all(|(name, x)| y.get(name).is_some_and(|y| is_same(x, y)))
-        }
+        (Value::Object(x), Value::Object(y)) => json::all_members(x, y, is_same),
         _ => a == b,
     }
 }

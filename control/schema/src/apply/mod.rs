@@ -16,7 +16,7 @@ mod walk;
 
 use std::sync::LazyLock;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::types::TypeRef;
 pub use configuration::apply;
@@ -86,6 +86,22 @@ pub fn track_update(type_: TypeRef<'_>, old: Option<&Value>, new: &mut Value, wr
     let before = old.and_then(managed_fields);
     let tracked = tracked(type_, old, new, given, before, writer).unwrap_or_else(|_| before.cloned());
     set_managed_fields(new, tracked);
+}
+
+/// A copy to edit. [`track_update`] puts `managedFields` back, which are often half of an object.
+#[must_use]
+pub fn without_managed_fields(object: &Value) -> Value {
+    let Value::Object(members) = object else { return object.clone() };
+    let copy = |(name, value): (&String, &Value)| match value {
+        Value::Object(metadata) if name == "metadata" => {
+            let others = metadata.iter().filter(|(name, _)| *name != "managedFields");
+            let mut copy = Map::with_capacity(metadata.len());
+            copy.extend(others.map(|(name, value)| (name.clone(), value.clone())));
+            (name.clone(), Value::Object(copy))
+        }
+        _ => (name.clone(), value.clone()),
+    };
+    members.iter().map(copy).collect()
 }
 
 fn managed_fields(object: &Value) -> Option<&Value> {

@@ -171,7 +171,7 @@ impl<'a> FieldSet<'a> {
         let mut set = Self::from_children(children);
         // Different texts may mean the same element.
         set.children.dedup_by(|a, b| a.0 == b.0);
-        set.is_member = set.children.is_empty() || fields.contains_key(".");
+        set.is_member = set.children.is_empty() || fields.keys().any(|key| key == ".");
         Ok(set)
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::element::{Element, is_same};
 use super::set::FieldSet;
+use crate::json::member;
 use crate::types::{Shape, TypeRef};
 
 /// How one object differs from an older one. No field is in two of the sets.
@@ -100,10 +101,13 @@ fn compare_fields<'a>(
         Ok::<(), String>(())
     };
     for (name, value) in old.into_iter().flatten() {
-        compare_field(name, Some(value), new.and_then(|new| new.get(name)))?;
+        let other = new.and_then(|new| member(new, name));
+        if !other.is_some_and(|other| is_same(value, other)) {
+            compare_field(name, Some(value), other)?;
+        }
     }
     for (name, value) in new.into_iter().flatten() {
-        if old.is_none_or(|old| !old.contains_key(name)) {
+        if old.is_none_or(|old| member(old, name).is_none()) {
             compare_field(name, None, Some(value))?;
         }
     }

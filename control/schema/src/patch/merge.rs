@@ -4,13 +4,12 @@ use serde_json::{Map, Value};
 
 use crate::status::ApiError;
 
-pub(super) fn apply(doc: &Value, patch: &Value) -> Result<Value, ApiError> {
+pub(super) fn apply(mut doc: Value, patch: &Value) -> Result<Value, ApiError> {
     let Value::Object(patch) = patch else {
         return Err(ApiError::bad_request("a merge patch must be a JSON object"));
     };
-    let mut merged = doc.clone();
-    merge(&mut merged, patch);
-    Ok(merged)
+    merge(&mut doc, patch);
+    Ok(doc)
 }
 
 fn merge(target: &mut Value, patch: &Map<String, Value>) {
@@ -55,12 +54,12 @@ mod tests {
             (json!([1, 2]), json!({"a": "b", "c": null}), json!({"a": "b"})),
             (json!({}), json!({"a": {"bb": {"ccc": null}}}), json!({"a": {"bb": {}}})),
         ] {
-            assert_eq!(apply(&doc, &patch), Ok(expected), "{doc} + {patch}");
+            assert_eq!(apply(doc.clone(), &patch), Ok(expected), "{doc} + {patch}");
         }
     }
 
     #[test]
     fn non_object_patches_are_rejected() {
-        assert_eq!(apply(&json!({"a": 1}), &json!(["a"])).unwrap_err().code, 400);
+        assert_eq!(apply(json!({"a": 1}), &json!(["a"])).unwrap_err().code, 400);
     }
 }

@@ -22,12 +22,22 @@ pub fn json(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
 
 /// RFC 7386: objects merge, `null` deletes, everything else replaces.
 pub fn merge(doc: &Value, patch: &Value) -> Result<Value, ApiError> {
+    merge_into(doc.clone(), patch)
+}
+
+/// Like [`merge()`], for a caller that has a copy.
+pub fn merge_into(doc: Value, patch: &Value) -> Result<Value, ApiError> {
     merge::apply(doc, patch)
 }
 
 /// Kubernetes' strategic merge patch, which merges lists by the keys in the schema of `gvk`. 415 for a kind without a
 /// schema.
 pub fn strategic(doc: &Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+    strategic_into(doc.clone(), patch, gvk)
+}
+
+/// Like [`strategic()`], for a caller that has a copy.
+pub fn strategic_into(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
     strategic::apply(doc, patch, gvk)
 }
 

@@ -26,7 +26,7 @@ type Object = Map<String, Value>;
 /// Schema of an object, if known.
 type Schema = Option<&'static Message>;
 
-pub(super) fn apply(doc: &Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+pub(super) fn apply(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
     let Some(schema) = Table::get().kind(gvk) else {
         return Err(ApiError::unsupported_media_type(
             "the body of the request was in an unknown format - accepted media types include: \
@@ -36,7 +36,7 @@ pub(super) fn apply(doc: &Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiE
     let (Value::Object(doc), Value::Object(patch)) = (doc, patch) else {
         return Err(ApiError::bad_request("a strategic merge patch must be a JSON object"));
     };
-    merge_object(doc.clone(), patch.clone(), Some(schema)).map(Value::Object)
+    merge_object(doc, patch.clone(), Some(schema)).map(Value::Object)
 }
 
 fn merge_object(mut original: Object, mut patch: Object, schema: Schema) -> Result<Object, ApiError> {

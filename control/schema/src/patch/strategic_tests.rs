@@ -2,18 +2,18 @@
 
 use serde_json::{Value, json};
 
-use super::strategic::apply;
+use super::strategic;
 use crate::Gvk;
 
 fn check(kind: (&str, &str), doc: &Value, patch: &Value, expected: &Value) {
     let gvk = Gvk::from_api_version(kind.0, kind.1);
-    let merged = apply(doc, patch, &gvk).unwrap_or_else(|e| panic!("{patch}: {e}"));
+    let merged = strategic(doc, patch, &gvk).unwrap_or_else(|e| panic!("{patch}: {e}"));
     assert_eq!(&merged, expected, "{doc} + {patch}");
     // `==` ignores the order of keys but not of list items, which is tested here.
 }
 
 fn refused(kind: (&str, &str), doc: &Value, patch: &Value) -> u16 {
-    apply(doc, patch, &Gvk::from_api_version(kind.0, kind.1)).unwrap_err().code
+    strategic(doc, patch, &Gvk::from_api_version(kind.0, kind.1)).unwrap_err().code
 }
 
 const POD: (&str, &str) = ("v1", "Pod");
