@@ -22,7 +22,7 @@ pub fn kinds() -> &'static [Arc<Kind>] {
 /// If there is none.
 #[must_use]
 pub fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
-    let found = KINDS.iter().find(|kind| kind.group == group && kind.resource == resource);
+    let found = KINDS.iter().find(|kind| kind.resource == resource && kind.group == group);
     found.unwrap_or_else(|| panic!("{group}/{resource} is in kinds.txt"))
 }
 

@@ -9,8 +9,8 @@ use super::{Kind, builtin, metrics};
 #[derive(Debug)]
 pub struct Catalog {
     kinds: Vec<Arc<Kind>>,
-    /// Positions in `kinds`, by group, version and resource.
-    index: HashMap<(String, String, String), usize>,
+    /// Positions in `kinds`, by resource.
+    index: HashMap<String, Vec<usize>>,
 }
 
 impl Catalog {
@@ -19,7 +19,10 @@ impl Catalog {
     pub fn new(custom: impl IntoIterator<Item = Arc<Kind>>) -> Self {
         let custom = custom.into_iter().filter(|kind| !Self::overlaps(kind));
         let kinds: Vec<Arc<Kind>> = own().cloned().chain(custom).collect();
-        let index = kinds.iter().enumerate().map(|(at, kind)| (path(kind), at)).collect();
+        let mut index = HashMap::<String, Vec<usize>>::new();
+        for (at, kind) in kinds.iter().enumerate() {
+            index.entry(kind.resource.clone()).or_default().push(at);
+        }
         Self { kinds, index }
     }
 
@@ -38,19 +41,20 @@ impl Catalog {
         &self.kinds
     }
 
+    /// The kinds with this name of a resource, in all groups and versions, in discovery order.
+    pub fn with_resource(&self, resource: &str) -> impl Iterator<Item = &Arc<Kind>> {
+        self.index.get(resource).into_iter().flatten().map(|at| &self.kinds[*at])
+    }
+
     /// The kind of a resource, such as `pods`.
     #[must_use]
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
-        let path = (group.to_owned(), version.to_owned(), resource.to_owned());
-        self.index.get(&path).map(|at| &self.kinds[*at])
+        let named = self.index.get(resource)?.iter().map(|at| &self.kinds[*at]);
+        named.rev().find(|kind| kind.group == group && kind.version == version)
     }
 }
 
 /// The kinds that this server provides by itself.
 fn own() -> impl Iterator<Item = &'static Arc<Kind>> {
     builtin::kinds().iter().chain(metrics::kinds())
-}
-
-fn path(kind: &Kind) -> (String, String, String) {
-    (kind.group.clone(), kind.version.clone(), kind.resource.clone())
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kontiki_rules::network::Network;
+use parking_lot::Mutex;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
@@ -32,6 +33,9 @@ pub enum Claim {
 pub struct Claims {
     sorted: BTreeSet<(Claim, Arc<str>)>,
     by_holder: HashMap<Arc<str>, Box<[Claim]>>,
+    /// By pod network, where the search for a free range resumes: all ranges before it are taken, and no claim that sorts
+    /// before it reaches into it. Each search moves it on, and a change that breaks this removes it.
+    pub(super) resume_at: Mutex<HashMap<Network, Network>>,
 }
 
 impl Claims {
@@ -40,8 +44,17 @@ impl Claims {
         if self.by_holder.get(holder).is_some_and(|held| **held == *claims) {
             return;
         }
+        let resume_at = self.resume_at.get_mut();
+        for claim in &claims {
+            if let Claim::PodRange(range) = claim {
+                resume_at.retain(|_, at| *range >= *at || !range.overlaps(*at));
+            }
+        }
         if let Some((holder, held)) = self.by_holder.remove_entry(holder) {
             for claim in held {
+                if matches!(claim, Claim::PodRange(_)) && !claims.contains(&claim) {
+                    resume_at.clear();
+                }
                 self.sorted.remove(&(claim, holder.clone()));
             }
         }
@@ -56,12 +69,14 @@ impl Claims {
         self.starting_at(claim.clone()).take_while(move |(held, _)| held == claim).map(|(_, holder)| holder)
     }
 
-    /// In ascending order.
-    fn pod_ranges(&self) -> impl Iterator<Item = Network> {
-        self.starting_at(Claim::PodRange(Network::ipv4([0; 4], 0))).map_while(|(claim, _)| match claim {
-            Claim::PodRange(range) => Some(*range),
-            _ => None,
-        })
+    /// In ascending order; all of them for `None`.
+    pub(super) fn pod_ranges(&self, from: Option<Network>) -> impl Iterator<Item = Network> {
+        self.starting_at(Claim::PodRange(from.unwrap_or(Network::ipv4([0; 4], 0)))).map_while(
+            |(claim, _)| match claim {
+                Claim::PodRange(range) => Some(*range),
+                _ => None,
+            },
+        )
     }
 
     fn starting_at(&self, claim: Claim) -> impl Iterator<Item = &(Claim, Arc<str>)> {
@@ -86,9 +101,10 @@ impl Taken<'_> {
         holders.any(|holder| Some(&**holder) != self.own)
     }
 
-    /// In ascending order.
-    pub fn pod_ranges(&self) -> impl Iterator<Item = Network> {
-        let (mut stored, mut pending) = (self.stored.pod_ranges().peekable(), self.pending.pod_ranges().peekable());
+    /// The pending ones and the stored ones `from` a range on, in ascending order.
+    pub(super) fn pod_ranges(&self, from: Network) -> impl Iterator<Item = Network> {
+        let mut stored = self.stored.pod_ranges(Some(from)).peekable();
+        let mut pending = self.pending.pod_ranges(None).peekable();
         std::iter::from_fn(move || {
             let earlier = pending.next_if(|pending| stored.peek().is_none_or(|stored| pending < stored));
             earlier.or_else(|| stored.next())
@@ -122,6 +138,6 @@ mod tests {
             claims
         };
         let taken = Taken { stored: &claims(&[3, 0]), pending: &claims(&[4, 1, 2]), own: None };
-        assert_eq!(Vec::from_iter(taken.pod_ranges()), [0, 1, 2, 3, 4].map(range));
+        assert_eq!(Vec::from_iter(taken.pod_ranges(range(0))), [0, 1, 2, 3, 4].map(range));
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use kontiki_schema::Gvk;
+use kontiki_schema::table::Table;
 use kontiki_schema::types::TypeRef;
 
 use super::Strategy;
@@ -67,7 +68,9 @@ impl Kind {
     pub fn type_ref(&self) -> TypeRef<'_> {
         match self.strategy.custom() {
             Some(custom) => TypeRef::of_schema(custom.schema()),
-            None => TypeRef::of_kind(&self.gvk()).unwrap_or(TypeRef::Untyped),
+            None => {
+                Table::get().kind_in(&self.group, &self.version, &self.kind).map_or(TypeRef::Untyped, TypeRef::Message)
+            }
         }
     }
 

@@ -1,40 +1,41 @@
 //! Reads and defaults fields of JSON objects by JSON pointer, with the zero values of Go's structs for absent fields.
 
+use kontiki_schema::json;
 use serde_json::{Map, Value};
 
 /// The string at `pointer`, or `""`.
 #[must_use]
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    json::pointer(value, pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The integer at `pointer`.
 #[must_use]
 pub fn integer(value: &Value, pointer: &str) -> Option<i64> {
-    value.pointer(pointer).and_then(Value::as_i64)
+    json::pointer(value, pointer).and_then(Value::as_i64)
 }
 
 /// The boolean at `pointer`, or `false`.
 #[must_use]
 pub fn flag(value: &Value, pointer: &str) -> bool {
-    value.pointer(pointer).and_then(Value::as_bool).unwrap_or_default()
+    json::pointer(value, pointer).and_then(Value::as_bool).unwrap_or_default()
 }
 
 /// The items of the array at `pointer`, or none.
 #[must_use]
 pub fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
-    value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    json::pointer(value, pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 /// The entries of the object at `pointer`, or none.
 pub fn entries<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    value.pointer(pointer).and_then(Value::as_object).into_iter().flat_map(Map::iter)
+    json::pointer(value, pointer).and_then(Value::as_object).into_iter().flat_map(Map::iter)
 }
 
 /// Whether the value at `pointer` is neither absent, null, `""`, `[]` nor `{}`.
 #[must_use]
 pub fn is_set(value: &Value, pointer: &str) -> bool {
-    match value.pointer(pointer) {
+    match json::pointer(value, pointer) {
         None | Some(Value::Null) => false,
         Some(Value::String(text)) => !text.is_empty(),
         Some(Value::Array(items)) => !items.is_empty(),
@@ -47,7 +48,7 @@ pub fn is_set(value: &Value, pointer: &str) -> bool {
 #[must_use]
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
-        _ if a == b || (!is_set(a, "") && !is_set(b, "")) => true,
+        _ if json::equal(a, b) || (!is_set(a, "") && !is_set(b, "")) => true,
         (Value::Object(first), Value::Object(second)) => {
             first.keys().chain(second.keys()).all(|key| same(&a[key], &b[key]))
         }
@@ -56,6 +57,12 @@ pub fn same(a: &Value, b: &Value) -> bool {
         }
         _ => false,
     }
+}
+
+/// Like [`Value::pointer_mut`], and much cheaper if there is no such value.
+pub(crate) fn at_mut<'a>(value: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
+    json::pointer(value, pointer)?;
+    value.pointer_mut(pointer)
 }
 
 /// The objects in the array `value[key]`.
@@ -74,17 +81,16 @@ pub fn object_mut<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> 
 
 /// Defaults a field that is absent or null, as Go does for pointers.
 pub fn set_default(value: &mut Value, key: &str, default: impl Into<Value>) {
-    if let Some(map) = value.as_object_mut() {
-        let member = map.entry(key).or_insert(Value::Null);
-        if member.is_null() {
-            *member = default.into();
-        }
+    if let Some(map) = value.as_object_mut()
+        && json::member(map, key).is_none_or(Value::is_null)
+    {
+        map.insert(key.to_owned(), default.into());
     }
 }
 
 /// Defaults a field that is absent, null, `""` or 0, as Go does for plain values.
 pub fn set_default_zero(value: &mut Value, key: &str, default: impl Into<Value>) {
-    let zero = match value.get(key) {
+    let zero = match value.as_object().and_then(|map| json::member(map, key)) {
         None | Some(Value::Null) => true,
         Some(Value::String(text)) => text.is_empty(),
         Some(Value::Number(number)) => number.as_i64() == Some(0),
@@ -141,6 +147,7 @@ pub fn drop_status(object: &mut Value) {
 pub fn keep_field(new: &mut Value, old: &Value, field: &str) {
     let Some(map) = new.as_object_mut() else { return };
     match old.get(field) {
+        Some(value) if json::member(map, field).is_some_and(|kept| json::equal(kept, value)) => {}
         Some(value) => {
             map.insert(field.to_owned(), value.clone());
         }

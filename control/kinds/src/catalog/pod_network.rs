@@ -33,7 +33,14 @@ impl PodNetwork {
     /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all are taken.
     #[must_use]
     pub fn free_around(&self, taken: Taken<'_>) -> Option<Vec<String>> {
-        self.0.iter().map(|network| Some(free_range(network, taken.pod_ranges())?.to_string())).collect()
+        let free = |network| {
+            let resumed = taken.stored.resume_at.lock().get(&network).copied();
+            let from = free_range(network, resumed, taken.stored.pod_ranges(resumed))?;
+            // What is pending may never be stored, so the next search does not start behind it.
+            taken.stored.resume_at.lock().insert(network, from);
+            Some(free_range(network, Some(from), taken.pod_ranges(from))?.to_string())
+        };
+        self.0.iter().map(free).collect()
     }
 
     /// Like [`Self::free_around`], without an index.
@@ -53,11 +60,11 @@ fn node_prefix_length(family: Family) -> u8 {
     }
 }
 
-/// `taken` is sorted. There is one per node, so the walk compares plain numbers.
-fn free_range(network: Network, taken: impl Iterator<Item = Network>) -> Option<Network> {
+/// The first one `from` a range on, or in the whole network. `taken` is sorted.
+fn free_range(network: Network, from: Option<Network>, taken: impl Iterator<Item = Network>) -> Option<Network> {
     let at = |offset| Network::new(network.nth(offset), node_prefix_length(network.family()));
     let (start, host_bits) = (number(network.first()), at(0)?.size() - 1);
-    let (mut free, end) = (start, start + (network.size() - 1));
+    let (mut free, end) = (from.map_or(start, |from| number(from.first())), start + (network.size() - 1));
     for range in taken.filter(|range| range.family() == network.family()) {
         let first = number(range.first());
         if first > (free | host_bits) {
@@ -102,6 +109,29 @@ mod tests {
         ] {
             let found = network.parse::<PodNetwork>().unwrap().free_ranges(taken).map(|ranges| ranges.join(","));
             assert_eq!(found.as_deref(), expected, "{network} {taken:?}");
+        }
+    }
+
+    #[test]
+    fn a_search_resumes_where_the_last_ended_and_still_finds_the_first_free_range() {
+        let (network, mut stored) = (PodNetwork::default(), Claims::default());
+        let claim = |range: &str| Vec::from_iter(Network::parse(range).map(Claim::PodRange));
+        let mut pending = Claims::default();
+        pending.set("pending", claim("10.244.8.0/24"));
+        // What changes, how many stored ranges the search can then meet, and what it finds.
+        for (node, range, met, free) in [
+            ("a", "10.244.0.0/24", 1, "10.244.1.0/24"),
+            ("b", "10.244.1.0/24", 1, "10.244.2.0/24"),
+            ("c", "10.244.2.0/24", 1, "10.244.3.0/24"),
+            ("b", "", 2, "10.244.1.0/24"),
+            ("d", "10.244.0.0/22", 3, "10.244.4.0/24"),
+            ("e", "10.244.4.0/22", 4, "10.244.9.0/24"),
+        ] {
+            stored.set(node, claim(range));
+            let resumed = stored.resume_at.lock().values().next().copied();
+            assert_eq!(stored.pod_ranges(resumed).count(), met, "{node} {range}");
+            let found = network.free_around(Taken { stored: &stored, pending: &pending, own: None });
+            assert_eq!(found.unwrap(), [free], "{node} {range}");
         }
     }
 

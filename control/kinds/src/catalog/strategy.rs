@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::columns::{Column, DEFAULT_COLUMNS, age_cell, name_cell};
 use super::custom::CustomResource;
-use super::json_fields::{drop_status, keep_field, remove, set};
-use super::{Context, Ranges};
+use super::json_fields::{drop_status, keep_field, remove, set, text};
+use super::{Claim, Claims, Context, Ranges, Taken};
 use crate::verbs::Target;
 
 /// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON in the storage
@@ -141,6 +141,11 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         false
     }
 
+    /// Whether the two conversions below change anything. If not, a stored object is served as it is.
+    fn is_converted(&self) -> bool {
+        self.custom().is_some()
+    }
+
     /// Converts a stored object to this API version. Only needed for resources with several versions.
     fn convert_from_storage(&self, _object: &mut Value) {}
 
@@ -182,22 +187,47 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         false
     }
 
-    /// Whether a create or update of this object must call [`Strategy::allocate`].
+    /// What the object holds that others may want too.
+    fn claims(&self, _object: &Value) -> Vec<Claim> {
+        Vec::new()
+    }
+
+    /// Whether a create or update of this object must call [`Strategy::allocate_around`].
     fn allocates(&self, _object: &Value) -> bool {
         false
     }
 
     /// Allocates what must be unique in the cluster (Service: cluster IPs and node ports; Node: addresses for pods). Runs
-    /// after validation. `existing` are all stored objects of the kind, possibly including this one, recognised by uid.
-    /// The caller serialises allocations.
-    fn allocate(
+    /// after validation. The caller serialises allocations.
+    fn allocate_around(
         &self,
         _object: &mut Value,
-        _existing: &[&Value],
+        _taken: Taken<'_>,
         _ranges: &Ranges,
         _ctx: &Context,
     ) -> Result<(), ApiError> {
         Ok(())
+    }
+
+    /// Like [`Strategy::allocate_around`], without an index. `existing` are all stored objects of the kind, possibly
+    /// including this one, recognised by uid.
+    fn allocate(
+        &self,
+        object: &mut Value,
+        existing: &[&Value],
+        ranges: &Ranges,
+        ctx: &Context,
+    ) -> Result<(), ApiError> {
+        let uid = text(object, "/metadata/uid");
+        let others = existing.iter().filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid);
+        let mut stored = Claims::default();
+        stored.set("others", others.flat_map(|other| self.claims(other)).collect());
+        self.allocate_around(object, Taken { stored: &stored, pending: &Claims::default(), own: None }, ranges, ctx)
+    }
+
+    /// A warning for the client, if the allocation has left a new object without what it needs.
+    fn allocation_warning(&self, _object: &Value, _ranges: &Ranges) -> Option<String> {
+        None
     }
 
     /// Replaces what [`Strategy::allocate`] has added to the `requested` object by placeholders, for a dry run.
@@ -240,6 +270,11 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// The selectable fields besides `metadata.name` and `metadata.namespace`, including empty ones.
     fn selectable_fields(&self, _object: &Value) -> Vec<(Cow<'static, str>, String)> {
         Vec::new()
+    }
+
+    /// The paths that [`Self::selectable_fields`] reads. The watch cache parses nothing else.
+    fn selected_paths(&self) -> Vec<Cow<'static, str>> {
+        self.selectable_fields(&Value::Null).into_iter().map(|(name, _)| name).collect()
     }
 }
 

@@ -105,14 +105,13 @@ fn drop_empty(object: &mut Value) {
 /// Orders fields as in the output of `kubectl get -o yaml`: type, then metadata sorted by key, then the rest.
 pub(super) fn order(object: &mut Value) {
     let Some(map) = object.as_object_mut() else { return };
-    let mut ordered = Map::new();
-    for first in ["kind", "apiVersion", "metadata"] {
-        if let Some(value) = map.shift_remove(first) {
-            ordered.insert(first.to_owned(), value);
-        }
+    let first = ["kind", "apiVersion", "metadata"];
+    if map.keys().take(first.len()).ne(first) {
+        let mut ordered = Map::with_capacity(map.len());
+        ordered.extend(first.into_iter().filter_map(|name| map.shift_remove_entry(name)));
+        ordered.append(map);
+        *map = ordered;
     }
-    ordered.append(map);
-    *map = ordered;
     if let Some(Value::Object(metadata)) = map.get_mut("metadata") {
         metadata.sort_keys();
     }

@@ -16,12 +16,14 @@ pub use create::{NamespaceState, check_namespace, check_unversioned, create, fin
 pub use delete::{DeleteOptions, Deletion, delete};
 pub use update::{Target, Update, check_patched_uid, finish_update, prepare_update, update};
 
+use std::collections::HashSet;
+
 use serde_json::Value;
 
 use crate::catalog::Kind;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
-use kontiki_schema::{Gvk, nesting, stored, strict, structural};
+use kontiki_schema::{Gvk, json, nesting, stored, strict, structural};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
@@ -50,13 +52,27 @@ pub fn prune(kind: &Kind, object: &mut Value) -> Result<Vec<String>, ApiError> {
 /// # Errors
 /// 400 for a wrong type.
 pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<String>, ApiError> {
-    if !differ_only_in(new, old, &["metadata"]) || !new["metadata"].is_object() {
+    // The schema of a custom resource has rules for the object as a whole.
+    let is_divisible = kind.strategy.custom().is_none() || differ_only_in(new, old, &["metadata"]);
+    let Some(members) =
+        new.as_object_mut().filter(|members| is_divisible && members.get("metadata").is_some_and(Value::is_object))
+    else {
         return prune(kind, new);
+    };
+    let mut changed = serde_json::Map::new();
+    for (name, value) in members.iter_mut() {
+        let is_head = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
+        if is_head || !old.get(name).is_some_and(|old| json::equal(value, old)) {
+            changed.insert(name.clone(), value.take());
+        }
     }
-    let mut head = serde_json::json!({"apiVersion": new["apiVersion"], "kind": new["kind"]});
-    head["metadata"] = new["metadata"].take();
-    let unknown = prune(kind, &mut head)?;
-    new["metadata"] = head["metadata"].take();
+    let taken: HashSet<String> = changed.keys().cloned().collect();
+    let mut changed = Value::Object(changed);
+    let unknown = prune(kind, &mut changed)?;
+    members.retain(|name, value| {
+        let mut put_back = || changed.get_mut(name).map(|pruned| *value = pruned.take());
+        !taken.contains(name) || put_back().is_some()
+    });
     Ok(unknown)
 }
 
@@ -70,8 +86,10 @@ fn prune_applied(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
 /// Whether two JSON objects are equal apart from these fields.
 fn differ_only_in(a: &Value, b: &Value, fields: &[&str]) -> bool {
     let (Value::Object(a), Value::Object(b)) = (a, b) else { return false };
-    let mut others = a.keys().chain(b.keys().filter(|name| !a.contains_key(*name)));
-    others.all(|name| fields.contains(&name.as_str()) || a.get(name) == b.get(name))
+    let counts = |name: &&String| !fields.contains(&name.as_str());
+    let is_kept = |name: &String, value: &Value| json::member(b, name).is_some_and(|other| json::equal(value, other));
+    a.keys().filter(counts).count() == b.keys().filter(counts).count()
+        && a.iter().all(|(name, value)| !counts(&name) || is_kept(name, value))
 }
 
 /// Checks that all clients will be able to decode an object, also inside a list. The last step before it is stored.
@@ -89,7 +107,9 @@ pub fn check_storable(kind: &Kind, object: &Value, old: Option<&Value>) -> Resul
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {
-            map.retain(|_, member| !member.is_null());
+            if map.values().any(Value::is_null) {
+                map.retain(|_, member| !member.is_null());
+            }
             map.values_mut().for_each(drop_nulls);
         }
         Value::Array(items) => items.iter_mut().for_each(drop_nulls),
@@ -122,7 +142,9 @@ pub fn check_type_of(group: &str, version: &str, kind: &str, object: &mut Value)
     let Some(map) = object.as_object_mut() else {
         return Err(ApiError::bad_request("the object provided is unrecognized: it must be a JSON object"));
     };
-    if let Some(why) = unregistered(&Gvk::new(group, version, kind), map) {
+    let is = |field: &str, wanted: &str| json::member(map, field).is_some_and(|value| value == wanted);
+    let is_expected = is("apiVersion", &wanted_version) && is("kind", kind);
+    if !is_expected && let Some(why) = unregistered(&Gvk::new(group, version, kind), map) {
         return Err(ApiError::bad_request(why));
     }
     for (field, wanted) in [("apiVersion", wanted_version.as_str()), ("kind", kind)] {
@@ -180,7 +202,8 @@ fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option
 /// A string field of `metadata`, or `""`.
 #[must_use]
 pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
-    object.get("metadata").and_then(|m| m.get(field)).and_then(Value::as_str).unwrap_or_default()
+    let metadata = json::pointer(object, "/metadata").and_then(Value::as_object);
+    metadata.and_then(|metadata| json::member(metadata, field)?.as_str()).unwrap_or_default()
 }
 
 /// Sets a field of `metadata`. `None` removes it.
@@ -199,18 +222,24 @@ pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
 /// Whether two objects are equal apart from their `resourceVersion`, so that no write is needed.
 #[must_use]
 pub fn same(a: &Value, b: &Value) -> bool {
-    let stripped = |object: &Value| {
-        let mut object = object.clone();
-        set_meta(&mut object, "resourceVersion", None);
-        // Applying a value that is then omitted or defaulted renews only the manager's time, which also orders the entries.
-        if let Some(Value::Array(entries)) = object.pointer_mut("/metadata/managedFields") {
-            entries.iter_mut().filter_map(Value::as_object_mut).for_each(|entry| drop(entry.remove("time")));
-            entries
-                .sort_by_cached_key(|entry| ["manager", "operation", "subresource"].map(|key| entry[key].to_string()));
-        }
-        object
-    };
-    stripped(a) == stripped(b)
+    let (first, second) = (&a["metadata"], &b["metadata"]);
+    if !first.is_object() || !second.is_object() {
+        return json::equal(a, b);
+    }
+    differ_only_in(first, second, &["resourceVersion", "managedFields"])
+        && differ_only_in(a, b, &["metadata"])
+        && have_same_managers(first.get("managedFields"), second.get("managedFields"))
+}
+
+/// Applying a value that is then omitted or defaulted renews only the manager's time, which also orders the entries.
+fn have_same_managers(a: Option<&Value>, b: Option<&Value>) -> bool {
+    let (Some(Value::Array(a)), Some(Value::Array(b))) = (a, b) else { return a == b };
+    let [a, b] = [a, b].map(|entries| {
+        let mut sorted = Vec::from_iter(entries);
+        sorted.sort_by_key(|entry| ["manager", "operation", "subresource"].map(|key| entry[key].as_str()));
+        sorted
+    });
+    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| differ_only_in(a, b, &["time"]) || *a == b)
 }
 
 #[cfg(test)]

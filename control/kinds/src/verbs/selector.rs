@@ -48,11 +48,15 @@ impl LabelSelector {
     /// A label that every selected object has, with its possible values. An index can use it to find the objects.
     #[must_use]
     pub fn pinned(&self) -> Option<(&str, &BTreeSet<String>)> {
-        let pinned = self.0.iter().filter_map(|term| match &term.test {
+        self.all_pinned().min_by_key(|(_, values)| values.len())
+    }
+
+    /// All labels that every selected object has, with their possible values.
+    pub fn all_pinned(&self) -> impl Iterator<Item = (&str, &BTreeSet<String>)> {
+        self.0.iter().filter_map(|term| match &term.test {
             LabelTest::In(values) => Some((term.key.as_str(), values)),
             _ => None,
-        });
-        pinned.min_by_key(|(_, values)| values.len())
+        })
     }
 
     /// `value_of` looks up a label.

@@ -82,6 +82,12 @@ pub fn partial(object: &Value, version: &str) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata})
 }
 
+/// Whether [`partial`] leaves the metadata of this kind as it is.
+#[must_use]
+pub fn shows_all_metadata(kind: &Kind) -> bool {
+    (kind.group.as_str(), kind.kind.as_str()) != ("apps", "DaemonSet")
+}
+
 /// `PartialObjectMetadataList` of objects.
 #[must_use]
 pub fn partial_list(metadata: Value, objects: &[Value], version: &str) -> Value {

@@ -162,6 +162,10 @@ impl Strategy for Job {
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![("status.successful".into(), integer(object, "/status/succeeded").unwrap_or(0).to_string())]
     }
+
+    fn selected_paths(&self) -> Vec<Cow<'static, str>> {
+        vec!["status.succeeded".into()]
+    }
 }
 
 /// Labels the pods with the name and uid of the job, and selects them by uid.

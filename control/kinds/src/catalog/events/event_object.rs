@@ -68,6 +68,10 @@ impl Strategy for EventObject {
         core::event_object::EventObject.storage_ttl_s()
     }
 
+    fn is_converted(&self) -> bool {
+        true
+    }
+
     fn convert_from_storage(&self, object: &mut Value) {
         for (here, stored) in RENAMED {
             if let Some(value) = remove(object, stored) {

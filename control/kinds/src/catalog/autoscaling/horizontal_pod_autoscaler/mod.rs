@@ -97,6 +97,10 @@ impl Strategy for HorizontalPodAutoscaler {
         errors
     }
 
+    fn is_converted(&self) -> bool {
+        self.is_v1
+    }
+
     fn convert_from_storage(&self, object: &mut Value) {
         if self.is_v1 {
             v1::from_v2(object);

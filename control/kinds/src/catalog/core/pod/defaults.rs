@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::json_fields;
-use crate::catalog::json_fields::{items_mut, object_mut, set_default, set_default_zero};
+use crate::catalog::json_fields::{at_mut, items_mut, object_mut, set_default, set_default_zero};
 
 /// Defaults of every pod spec, including those in templates.
 pub(crate) fn pod_spec(spec: &mut Value) {
@@ -16,7 +16,7 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     set_default_zero(spec, "schedulerName", "default-scheduler");
     service_account(spec);
     for list in ["/resources/limits", "/resources/requests", "/overhead"] {
-        quantity::canonicalise_list(spec.pointer_mut(list));
+        quantity::canonicalise_list(at_mut(spec, list));
     }
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for item in items_mut(spec, list) {
@@ -71,7 +71,7 @@ fn container(container: &mut Value) {
         set_default_zero(port, "protocol", "TCP");
     }
     for variable in items_mut(container, "env") {
-        if let Some(field_ref) = variable.pointer_mut("/valueFrom/fieldRef") {
+        if let Some(field_ref) = at_mut(variable, "/valueFrom/fieldRef") {
             set_default_zero(field_ref, "apiVersion", "v1");
         }
     }
@@ -81,7 +81,7 @@ fn container(container: &mut Value) {
         }
     }
     for hook in ["/lifecycle/postStart/httpGet", "/lifecycle/preStop/httpGet"] {
-        if let Some(action) = container.pointer_mut(hook) {
+        if let Some(action) = at_mut(container, hook) {
             http_get(action);
         }
     }
@@ -136,7 +136,7 @@ fn volume(volume: &mut Value) {
 
 /// Volumes that have more to default than file modes.
 fn claims_and_images(volume: &mut Value) {
-    if let Some(template) = volume.pointer_mut("/ephemeral/volumeClaimTemplate") {
+    if let Some(template) = at_mut(volume, "/ephemeral/volumeClaimTemplate") {
         set_default(template, "metadata", json!({}));
         object_mut(template, "spec").into_iter().for_each(claim::default_spec);
     }
@@ -156,7 +156,7 @@ fn downward_items(source: &mut Value) {
 
 /// A missing request defaults to the limit.
 fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = container.pointer("/resources/limits").and_then(Value::as_object).cloned() else { return };
+    let Some(limits) = container["resources"]["limits"].as_object().cloned() else { return };
     if limits.is_empty() {
         return;
     }

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use kontiki_schema::json;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
@@ -99,7 +100,7 @@ impl Strategy for Pod {
 
     /// A binding is no change of what the user asked for.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        new["spec"] != old["spec"] && new["spec"]["nodeName"] == old["spec"]["nodeName"]
+        !json::equal(&new["spec"], &old["spec"]) && new["spec"]["nodeName"] == old["spec"]["nodeName"]
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -1,5 +1,7 @@
 //! Fields of pods that are stored, but that no controller or agent acts on yet. `docs/pods.md` lists them, with all others.
 
+use std::fmt::Display;
+
 use kontiki_schema::table::{Element, Field, Message, Table};
 use serde_json::Value;
 
@@ -57,10 +59,10 @@ const UNSERVED: &[(&str, &str, &str)] = &[
 /// Adds a warning for each of these fields that is set in the pod spec at `path`.
 pub(crate) fn warn(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     let message = Table::get().named("core.v1.PodSpec").expect("invariant: the schema has pods");
-    in_message(message, spec, path, warnings);
+    in_message(message, spec, &path, warnings);
 }
 
-fn in_message(message: &Message, object: &Value, path: &str, warnings: &mut Vec<String>) {
+fn in_message(message: &Message, object: &Value, path: &dyn Display, warnings: &mut Vec<String>) {
     for (name, value) in object.as_object().into_iter().flatten().filter(|(_, value)| is_set(value, "")) {
         // A hostile pod has thousands of such fields.
         if warnings.len() >= limits::WARNINGS_MAX {
@@ -76,16 +78,16 @@ fn in_message(message: &Message, object: &Value, path: &str, warnings: &mut Vec<
         match value {
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
-                    in_message(inner, item, &format!("{path}.{name}[{index}]"), warnings);
+                    in_message(inner, item, &format_args!("{path}.{name}[{index}]"), warnings);
                 }
             }
-            value => in_message(inner, value, &format!("{path}.{name}"), warnings),
+            value => in_message(inner, value, &format_args!("{path}.{name}"), warnings),
         }
     }
 }
 
 fn missing(message: &Message, field: &Field) -> Option<&'static str> {
-    let found = UNSERVED.iter().find(|(of, name, _)| *of == message.short_name() && *name == field.name);
+    let found = UNSERVED.iter().find(|(of, name, _)| *name == field.name && *of == message.short_name());
     found.map(|(.., missing)| *missing)
 }
 

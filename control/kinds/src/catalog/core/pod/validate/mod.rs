@@ -175,6 +175,9 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
     }
     toleration_change(new_spec, old_spec, &mut errors);
     gate_change(new_spec, old_spec, &mut errors);
+    if kontiki_schema::json::equal(new_spec, old_spec) {
+        return errors;
+    }
     let mut allowed = with_allowed_changes(new_spec, old_spec);
     if json_fields::is_set(old_spec, "/schedulingGates") {
         gated::narrow(&mut allowed, new_spec, &mut errors);
