@@ -29,7 +29,8 @@ pub(crate) fn unix_ms() -> u64 {
 
 #[must_use]
 pub(crate) fn new_uid() -> String {
-    uuid::Uuid::new_v4().to_string()
+    // `Uuid::new_v4` makes a system call.
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
 /// The time, identity and random values that the verbs use for a request.

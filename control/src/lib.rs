@@ -23,5 +23,6 @@ pub mod pki;
 mod pulse;
 pub mod rotation;
 pub mod scheduler;
+mod semaphores;
 pub mod server;
 mod tasks;

@@ -203,8 +203,8 @@ impl<'a> Decision<'a> {
                 return Err("selector is required".to_owned());
             }
             Ok(selector) => {
-                let all = cluster.pods.in_namespace(self.autoscaler.namespace()).map(Arc::as_ref);
-                let pods: Vec<&Pod> = all.filter(|pod| selector.matches(|label| pod.label(label))).collect();
+                let all = cluster.pods.selected(self.autoscaler.namespace(), selector);
+                let pods: Vec<&Pod> = all.into_iter().map(Arc::as_ref).collect();
                 let Some(rival) = rival(cluster, &key, &pods) else { return Ok(pods) };
                 let text = &scale.selector_text;
                 (

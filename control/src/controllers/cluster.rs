@@ -22,15 +22,15 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
-use serde_json::Value;
 
 use super::autoscaler::measurement::Measurement;
 use super::node::Heartbeats;
-use super::{ControllersConfig, gateway, pods, volumes};
+use super::{ControllersConfig, gateway, indexes, volumes};
 use crate::informers::cache::{Change, Index, ObjectCache, WatchEvent};
 use crate::informers::object::{Custom, Object};
 use crate::informers::ownership::{OwnerGraph, Vertex};
 use crate::informers::resource::{Key, Resource, Served};
+use crate::informers::untyped::Untyped;
 
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -200,30 +200,30 @@ impl Cluster {
         }
         with_kinds!(register);
         Self {
-            pods: ObjectCache::new(pod_index),
-            nodes: ObjectCache::default(),
+            pods: ObjectCache::new(indexes::pod),
+            nodes: ObjectCache::new(indexes::node),
             leases: ObjectCache::default(),
             namespaces: ObjectCache::default(),
-            replication_controllers: ObjectCache::default(),
-            replica_sets: ObjectCache::default(),
-            deployments: ObjectCache::default(),
+            replication_controllers: ObjectCache::new(indexes::replication_controller),
+            replica_sets: ObjectCache::new(indexes::replica_set),
+            deployments: ObjectCache::new(indexes::deployment),
             stateful_sets: ObjectCache::default(),
-            daemon_sets: ObjectCache::default(),
-            revisions: ObjectCache::default(),
-            claims: ObjectCache::default(),
+            daemon_sets: ObjectCache::new(indexes::daemon_set),
+            revisions: ObjectCache::new(|revision| vec![Index::owner(revision)]),
+            claims: ObjectCache::new(indexes::claim),
             volumes: ObjectCache::new(volumes::index),
             storage_classes: ObjectCache::default(),
             attributes_classes: ObjectCache::default(),
             csi_nodes: ObjectCache::default(),
             csi_drivers: ObjectCache::default(),
             attachments: ObjectCache::new(super::attach_detach::index),
-            jobs: ObjectCache::default(),
+            jobs: ObjectCache::new(indexes::job),
             cron_jobs: ObjectCache::default(),
-            budgets: ObjectCache::default(),
+            budgets: ObjectCache::new(indexes::budget),
             autoscalers: ObjectCache::default(),
-            services: ObjectCache::default(),
+            services: ObjectCache::new(indexes::service),
             endpoints: ObjectCache::default(),
-            endpoint_slices: ObjectCache::default(),
+            endpoint_slices: ObjectCache::new(indexes::endpoint_slice),
             ingresses: ObjectCache::default(),
             ingress_classes: ObjectCache::default(),
             quotas: ObjectCache::default(),
@@ -245,13 +245,6 @@ impl Cluster {
             unreachable_toleration_s: config.unreachable_toleration_s,
         }
     }
-}
-
-fn pod_index(pod: &Pod) -> Vec<Index> {
-    let node = pods::node_name(pod).map(|n| Index::Node(n.to_owned()));
-    let controller = pod.controller().map(|o| Index::Controller(o.uid.clone()));
-    let claims = volumes::claims_of(pod).map(|(_, claim)| Index::Claim(claim));
-    node.into_iter().chain(controller).chain(claims).collect()
 }
 
 impl Cluster {
@@ -326,15 +319,17 @@ impl Cluster {
         self.update_derived(changed, now)
     }
 
-    /// Applies the response to our own write. Responses of another kind are ignored.
-    pub(crate) fn record_write(&mut self, resource: &Resource, object: Value, now: Timestamp) -> Vec<Changed> {
-        fn read<K: serde::de::DeserializeOwned>(object: Value) -> Option<Arc<K>> {
-            serde_json::from_value(object).ok().map(Arc::new)
+    /// Applies the response to our own write. Responses of another kind are ignored, and so are those that the watch
+    /// has overtaken, which saves parsing them.
+    pub(crate) fn record_write(&mut self, resource: &Resource, object: Untyped, now: Timestamp) -> Vec<Changed> {
+        fn read<K: kube::Resource + serde::de::DeserializeOwned>(object: Untyped) -> Option<Arc<K>> {
+            object.read().ok().map(Arc::new)
         }
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource {
-                    let changes = read::<$type>(object).map(|object| self.$field.record_write(object, now));
+                    let object = Some(object).filter(|object| self.$field.is_news(&object.metadata));
+                    let changes = object.and_then(read::<$type>).map(|object| self.$field.record_write(object, now));
                     changes.into_iter().flatten().map(Changed::$variant).collect()
                 } else)* if *resource == Resource::CONFIG_MAP {
                     let object = read::<ConfigMap>(object).filter(|o| o.name() == ROOT_CA);

@@ -6,13 +6,18 @@ use super::cluster::{Changed, Cluster};
 use super::plan::{Attempt, Plan};
 use crate::informers::resource::Key;
 
-/// A controller maps changes to keys, and a key to a plan. Both functions are pure.
+/// A controller maps changes to keys, and a key to a plan. All functions are pure.
 pub(crate) trait Controller: Send + Sync {
     /// Name of the controller in logs, and of its service account in `kube-system`.
     fn name(&self) -> &'static str;
 
     /// Adds the keys to reconcile after a change, which `cluster` already contains.
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>);
+
+    /// Whether the keys of a change may be held during a [burst](super::burst). What a user asks for should not be.
+    fn can_wait(&self, _changed: &Changed) -> bool {
+        false
+    }
 
     /// Decides what to do about a key, whose object may no longer exist.
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan;

@@ -43,9 +43,7 @@ impl Controller for CronJobs {
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let Some(cron_job) = cluster.cron_jobs.get(key) else { return Plan::nothing() };
-        let all = cluster.jobs.in_namespace(cron_job.namespace());
-        let mut jobs: Vec<Arc<Job>> =
-            all.filter(|job| job.controller().is_some_and(|owner| owner.uid == cron_job.uid())).cloned().collect();
+        let mut jobs: Vec<Arc<Job>> = cluster.jobs.owned_by(cron_job.as_ref()).cloned().collect();
         jobs.sort_by_key(|job| (started_at(job).is_none(), started_at(job), job.name().to_owned()));
         sync(cluster, cron_job, &jobs, now)
     }

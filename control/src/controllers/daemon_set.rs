@@ -50,7 +50,7 @@ impl Controller for DaemonSets {
                             LabelSelector::of_object(&set.spec.selector)
                                 .is_some_and(|selector| selector.matches(|key| pod.label(key)))
                         };
-                        let sets = cluster.daemon_sets.in_namespace(pod.namespace());
+                        let sets = cluster.daemon_sets.selecting(pod.as_ref());
                         keys.extend(sets.filter(selects).map(|set| set.key()));
                     }
                 }
@@ -59,6 +59,13 @@ impl Controller for DaemonSets {
                 keys.extend(cluster.daemon_sets.iter().map(|set| set.key()));
             }
             _ => {}
+        }
+    }
+
+    fn can_wait(&self, changed: &Changed) -> bool {
+        match changed {
+            Changed::DaemonSet(change) => !change.alters(|it| it.metadata.generation),
+            _ => true,
         }
     }
 
@@ -82,6 +89,7 @@ fn has_moved(old: Option<&Node>, new: Option<&Node>) -> bool {
 /// A DaemonSet and all that its next step depends on.
 struct View<'a> {
     set: &'a DaemonSet,
+    /// Ordered by name.
     nodes: Vec<(&'a Arc<Node>, Fit)>,
     /// By node, oldest first.
     pods: BTreeMap<String, Vec<Arc<Pod>>>,
@@ -194,8 +202,8 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
         return Vec::new();
     }
     let count = nodes.len().min(pods::copies_per_sync(&set.spec.template));
-    let seen = cluster.pods.recent_names(namespace);
     let suffixes = Suffixes::new(set.name(), set.uid());
+    let seen = cluster.pods.recent_names(namespace, suffixes.prefix());
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
     let create = |(node, name): (&String, &String)| {
         let owner = object::controller_reference(&KIND, set);

@@ -39,8 +39,8 @@ impl Controller for Deployments {
             Changed::ReplicaSet(change) => {
                 keys.extend(change.old.iter().chain(&change.new).filter_map(|set| owner(set)));
                 if let Some(orphan) = change.new.as_ref().filter(|set| set.controller().is_none()) {
-                    let deployments = cluster.deployments.in_namespace(orphan.namespace());
-                    keys.extend(deployments.filter(|it| selector(it)(orphan)).map(|it| it.key()));
+                    let deployments = cluster.deployments.selecting(orphan.as_ref());
+                    keys.extend(deployments.filter(|it| selects(selector(it).as_ref(), orphan)).map(|it| it.key()));
                 }
             }
             // A Recreate rollout waits for the last old pod.
@@ -51,6 +51,14 @@ impl Controller for Deployments {
                 keys.extend(set.and_then(|set| owner(set.as_ref())));
             }
             _ => {}
+        }
+    }
+
+    fn can_wait(&self, changed: &Changed) -> bool {
+        match changed {
+            Changed::Deployment(change) => !change.alters(|deployment| deployment.metadata.generation),
+            Changed::ReplicaSet(change) => !change.alters(|set| set.metadata.generation),
+            _ => true,
         }
     }
 
@@ -89,7 +97,13 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         // A ReplicaSet of another owner has this name.
         status["collisionCount"] = (status["collisionCount"].as_i64().unwrap_or(0) + 1).into();
     }
-    if let Some(patch) = object::status_patch(&json!(deployment.status), status) {
+    // After a write of the Deployment, that of its status would conflict. The next reconcile follows at once.
+    let is_annotated = plan
+        .batches
+        .iter()
+        .flatten()
+        .any(|step| matches!(&step.action, Action::Patch { target, .. } if target.resource == KIND));
+    if !is_annotated && let Some(patch) = object::status_patch(&json!(deployment.status), status) {
         let patch = object::guarded(deployment, json!({"status": patch}));
         plan.then([
             Action::Patch { target: object::target(&KIND, deployment), subresource: Some("status"), patch }.into()
@@ -101,16 +115,20 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     plan
 }
 
-fn selector(deployment: &Deployment) -> impl Fn(&ReplicaSet) -> bool {
-    let selector = LabelSelector::of_object(&deployment.spec.selector).filter(|selector| !selector.is_empty());
-    move |set| selector.as_ref().is_some_and(|selector| selector.matches(|key| set.label(key)))
+fn selector(deployment: &Deployment) -> Option<LabelSelector> {
+    LabelSelector::of_object(&deployment.spec.selector).filter(|selector| !selector.is_empty())
+}
+
+fn selects(selector: Option<&LabelSelector>, set: &ReplicaSet) -> bool {
+    selector.is_some_and(|selector| selector.matches(|key| set.label(key)))
 }
 
 /// The Deployment's ReplicaSets, and the writes that adopt matching orphans and release sets that no longer match.
 fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Vec<Step>) {
-    let (is_selected, us) = (selector(deployment), object::controller_reference(&KIND, deployment));
+    let (selector, us) = (selector(deployment), object::controller_reference(&KIND, deployment));
+    let is_selected = |set: &ReplicaSet| selects(selector.as_ref(), set);
     let (mut owned, mut claims) = (Vec::new(), Vec::new());
-    for set in cluster.replica_sets.in_namespace(deployment.namespace()) {
+    for set in cluster.replica_sets.claimable(deployment, selector.as_ref()) {
         let others = set.owners().iter().filter(|owner| owner.uid != us.uid);
         let own_by = |owners: Vec<_>| patch(set, json!({"metadata": {"ownerReferences": owners}})).into();
         match set.controller() {
@@ -176,10 +194,7 @@ fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goa
 
 fn size(cluster: &Cluster, set: &ReplicaSet) -> Set {
     let available = set.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
-    let pods = cluster
-        .pods
-        .in_namespace(set.namespace())
-        .filter(|pod| !pods::is_finished(pod) && pod.controller().is_some_and(|owner| owner.uid == set.uid()));
+    let pods = cluster.pods.owned_by(set).filter(|pod| !pods::is_finished(pod));
     let (desired, allowed) = revisions::scaled_for(set);
     Set {
         size: i64::from(set.spec.replicas.unwrap_or(1)),

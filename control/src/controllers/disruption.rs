@@ -36,21 +36,23 @@ impl Controller for Budgets {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let mut namespace = |namespace: &str| {
-            keys.extend(cluster.budgets.in_namespace(namespace).map(|budget| budget.key()));
-        };
         match changed {
             Changed::PodDisruptionBudget(change) => keys.push(change.object().key()),
-            Changed::Pod(change) => {
-                let pods = || change.old.iter().chain(&change.new);
-                let budgets = cluster.budgets.in_namespace(change.object().namespace());
-                let is_affected = |budget: &&Arc<PodDisruptionBudget>| pods().any(|pod| covers(budget, pod));
-                keys.extend(budgets.filter(is_affected).map(|budget| budget.key()));
+            Changed::Pod(change) => change.old.iter().chain(&change.new).for_each(|pod| budgets_of(cluster, pod, keys)),
+            Changed::Deployment(change) if change.alters(|deployment| deployment.spec.replicas) => {
+                for set in cluster.replica_sets.owned_by(change.object().as_ref()) {
+                    budgets_below(cluster, set.as_ref(), keys);
+                }
             }
-            Changed::Deployment(change) => namespace(change.object().namespace()),
-            Changed::ReplicaSet(change) => namespace(change.object().namespace()),
-            Changed::StatefulSet(change) => namespace(change.object().namespace()),
-            Changed::ReplicationController(change) => namespace(change.object().namespace()),
+            Changed::ReplicaSet(change) if change.alters(|set| (set.spec.replicas, set.controller())) => {
+                budgets_below(cluster, change.object().as_ref(), keys);
+            }
+            Changed::StatefulSet(change) if change.alters(|set| set.spec.replicas) => {
+                budgets_below(cluster, change.object().as_ref(), keys);
+            }
+            Changed::ReplicationController(change) if change.alters(|owner| owner.spec.as_ref()?.replicas) => {
+                budgets_below(cluster, change.object().as_ref(), keys);
+            }
             _ => {}
         }
     }
@@ -63,17 +65,23 @@ impl Controller for Budgets {
     }
 }
 
-/// An absent selector selects nothing, and an empty one everything.
-fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    let selector = selector.and_then(LabelSelector::of_object);
-    selector.is_some_and(|selector| selector.matches(|key| pod.label(key)))
+/// The budgets that may cover the pod.
+fn budgets_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
+    keys.extend(cluster.budgets.selecting(pod).map(|budget| budget.key()));
+}
+
+/// The budgets that may cover pods of the owner.
+fn budgets_below(cluster: &Cluster, owner: &impl Object, keys: &mut Vec<Key>) {
+    if cluster.budgets.in_namespace(owner.namespace()).next().is_some() {
+        cluster.pods.owned_by(owner).for_each(|pod| budgets_of(cluster, pod, keys));
+    }
 }
 
 fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    let pods: Vec<&Arc<Pod>> =
-        cluster.pods.in_namespace(budget.namespace()).filter(|pod| covers(budget, pod)).collect();
+    // An absent selector selects nothing, and an empty one everything.
+    let selector = budget.spec.as_ref().and_then(|spec| LabelSelector::of_object(spec.selector.as_ref()?));
+    let pods = selector.map(|selector| cluster.pods.selected(budget.namespace(), &selector)).unwrap_or_default();
     let disrupted = disrupted(budget, &pods, now);
     if let Some(first) = disrupted.values().map(|time| time.0).min() {
         plan.wake(first + DELETION_TIMEOUT);

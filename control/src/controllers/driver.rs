@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::burst::Burst;
 use super::cluster::{Changed, Cluster, Watched};
 use super::controller::Controller;
 use super::io::clock::Clock;
@@ -23,6 +24,7 @@ use super::plan::{Attempt, EventRecord, Failure, Plan};
 use super::queue::WorkQueue;
 use super::shares::{Share, Shares};
 use super::{limits, panics};
+use crate::informers::cache::WatchEvent;
 use crate::informers::resource::Key;
 use crate::tasks::{contained, contained_async};
 
@@ -38,6 +40,7 @@ pub(super) struct Driver {
     /// One for each controller, with its identity.
     executors: Vec<Arc<Executor>>,
     queue: WorkQueue<WorkKey, QueueMetrics>,
+    burst: Burst<WorkKey>,
     clock: Clock,
     /// The outcome is `None` after a panic.
     running: JoinSet<(WorkKey, Vec<Share>, Option<Outcome>)>,
@@ -46,6 +49,8 @@ pub(super) struct Driver {
     events: EventRecorder,
     has_started: Arc<AtomicBool>,
     next_resync: Timestamp,
+    /// The objects that the current resync has yet to queue.
+    resync: Vec<Changed>,
     started: bool,
 }
 
@@ -64,12 +69,14 @@ impl Driver {
             controllers,
             executors,
             queue: WorkQueue::new(metrics),
+            burst: Burst::default(),
             clock,
             running: JoinSet::new(),
             shares: Shares::default(),
             events,
             has_started: Arc::default(),
             next_resync: clock.now() + limits::RESYNC_PERIOD,
+            resync: Vec::new(),
             started: false,
         }
     }
@@ -109,10 +116,11 @@ impl Driver {
     /// Drains the channel before reconciling, so that a burst of changes to one object is handled once.
     fn receive(&mut self, event: Watched, more: &mut mpsc::Receiver<Watched>) {
         let now = self.clock.now();
-        let changed = self.cluster.feed(event, now);
-        self.enqueue(&changed);
-        for _ in 0..limits::WATCHED_QUEUE_MAX {
-            let Ok(event) = more.try_recv() else { break };
+        let waiting = std::iter::from_fn(|| more.try_recv().ok()).take(limits::WATCHED_QUEUE_MAX);
+        for event in std::iter::once(event).chain(waiting) {
+            if matches!(event, Watched::Pod(WatchEvent::Apply(_) | WatchEvent::Delete(_))) {
+                self.burst.pod_changed(now);
+            }
             let changed = self.cluster.feed(event, now);
             self.enqueue(&changed);
         }
@@ -126,7 +134,12 @@ impl Driver {
                     tracing::error!(controller = controller.name(), "a controller panicked, skipping a change");
                     self.record(panics::of_change(controller.as_ref(), change));
                 }
-                keys.drain(..).for_each(|key| self.queue.add((index, key)));
+                let can_wait = !keys.is_empty() && controller.can_wait(change);
+                for work in keys.drain(..).map(|key| (index, key)) {
+                    if let Some(work) = if can_wait { self.burst.admit(work) } else { Some(work) } {
+                        self.queue.add(work);
+                    }
+                }
             }
         }
     }
@@ -138,6 +151,7 @@ impl Driver {
             self.has_started.store(true, Ordering::Relaxed);
             tracing::info!(pods = self.cluster.pods.len(), nodes = self.cluster.nodes.len(), "controllers started");
         }
+        self.burst.release(self.clock.now()).into_iter().for_each(|work| self.queue.add(work));
         while self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX {
             let now = self.clock.now();
             let Some((shares, (work, attempt))) = self.next_work(now) else { break };
@@ -187,6 +201,7 @@ impl Driver {
         }
         tracing::trace!(controller = self.controllers[*index].name(), %key, batches = plan.batches.len(), "executing plan");
         let executor = Arc::clone(&self.executors[*index]);
+        self.burst.wrote(&work);
         self.shares.start(&shares);
         self.running.spawn(async move { (work, shares, contained_async(executor.run(plan)).await) });
     }
@@ -208,7 +223,7 @@ impl Driver {
         let Outcome { written, failure } = outcome;
         for written in written {
             let changed = match written {
-                Written::Object(resource, object) => self.cluster.record_write(&resource, object, now),
+                Written::Object(resource, object) => self.cluster.record_write(&resource, *object, now),
                 Written::Removed { resource, key, uid } => self.cluster.record_removal(&resource, &key, &uid, now),
             };
             self.enqueue(&changed);
@@ -232,7 +247,11 @@ impl Driver {
         // Without room for another plan, a timer that is due would fire again and again.
         let has_room = self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX;
         let due = if has_room { self.queue.next_timer() } else { None };
-        [due, self.cluster.next_expiry()].into_iter().flatten().fold(self.next_resync, Timestamp::min)
+        let resync = (!self.resync.is_empty()).then(|| self.clock.now());
+        [due, resync, self.burst.due(), self.cluster.next_expiry()]
+            .into_iter()
+            .flatten()
+            .fold(self.next_resync, Timestamp::min)
     }
 
     fn on_timer(&mut self) {
@@ -241,8 +260,12 @@ impl Driver {
         self.enqueue(&changed);
         if now >= self.next_resync {
             self.next_resync = now + limits::RESYNC_PERIOD;
-            let all = self.cluster.all_objects();
-            self.enqueue(&all);
+            self.resync = self.cluster.all_objects();
+        }
+        let batch = self.resync.split_off(self.resync.len().saturating_sub(limits::RESYNC_BATCH));
+        self.enqueue(&batch);
+        if self.resync.is_empty() {
+            self.resync.shrink_to_fit();
         }
     }
 }

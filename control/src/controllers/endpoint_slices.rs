@@ -4,7 +4,7 @@
 //! empty slice for each address family. Slices are deleted with their Service by the garbage collector.
 //! Services without a selector get a [`mirror`] of their Endpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use super::endpoints::{resolve, selector, services_of};
 use super::plan::{Action, Attempt, Plan, Step};
 use super::pods::names::Suffixes;
 use super::{limits, pods};
-use crate::informers::cache::Change;
-use crate::informers::object::{self, Object, selects};
+use crate::informers::cache::{Change, Index};
+use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 mod mirror;
@@ -28,7 +28,7 @@ mod mirror;
 #[derive(Debug)]
 pub(crate) struct Slices;
 
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -49,10 +49,14 @@ impl Controller for Slices {
                     keys.push(key);
                 }
             }
-            Changed::Node(Change { old: Some(old), new: Some(new) }) if old.label(ZONE) != new.label(ZONE) => {
-                keys.extend(cluster.services.iter().map(|service| service.key()));
+            Changed::Node(Change { old, new: Some(new) })
+                if old.as_ref().and_then(|old| old.label(ZONE)) != new.label(ZONE) =>
+            {
+                cluster.pods.by(&Index::Node(new.name().to_owned())).for_each(|pod| services_of(cluster, pod, keys));
             }
-            Changed::Pod(change) => services_of(cluster, change, keys),
+            Changed::Pod(change) => {
+                change.old.iter().chain(&change.new).for_each(|pod| services_of(cluster, pod, keys))
+            }
             Changed::EndpointSlice(change) => {
                 let slice = change.object();
                 let service =
@@ -61,6 +65,10 @@ impl Controller for Slices {
             }
             _ => {}
         }
+    }
+
+    fn can_wait(&self, changed: &Changed) -> bool {
+        matches!(changed, Changed::Pod(_) | Changed::EndpointSlice(_))
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
@@ -75,12 +83,18 @@ impl Controller for Slices {
 /// Address family, and names, numbers and protocols of ports.
 type Group = (String, Vec<(Option<String>, i32, String)>);
 
+/// The slices of a Service, whoever manages them.
+pub(super) fn of_service<'a>(
+    cluster: &'a Cluster,
+    service: &Service,
+) -> impl Iterator<Item = &'a Arc<EndpointSlice>> + use<'a> {
+    cluster.endpoint_slices.by(&Index::label(service.namespace(), SERVICE_NAME, service.name()))
+}
+
 /// Makes the slices of one manager list the wanted endpoints.
 fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMap<Group, Pending>) -> Vec<Vec<Step>> {
-    let existing: Vec<&Arc<EndpointSlice>> = cluster
-        .endpoint_slices
-        .in_namespace(service.namespace())
-        .filter(|slice| slice.label(SERVICE_NAME) == Some(service.name()) && slice.label(MANAGED_BY) == Some(manager))
+    let existing: Vec<&Arc<EndpointSlice>> = of_service(cluster, service)
+        .filter(|slice| slice.label(MANAGED_BY) == Some(manager))
         .filter(|slice| !slice.is_terminating())
         .collect();
     let labels = labels(service, manager);
@@ -92,7 +106,8 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
             continue;
         };
         // An endpoint stays in its slice, so that a change of one pod changes one slice.
-        let (own, rest) = pending.endpoints.drain(..).partition(|endpoint| holds(slice, endpoint));
+        let held: HashSet<_> = slice.endpoints.iter().flatten().map(identity).collect();
+        let (own, rest) = pending.endpoints.drain(..).partition(|endpoint| held.contains(&identity(endpoint)));
         pending.endpoints = rest;
         kept.push((slice, group, own));
     }
@@ -108,7 +123,7 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
         writes.extend(update(slice, endpoints, None, &labels));
     }
     let suffixes = Suffixes::new(service.name(), service.uid());
-    let all = || cluster.endpoint_slices.in_namespace(service.namespace());
+    let all = || cluster.endpoint_slices.named(service.namespace(), suffixes.prefix());
     let mut new = Vec::new();
     for (group, pending) in &wanted {
         let chunks = pending.endpoints.chunks(limits::ENDPOINTS_PER_SLICE_MAX);
@@ -144,9 +159,9 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let Some(selector) = selector(service) else { return groups };
     let spec = service.spec.clone().unwrap_or_default();
     let publishes_all = spec.publish_not_ready_addresses == Some(true);
-    let pods = cluster.pods.in_namespace(service.namespace());
+    let pods = cluster.pods.labelled(service.namespace(), selector);
     let families = spec.ip_families.filter(|families| !families.is_empty()).unwrap_or_else(|| vec!["IPv4".into()]);
-    for pod in pods.filter(|pod| selects(selector, pod.metadata.labels.as_ref()) && !pods::is_finished(pod)) {
+    for pod in pods.into_iter().filter(|pod| !pods::is_finished(pod)) {
         let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
         for (family, address) in addresses(pod).into_iter().filter(|(family, _)| families.contains(family)) {
             let endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
@@ -212,9 +227,8 @@ fn group_of(slice: &EndpointSlice) -> Group {
     (slice.address_type.clone(), ports.map(port).collect())
 }
 
-fn holds(slice: &EndpointSlice, endpoint: &Endpoint) -> bool {
-    let uid = |endpoint: &Endpoint| endpoint.target_ref.as_ref().and_then(|target| target.uid.clone());
-    slice.endpoints.iter().flatten().any(|other| other.addresses == endpoint.addresses && uid(other) == uid(endpoint))
+fn identity(endpoint: &Endpoint) -> (&[String], Option<&str>) {
+    (&endpoint.addresses, endpoint.target_ref.as_ref().and_then(|target| target.uid.as_deref()))
 }
 
 /// The Service's own labels, and those by which clients find the slices.
@@ -237,9 +251,9 @@ fn update(
     labels: &BTreeMap<String, String>,
 ) -> Option<Step> {
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    let mut old = slice.endpoints.clone().unwrap_or_default();
+    let mut old = Vec::from_iter(slice.endpoints.iter().flatten());
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    if old == kept && ports.is_none() && slice.metadata.labels.as_ref() == Some(labels) {
+    if old.into_iter().eq(&kept) && ports.is_none() && slice.metadata.labels.as_ref() == Some(labels) {
         return None;
     }
     let removed = slice.metadata.labels.iter().flatten().filter(|(name, _)| !labels.contains_key(*name));

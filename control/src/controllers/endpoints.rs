@@ -14,8 +14,7 @@ use super::controller::Controller;
 use super::limits;
 use super::plan::{Action, Attempt, Plan};
 use super::pods;
-use crate::informers::cache::Change;
-use crate::informers::object::{self, Object, selects};
+use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 const NAME: &str = "endpoint-controller";
@@ -34,9 +33,15 @@ impl Controller for ServiceEndpoints {
         match changed {
             Changed::Service(change) => keys.push(change.object().key()),
             Changed::Endpoints(change) => keys.push(change.object().key()),
-            Changed::Pod(change) => services_of(cluster, change, keys),
+            Changed::Pod(change) => {
+                change.old.iter().chain(&change.new).for_each(|pod| services_of(cluster, pod, keys))
+            }
             _ => {}
         }
+    }
+
+    fn can_wait(&self, changed: &Changed) -> bool {
+        !matches!(changed, Changed::Service(_))
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
@@ -86,13 +91,10 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// Services whose endpoints a change of a pod may affect.
-pub(super) fn services_of(cluster: &Cluster, change: &Change<Pod>, keys: &mut Vec<Key>) {
-    for service in cluster.services.in_namespace(change.object().namespace()) {
-        let selected = |pod: &Pod| selector(service).is_some_and(|s| selects(s, pod.metadata.labels.as_ref()));
-        if change.old.iter().chain(&change.new).any(|pod| selected(pod)) {
-            keys.push(service.key());
-        }
+/// The Services that may list the pod. None does before it has an address.
+pub(super) fn services_of(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
+    if pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some()) {
+        keys.extend(cluster.services.selecting(pod).map(|service| service.key()));
     }
 }
 
@@ -139,8 +141,7 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     let spec = service.spec.clone().unwrap_or_default();
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let mut count = 0;
-    for pod in cluster.pods.in_namespace(service.namespace()).filter(|p| selects(selector, p.metadata.labels.as_ref()))
-    {
+    for pod in cluster.pods.labelled(service.namespace(), selector) {
         let ready = pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true);
         let Some(address) = address(pod, service).filter(|_| pods::is_active(pod)) else { continue };
         if count == limits::ENDPOINTS_MAX {

@@ -23,6 +23,8 @@ use crate::scheduler::decide::{Decision, schedule};
 use crate::scheduler::preempt::preempt;
 use crate::scheduler::view::ClusterView;
 
+mod growth;
+
 /// How often the controllers react to each other's writes, an hour apart.
 const ROUNDS: u32 = 3;
 /// Writes of a plan that are carried out.
@@ -123,7 +125,7 @@ impl World {
             changed.extend(self.cluster.feed(measured(autoscaler, &scale, &[answer]), self.now));
         }
         if *resource == Resource::SECRET {
-            changed.extend(self.cluster.record_write(resource, object.clone(), self.now));
+            changed.extend(self.cluster.record_write(resource, serde_json::from_str(&text).unwrap(), self.now));
         }
         self.stored
             .insert(Target::new(resource.clone(), meta(&object, "namespace"), meta(&object, "name")), object.into());

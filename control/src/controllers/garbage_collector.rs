@@ -33,9 +33,16 @@ impl Controller for GarbageCollector {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         let Changed::Vertex(change) = changed else { return };
         // An owner may be waiting for this reference to go.
-        keys.extend(change.old.iter().flat_map(|old| &old.owners).map(|owner| Key::cluster(&owner.uid)));
+        let owners = change.old.iter().chain(&change.new).flat_map(|vertex| &vertex.owners);
+        let waiting = owners.filter(|owner| cluster.graph.get(&owner.uid).is_some_and(|owner| owner.terminating));
+        keys.extend(waiting.map(|owner| Key::cluster(&owner.uid)));
+        let is_present = |owner: &OwnerReference, vertex: &Vertex| {
+            matches!(owner_state(&cluster.graph, vertex, owner), OwnerState::Present)
+        };
         match &change.new {
-            Some(new) if new.terminating || !new.owners.is_empty() => keys.push(Key::cluster(&*new.uid)),
+            Some(new) if new.terminating || !new.owners.iter().all(|owner| is_present(owner, new)) => {
+                keys.push(Key::cluster(&*new.uid))
+            }
             Some(_) => {}
             None => keys.extend(cluster.graph.dependents(&change.object().uid).map(|d| Key::cluster(&*d.uid))),
         }

@@ -26,11 +26,7 @@ pub(crate) struct History(pub Vec<Arc<ControllerRevision>>);
 
 impl History {
     pub(crate) fn of(cluster: &Cluster, owner: &impl Object) -> Self {
-        let is_ours = |revision: &&Arc<ControllerRevision>| {
-            revision.controller().is_some_and(|controller| controller.uid == owner.uid())
-        };
-        let mut revisions: Vec<_> =
-            cluster.revisions.in_namespace(owner.namespace()).filter(is_ours).cloned().collect();
+        let mut revisions: Vec<_> = cluster.revisions.owned_by(owner).cloned().collect();
         revisions.sort_by_key(|revision| (revision.revision, revision.created_at(), revision.name().to_owned()));
         Self(revisions)
     }

@@ -27,7 +27,7 @@ use crate::informers::resource::{Key, Resource, Target};
 
 mod failure_policy;
 mod indexes;
-mod ownership;
+pub(super) mod ownership;
 mod retired;
 mod retries;
 mod tracking;
@@ -316,14 +316,19 @@ fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step 
     Action::Patch { target: object::target(&KIND, job), subresource: Some("status"), patch }.into()
 }
 
+/// The key under which the pod's finalizer is removed, if it has one.
+pub(super) fn tracker(pod: &Pod) -> Option<Key> {
+    pod.has_finalizer(FINALIZER).then(|| pod.controlled_by(&KIND).unwrap_or_else(|| Key::new(pod.namespace(), NO_JOB)))
+}
+
 /// Removes the finalizer from pods without a Job, since nobody would count them.
 fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> Plan {
     let mut plan = Plan::nothing();
     let mut checks = Vec::new();
     let mut writes = Vec::new();
-    for pod in cluster.pods.in_namespace(&key.namespace).filter(|p| p.has_finalizer(FINALIZER)) {
+    for pod in cluster.pods.by(&Index::Tracked(key.clone())) {
         let owner = pod.controller().filter(|o| o.kind == KIND.kind);
-        if owner.map_or(NO_JOB, |o| &o.name) != key.name || owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
+        if owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
             continue;
         }
         if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {

@@ -14,7 +14,7 @@ pub(crate) const PLANS_AT_ONCE_MAX: usize = 128;
 pub(crate) const PLANS_PER_CONTROLLER_MAX: usize = 64;
 pub(crate) const PLANS_PER_NAMESPACE_MAX: usize = 32;
 pub(crate) const PLANS_PER_CONTROLLER_AND_NAMESPACE_MAX: usize = 16;
-/// Concurrent requests of one batch.
+/// Concurrent requests of one batch, and writes of one controller in one namespace.
 pub(crate) const REQUESTS_AT_ONCE_MAX: usize = 32;
 /// Watch events buffered for each subscriber; a full buffer slows down the watch.
 pub(crate) const WATCHED_QUEUE_MAX: usize = 1024;
@@ -28,6 +28,14 @@ pub(crate) const EVENTS_AT_ONCE_MAX: usize = 8;
 pub(crate) const EVENT_SERIES_MAX: usize = 4096;
 /// After this time, a repetition creates a new event.
 pub(crate) const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
+/// Normal events of one component about one object: this many at once, and then one per period. Others are dropped.
+pub(crate) const EVENT_BURST_MAX: u32 = 25;
+pub(crate) const EVENT_REFILL_PERIOD: Duration = Duration::from_secs(300);
+/// A burst begins with this many changes of pods in a row, and ends with a pause of this length.
+pub(crate) const BURST_CHANGES_MIN: usize = 32;
+pub(crate) const BURST_PAUSE: Duration = Duration::from_millis(20);
+/// During a burst, changes that can wait lead to one write of an object in this time.
+pub(crate) const BURST_ROUND: Duration = Duration::from_millis(500);
 /// Initial and maximum delay before a failed watch is restarted.
 pub(crate) const WATCH_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub(crate) const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
@@ -46,6 +54,9 @@ pub(crate) const MEASUREMENTS_PER_NAMESPACE_MAX: usize = 16;
 pub(crate) const METRICS_PER_AUTOSCALER_MAX: usize = 128;
 /// Shortest interval between measurements of a quota's use.
 pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
+/// In a large namespace, the interval is this time for each of its objects, up to the maximum.
+pub(crate) const QUOTA_INTERVAL_PER_OBJECT: Duration = Duration::from_micros(500);
+pub(crate) const QUOTA_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The controllers show this often that they work.
 pub(crate) const PULSE_PERIOD: Duration = Duration::from_secs(1);
 /// The controllers' clock is compared with the wall clock this often.
@@ -57,6 +68,8 @@ pub(crate) const CLOCK_ERROR_MAX: Duration = Duration::from_secs(1);
 pub(crate) const CLOCK_ERROR_KEPT: Duration = Duration::from_secs(300);
 /// All objects are reconciled this often, in case a change was missed.
 pub(crate) const RESYNC_PERIOD: Duration = Duration::from_secs(600);
+/// Objects of a resync that are queued before other work gets a turn.
+pub(crate) const RESYNC_BATCH: usize = 256;
 
 /// Pods created or deleted for one owner in one reconcile; the next one continues.
 pub(crate) const PODS_PER_SYNC_MAX: usize = 500;

@@ -21,7 +21,7 @@ use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Action, Attempt, EventRecord, Plan, Step};
 use super::pods;
-use crate::informers::cache::Change;
+use crate::informers::cache::{Change, Index};
 use crate::informers::object::{self, Object, node_condition};
 use crate::informers::resource::{Key, Resource};
 
@@ -38,17 +38,18 @@ impl Controller for LoadBalancers {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let all = cluster.services.iter().filter(|service| is_ours(service)).map(|service| service.key());
+        let all = || cluster.services.by(&Index::Balanced).map(|service| service.key());
         match changed {
             Changed::Service(change) => {
                 keys.push(change.object().key());
                 // A port or an address may have become free for another Service.
                 if change.old.as_deref().is_some_and(is_external) {
-                    keys.extend(all);
+                    keys.extend(all());
                 }
             }
-            Changed::Node(_) => keys.extend(all),
-            Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => keys.extend(all),
+            Changed::Node(change) if change.alters(offer) => keys.extend(all()),
+            Changed::Endpoints(change) if change.object().key() == node_addresses::servers() => keys.extend(all()),
+            Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => keys.extend(all()),
             Changed::EndpointSlice(change) if !self.pool.is_empty() => keys.extend(pool::service_of(change.object())),
             _ => {}
         }
@@ -135,20 +136,33 @@ fn age(service: &Service) -> (&Option<Time>, &str) {
     (&service.metadata.creation_timestamp, service.uid())
 }
 
-fn is_ours(service: &Service) -> bool {
+pub(super) fn is_ours(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none())
 }
 
+/// All that load balancers read of a node. Its heartbeats change none of it.
+fn offer(node: &Node) -> impl PartialEq {
+    let ready = node_condition(node, "Ready").map(|condition| &condition.status);
+    let status = node.status.as_ref().map(|status| (&status.addresses, &status.daemon_endpoints));
+    (ready, status, node.label(EXCLUDED), &node.metadata.annotations)
+}
+
+pub(super) fn has_host_ports(pod: &Pod) -> bool {
+    node_addresses::host_ports(pod).next().is_some()
+}
+
 fn frees_host_ports(change: &Change<Pod>) -> bool {
-    let had_ports = change.old.iter().any(|pod| node_addresses::host_ports(pod).next().is_some());
+    let had_ports = change.old.as_deref().is_some_and(has_host_ports);
     had_ports && change.new.as_deref().is_none_or(pods::is_finished)
 }
 
 /// Whether the Service may have ports on the addresses of nodes.
-fn is_external(service: &Service) -> bool {
+pub(super) fn is_external(service: &Service) -> bool {
+    let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     is_ours(service)
-        || service.spec.iter().any(|spec| spec.external_ips.is_some() || spec.type_.as_deref() == Some("NodePort"))
+        || service.spec.iter().any(|spec| spec.external_ips.is_some())
+        || ports.any(|port| port.node_port.is_some())
 }
 
 fn ingress(service: &Service) -> BTreeSet<String> {

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 use kontiki_rules::network::Network;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -32,10 +32,12 @@ use crate::pki::signer::Signer;
 use crate::pulse::Pulse;
 use crate::scheduler;
 
+mod burst;
 mod controller;
 mod driver;
 #[cfg(test)]
 mod extremes;
+pub(crate) mod indexes;
 pub(crate) mod io;
 mod limits;
 pub(crate) mod metrics;
@@ -46,6 +48,7 @@ mod queue;
 mod shares;
 #[cfg(test)]
 mod simulation;
+mod spam_filter;
 pub(crate) mod volumes;
 
 // The controllers.
@@ -194,21 +197,42 @@ async fn run_with(
     let scheduler = clients.client(SCHEDULER);
     let recorder = EventRecorder::new(scheduler.clone(), &events);
     let profiles = config.scheduler_profiles.clone();
+    let scheduler = scheduler::run(scheduler, recorder, clock, profiles, scheduler_events, shutdown.clone());
+    // This task asks for each beat and the scheduler's gives it, so the beats stop when either event loop is stuck.
+    let wants_beat = Arc::new(Notify::new());
     let supervise = async {
-        // The event loops share this task, so the beats also stop when one of them is stuck.
         while tokio::time::timeout(limits::PULSE_PERIOD, tasks.join_next()).await.is_err() {
             if has_started.load(Ordering::Relaxed) {
-                clock::beat(pulse);
+                wants_beat.notify_one();
             }
         }
         assert!(shutdown.is_cancelled(), "the watches and the writer of Events run as long as the controllers");
     };
     tokio::join!(
         driver.run(controller_events, shutdown.clone()),
-        scheduler::run(scheduler, recorder, clock, profiles, scheduler_events, shutdown.clone()),
+        run_apart(scheduler, Arc::clone(&wants_beat), pulse.clone()),
         shutdown.run_until_cancelled(supervise),
     );
     tasks.shutdown().await;
+}
+
+/// Runs an event loop in a task of its own, which beats on request. Its panic is the caller's, and it ends with the caller.
+async fn run_apart(event_loop: impl Future<Output = ()> + Send + 'static, wants_beat: Arc<Notify>, pulse: Pulse) {
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let mut event_loop = std::pin::pin!(event_loop);
+        loop {
+            tokio::select! {
+                () = &mut event_loop => return,
+                () = wants_beat.notified() => clock::beat(&pulse),
+            }
+        }
+    });
+    if let Some(Err(error)) = task.join_next().await
+        && let Ok(panic) = error.try_into_panic()
+    {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
@@ -251,4 +275,16 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
     ];
     controllers.extend(certificates);
     controllers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tasks::contained_async;
+
+    #[tokio::test]
+    async fn the_panic_of_a_loop_that_runs_apart_ends_the_caller() {
+        let running = run_apart(async { panic!("a bug") }, Arc::default(), Pulse::default());
+        assert_eq!(contained_async(running).await, None);
+    }
 }

@@ -37,6 +37,10 @@ fn taints_of(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
+pub(super) fn has_failure_taint(node: &Node) -> bool {
+    taints_of(node).iter().any(is_failure)
+}
+
 /// Whether the taint evicts pods because their node has failed, not because somebody wants them gone.
 fn is_failure(taint: &Taint) -> bool {
     taint.effect == "NoExecute" && matches!(taint.key.as_str(), NOT_READY | UNREACHABLE)

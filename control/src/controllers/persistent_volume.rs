@@ -35,7 +35,7 @@ impl Controller for PersistentVolumes {
     }
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
-        let pending = || cluster.claims.iter().filter(|claim| volumes::volume_name(claim).is_none());
+        let pending = || cluster.claims.by(&Index::Unbound);
         match changed {
             Changed::PersistentVolumeClaim(change) => {
                 let claim = change.object();
@@ -47,12 +47,12 @@ impl Controller for PersistentVolumes {
                 let volume = change.object();
                 keys.push(volume.key());
                 keys.extend(change.old.iter().chain(&change.new).filter_map(|volume| volumes::claimant(volume)));
-                let wants = |claim: &&Arc<PersistentVolumeClaim>| match volumes::volume_name(claim) {
-                    Some(name) => name == volume.name(),
-                    None => volumes::wanted_class(claim).unwrap_or_default() == volumes::class_name(volume),
+                let wants = |claim: &&Arc<PersistentVolumeClaim>| {
+                    volumes::wanted_class(claim).unwrap_or_default() == volumes::class_name(volume)
                 };
                 if volumes::claimant(volume).is_none() {
-                    keys.extend(cluster.claims.iter().filter(wants).map(|claim| claim.key()));
+                    let named = cluster.claims.by(&Index::Volume(volume.key()));
+                    keys.extend(named.chain(pending().filter(wants)).map(|claim| claim.key()));
                 }
             }
             Changed::StorageClass(change) => {
@@ -79,7 +79,7 @@ impl Controller for PersistentVolumes {
                 let is_on_node =
                     |claim: &&Arc<PersistentVolumeClaim>| claim.annotation(volumes::SELECTED_NODE) == Some(name);
                 keys.extend(pending().filter(is_on_node).map(|claim| claim.key()));
-                keys.extend(cluster.volumes.iter().map(|volume| volume.key()));
+                keys.extend(cluster.volumes.by(&Index::Released).map(|volume| volume.key()));
             }
             _ => {}
         }

@@ -38,9 +38,12 @@ impl Controller for PodGarbageCollector {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
             Changed::Pod(change) => {
-                keys.extend(change.new.as_ref().map(|pod| pod.key()));
+                let has_node =
+                    |pod: &Pod| pods::node_name(pod).map(|node| cluster.nodes.get(&Key::cluster(node)).is_some());
+                let is_stray = |pod: &&Arc<Pod>| has_node(pod).map_or(pod.is_terminating(), |exists| !exists);
+                keys.extend(change.new.iter().filter(is_stray).map(|pod| pod.key()));
                 let finishes = change.new.as_ref().is_some_and(|p| pods::is_finished(p));
-                if finishes && cluster.pods.len() > self.terminated_max {
+                if finishes && cluster.pods.count(&Index::Finished) > self.terminated_max {
                     keys.push(Key::cluster(FINISHED));
                 }
             }
@@ -70,8 +73,7 @@ impl Controller for PodGarbageCollector {
 
 impl PodGarbageCollector {
     fn delete_surplus(&self, cluster: &Cluster) -> Plan {
-        let mut finished: Vec<&Arc<Pod>> =
-            cluster.pods.iter().filter(|p| pods::is_finished(p) && !p.is_terminating()).collect();
+        let mut finished: Vec<&Arc<Pod>> = cluster.pods.by(&Index::Finished).collect();
         let surplus = finished.len().saturating_sub(self.terminated_max);
         finished.sort_by_key(|p| (p.created_at(), p.key()));
         let mut plan = Plan::nothing();

@@ -42,11 +42,17 @@ impl<K: Owner> Controller for Replication<K> {
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         if let Some(change) = K::changed(changed) {
             keys.push(change.object().key());
-        } else if let Changed::Pod(change) = changed {
+        } else if let Changed::Pod(change) = changed
+            && change.alters(counted_by)
+        {
             for pod in change.old.iter().chain(&change.new) {
                 owners_of::<K>(cluster, pod, keys);
             }
         }
+    }
+
+    fn can_wait(&self, changed: &Changed) -> bool {
+        K::changed(changed).is_none_or(|change| !change.alters(|owner| owner.metadata().generation))
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
@@ -57,13 +63,19 @@ impl<K: Owner> Controller for Replication<K> {
     }
 }
 
+/// All that decides whose pod this is, and how it is counted.
+fn counted_by(pod: &Pod) -> impl PartialEq {
+    let state = (pod.is_terminating(), pods::is_finished(pod), pods::is_ready(pod), pods::ready_since(pod));
+    (&pod.metadata.labels, pod.owners(), state)
+}
+
 /// The pod's controller, or for an orphan all owners that would adopt it.
 fn owners_of<K: Owner>(cluster: &Cluster, pod: &Pod, keys: &mut Vec<Key>) {
     match pod.controller() {
         Some(owner) if owner.kind == K::KIND.kind => keys.push(Key::new(pod.namespace(), &owner.name)),
         Some(_) => {}
         None => {
-            let candidates = K::all(cluster).in_namespace(pod.namespace());
+            let candidates = K::all(cluster).selecting(pod);
             keys.extend(candidates.filter(|owner| matches(owner.selector().as_ref(), pod)).map(|owner| owner.key()));
         }
     }
@@ -112,7 +124,7 @@ fn claim<K: Owner>(cluster: &Cluster, owner: &K) -> Claims {
     let mut claims = Claims::default();
     let us = object::controller_reference(&K::KIND, owner);
     let selector = owner.selector();
-    for pod in cluster.pods.in_namespace(owner.namespace()) {
+    for pod in cluster.pods.claimable(owner, selector.as_ref()) {
         let is_selected = matches(selector.as_ref(), pod);
         match pod.controller() {
             Some(current) if current.uid == owner.uid() && is_selected => {
@@ -145,7 +157,7 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
     let Some(template) = owner.template() else { return Vec::new() };
     let namespace = owner.namespace();
     let suffixes = Suffixes::new(owner.name(), owner.uid());
-    let seen = cluster.pods.recent_names(namespace);
+    let seen = cluster.pods.recent_names(namespace, suffixes.prefix());
     let count = count.min(pods::copies_per_sync(template));
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
     names

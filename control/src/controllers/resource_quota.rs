@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::limits::QUOTA_INTERVAL;
+use super::limits::{QUOTA_INTERVAL, QUOTA_INTERVAL_MAX, QUOTA_INTERVAL_PER_OBJECT};
 use super::plan::{Action, Attempt, Plan};
 use super::pods;
 use crate::informers::object::{self, Object};
@@ -46,7 +46,10 @@ impl Controller for Quotas {
             measured.remove(key);
             return plan;
         };
-        if let Some(next) = measured.get(key).map(|last| *last + QUOTA_INTERVAL).filter(|next| *next > now) {
+        // A measurement takes time for each object, and all controllers wait for it.
+        let size = u32::try_from(cluster.graph.size_of(&key.namespace)).unwrap_or(u32::MAX);
+        let interval = (QUOTA_INTERVAL_PER_OBJECT * size).clamp(QUOTA_INTERVAL, QUOTA_INTERVAL_MAX);
+        if let Some(next) = measured.get(key).map(|last| *last + interval).filter(|next| *next > now) {
             plan.wake(next);
             return plan;
         }

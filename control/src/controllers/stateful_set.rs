@@ -50,7 +50,8 @@ impl Controller for StatefulSets {
             }
             Changed::PersistentVolumeClaim(change) => {
                 let claim = change.object();
-                let sets = cluster.stateful_sets.in_namespace(claim.namespace());
+                let set = |name: &str| cluster.stateful_sets.get(&Key::new(claim.namespace(), name));
+                let sets = claims::possible_sets(claim.name()).filter_map(set);
                 keys.extend(sets.filter(|set| claims::is_of(claim.name(), set)).map(|set| set.key()));
             }
             _ => {}

@@ -83,7 +83,9 @@ pub(crate) fn claimant(volume: &PersistentVolume) -> Option<Key> {
 /// Indexes volumes by their claim.
 #[must_use]
 pub(crate) fn index(volume: &PersistentVolume) -> Vec<Index> {
-    claimant(volume).map(Index::Claim).into_iter().collect()
+    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    let released = matches!(phase, Some("Released" | "Failed")).then_some(Index::Released);
+    [claimant(volume).map_or(Index::Unbound, Index::Claim)].into_iter().chain(released).collect()
 }
 
 /// Whether the volume is reserved for or bound to this claim, and not to a predecessor of the same name.

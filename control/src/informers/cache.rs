@@ -5,14 +5,20 @@
 //! cache therefore remembers for a while which uids we removed, which uids the watch reported as deleted, and which
 //! written objects the watch has yet to confirm.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
+pub(crate) use super::index::Index;
+use super::index::{Entries, Indexes};
 use super::limits;
 use super::object::Object;
+use super::recent::RecentUids;
 use super::resource::Key;
+
+mod queries;
 
 /// A watch event, shared between subscribers.
 #[derive(Clone, Debug)]
@@ -38,35 +44,28 @@ impl<K> Change<K> {
     pub fn object(&self) -> &Arc<K> {
         self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new object")
     }
-}
 
-/// Secondary indexes.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Index {
-    /// `spec.nodeName`.
-    Node(String),
-    /// Uid of the controlling owner.
-    Controller(String),
-    /// The PersistentVolumeClaim that a pod uses, or that a volume is reserved for.
-    Claim(Key),
-    /// The PersistentVolume of an attachment.
-    Volume(Key),
+    /// Whether the object is new or gone, or has another value of `part`.
+    pub(crate) fn alters<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
+        self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
+    }
 }
 
 #[derive(Clone, Debug)]
 pub struct ObjectCache<K> {
-    objects: BTreeMap<Key, Arc<K>>,
-    index: HashMap<Index, BTreeMap<Key, Arc<K>>>,
-    index_of: fn(&K) -> Vec<Index>,
+    objects: Entries<K>,
+    indexes: Indexes<K>,
     listing: Option<BTreeMap<Key, Arc<K>>>,
     listed: bool,
     /// Uids that we removed, but the watch has not yet reported as deleted.
     removed_locally: HashSet<String>,
     /// Uids that the watch recently reported as deleted.
-    deleted: VecDeque<String>,
+    deleted: RecentUids<{ limits::REMEMBERED_DELETIONS_MAX }>,
     /// Keys of the objects that were removed last.
-    departed: VecDeque<Key>,
+    departed: VecDeque<Arc<Key>>,
+    /// Uids and deadlines of written objects that the watch has yet to report.
     unconfirmed: BTreeMap<Key, (String, Timestamp)>,
+    deadlines: BTreeSet<(Timestamp, Key)>,
 }
 
 impl<K: Object> Default for ObjectCache<K> {
@@ -80,14 +79,14 @@ impl<K: Object> ObjectCache<K> {
     pub fn new(index_of: fn(&K) -> Vec<Index>) -> Self {
         Self {
             objects: BTreeMap::new(),
-            index: HashMap::new(),
-            index_of,
+            indexes: Indexes::new(index_of),
             listing: None,
             listed: false,
             removed_locally: HashSet::new(),
-            deleted: VecDeque::new(),
+            deleted: RecentUids::default(),
             departed: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
         }
     }
 
@@ -102,10 +101,6 @@ impl<K: Object> ObjectCache<K> {
         self.objects.get(key)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<K>> {
-        self.objects.values()
-    }
-
     #[must_use]
     pub fn len(&self) -> usize {
         self.objects.len()
@@ -114,24 +109,6 @@ impl<K: Object> ObjectCache<K> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.objects.is_empty()
-    }
-
-    /// The objects of a namespace, ordered by name.
-    pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<K>> {
-        self.objects
-            .range(Key::new(namespace, "")..)
-            .take_while(move |(key, _)| key.namespace == namespace)
-            .map(|(_, o)| o)
-    }
-
-    /// The names in a namespace, with those of objects that have just been removed.
-    pub(crate) fn recent_names<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a str> {
-        let departed = self.departed.iter().filter(move |key| key.namespace == namespace);
-        self.in_namespace(namespace).map(|object| object.name()).chain(departed.map(|key| key.name.as_str()))
-    }
-
-    pub fn by<'a>(&'a self, index: &Index) -> impl Iterator<Item = &'a Arc<K>> + use<'a, K> {
-        self.index.get(index).into_iter().flat_map(BTreeMap::values)
     }
 
     /// Applies a watch event.
@@ -160,8 +137,8 @@ impl<K: Object> ObjectCache<K> {
             .objects
             .iter()
             .filter(|(key, object)| {
-                let listed = listing.get(*key).is_some_and(|l| l.uid() == object.uid());
-                let unconfirmed = self.unconfirmed.get(*key).is_some_and(|(uid, _)| uid == object.uid());
+                let listed = listing.get(key.as_ref()).is_some_and(|l| l.uid() == object.uid());
+                let unconfirmed = self.unconfirmed.get(key.as_ref()).is_some_and(|(uid, _)| uid == object.uid());
                 !listed && !unconfirmed
             })
             .map(|(_, object)| Arc::clone(object))
@@ -176,9 +153,7 @@ impl<K: Object> ObjectCache<K> {
             return Vec::new();
         }
         let key = object.key();
-        if self.unconfirmed.get(&key).is_some_and(|(uid, _)| uid == object.uid()) {
-            self.unconfirmed.remove(&key);
-        }
+        self.confirm(&key, object.uid());
         // After a reconnect, the watch may deliver older versions than our writes returned.
         let is_old = self.objects.get(&key).is_some_and(|old| {
             old.uid() == object.uid() && old.resource_version_number() >= object.resource_version_number()
@@ -196,35 +171,43 @@ impl<K: Object> ObjectCache<K> {
     }
 
     fn delete(&mut self, object: &Arc<K>) -> Option<Change<K>> {
-        let uid = object.uid().to_owned();
-        self.removed_locally.remove(&uid);
-        let key = object.key();
-        if self.unconfirmed.get(&key).is_some_and(|(written, _)| *written == uid) {
-            self.unconfirmed.remove(&key);
+        let (key, uid) = (object.key(), object.uid());
+        self.removed_locally.remove(uid);
+        self.confirm(&key, uid);
+        self.deleted.insert(uid.into());
+        self.remove(&key, uid)
+    }
+
+    fn confirm(&mut self, key: &Key, uid: &str) {
+        if self.unconfirmed.get(key).is_some_and(|(written, _)| written == uid)
+            && let Some((key, (_, deadline))) = self.unconfirmed.remove_entry(key)
+        {
+            self.deadlines.remove(&(deadline, key));
         }
-        if !self.deleted.contains(&uid) {
-            self.deleted.push_back(uid);
-        }
-        if self.deleted.len() > limits::REMEMBERED_DELETIONS_MAX {
-            self.deleted.pop_front();
-        }
-        self.remove(&key, object.uid())
+    }
+
+    /// Whether the response to a write would change the cache. The watch is often faster.
+    #[must_use]
+    pub(crate) fn is_news(&self, written: &ObjectMeta) -> bool {
+        let uid = written.uid();
+        let known = self.objects.get(&written.key()).filter(|old| old.uid() == uid);
+        !self.removed_locally.contains(uid)
+            && !self.deleted.contains(uid)
+            && known.is_none_or(|old| old.resource_version_number() < written.resource_version_number())
     }
 
     /// Applies the response to our own write.
     pub fn record_write(&mut self, object: Arc<K>, now: Timestamp) -> Vec<Change<K>> {
-        let uid = object.uid();
-        if self.removed_locally.contains(uid) || self.deleted.iter().any(|b| b == uid) {
+        if !self.is_news(object.metadata()) {
             return Vec::new();
         }
-        let key = object.key();
-        let known = self.objects.get(&key).filter(|old| old.uid() == uid);
-        if known.is_some_and(|old| old.resource_version_number() >= object.resource_version_number()) {
-            return Vec::new();
-        }
-        if known.is_none() {
+        let (key, uid) = (object.key(), object.uid());
+        if self.objects.get(&key).is_none_or(|old| old.uid() != uid) {
             let deadline = now + limits::UNCONFIRMED_WRITE_KEPT;
-            self.unconfirmed.insert(key.clone(), (uid.to_owned(), deadline));
+            if let Some((_, former)) = self.unconfirmed.insert(key.clone(), (uid.to_owned(), deadline)) {
+                self.deadlines.remove(&(former, key.clone()));
+            }
+            self.deadlines.insert((deadline, key.clone()));
         }
         self.replace(key, object)
     }
@@ -241,34 +224,28 @@ impl<K: Object> ObjectCache<K> {
 
     /// Drops written objects that the watch never confirmed because they were deleted immediately.
     pub fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Change<K>> {
-        let late: Vec<(Key, String)> = self
-            .unconfirmed
-            .iter()
-            .filter(|(_, (_, deadline))| *deadline <= now)
-            .map(|(key, (uid, _))| (key.clone(), uid.clone()))
-            .collect();
-        late.into_iter()
-            .filter_map(|(key, uid)| {
-                self.unconfirmed.remove(&key);
-                self.remove(&key, &uid)
-            })
-            .collect()
+        let mut changes = Vec::new();
+        while self.next_expiry().is_some_and(|deadline| deadline <= now)
+            && let Some((_, key)) = self.deadlines.pop_first()
+        {
+            let (uid, _) = self.unconfirmed.remove(&key).expect("a deadline belongs to an unconfirmed write");
+            changes.extend(self.remove(&key, &uid));
+        }
+        changes
     }
 
     /// When the first unconfirmed write expires.
     #[must_use]
     pub fn next_expiry(&self) -> Option<Timestamp> {
-        self.unconfirmed.values().map(|(_, deadline)| *deadline).min()
+        self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
     fn insert(&mut self, key: Key, object: Arc<K>) -> Change<K> {
-        let old = self.objects.insert(key.clone(), Arc::clone(&object));
-        if let Some(old) = &old {
-            self.unindex(&key, old);
-        }
-        for index in (self.index_of)(&object) {
-            self.index.entry(index).or_default().insert(key.clone(), Arc::clone(&object));
-        }
+        // All indexes share one copy of the key.
+        let known = self.objects.get_key_value(&key).map(|(known, _)| Arc::clone(known));
+        let key = known.unwrap_or_else(|| Arc::new(key));
+        let old = self.objects.insert(Arc::clone(&key), Arc::clone(&object));
+        self.indexes.update(&key, old.as_deref(), Some(&object));
         Change { old, new: Some(object) }
     }
 
@@ -276,24 +253,13 @@ impl<K: Object> ObjectCache<K> {
         if self.objects.get(key)?.uid() != uid {
             return None;
         }
-        let old = self.objects.remove(key)?;
-        self.unindex(key, &old);
+        let (key, old) = self.objects.remove_entry(key)?;
+        self.indexes.update(&key, Some(old.as_ref()), None);
         if self.departed.len() == limits::REMEMBERED_DELETIONS_MAX {
             self.departed.pop_front();
         }
-        self.departed.push_back(key.clone());
+        self.departed.push_back(key);
         Some(Change { old: Some(old), new: None })
-    }
-
-    fn unindex(&mut self, key: &Key, object: &K) {
-        for index in (self.index_of)(object) {
-            if let Some(entries) = self.index.get_mut(&index) {
-                entries.remove(key);
-                if entries.is_empty() {
-                    self.index.remove(&index);
-                }
-            }
-        }
     }
 }
 

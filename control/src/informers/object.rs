@@ -88,6 +88,12 @@ pub trait Object {
     }
 }
 
+impl Object for ObjectMeta {
+    fn metadata(&self) -> &ObjectMeta {
+        self
+    }
+}
+
 /// An object of a custom resource.
 #[derive(Clone, Debug)]
 pub(crate) struct Custom {

@@ -3,14 +3,15 @@
 //! The garbage collector and the namespace controller rely on it. Owners are identified by uid, so a recreated object
 //! does not inherit the dependents of its predecessor.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use super::cache::{Change, WatchEvent};
-use super::limits;
+use super::recent::RecentUids;
 use super::resource::{Key, Resource, Target};
+use super::{limits, visited};
 
 /// There is one for every object of the cluster, so it is compact.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,8 +66,7 @@ pub(crate) struct OwnerGraph {
     namespaces: HashMap<String, Uids>,
     /// Kinds with a watch, and their objects.
     kinds: BTreeMap<Arc<Resource>, Kind>,
-    deleted: HashSet<Arc<str>>,
-    deleted_order: VecDeque<Arc<str>>,
+    deleted: RecentUids<{ limits::REMEMBERED_OWNERS_MAX }>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -106,16 +106,22 @@ impl OwnerGraph {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Vertex>> {
-        self.kinds.values().flat_map(|kind| &kind.objects).filter_map(|uid| self.vertices.get(uid))
+        self.kinds.values().flat_map(|kind| &kind.objects).filter_map(|uid| self.vertices.get(uid)).map(visited)
     }
 
     /// Objects with an owner reference to this uid.
     pub(crate) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Vertex> {
-        self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.get(d))
+        self.dependents.get(uid).into_iter().flatten().filter_map(|d| self.get(d)).map(visited)
     }
 
     pub(crate) fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Vertex> {
-        self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.get(uid))
+        self.namespaces.get(namespace).into_iter().flatten().filter_map(|uid| self.get(uid)).map(visited)
+    }
+
+    /// The number of objects in a namespace.
+    #[must_use]
+    pub(crate) fn size_of(&self, namespace: &str) -> usize {
+        self.namespaces.get(namespace).map_or(0, Uids::len)
     }
 
     /// Whether a deletion of this uid was observed recently.
@@ -147,7 +153,16 @@ impl OwnerGraph {
 
     /// Adds or replaces an object of a registered kind.
     pub(crate) fn put(&mut self, resource: &Resource, meta: &ObjectMeta) -> Option<Change<Vertex>> {
-        let vertex = Arc::new(Vertex::of(Arc::clone(self.kinds.get_key_value(resource)?.0), meta));
+        let mut vertex = Vertex::of(Arc::clone(self.kinds.get_key_value(resource)?.0), meta);
+        // Most updates leave the edges as they are.
+        if let Some(known) = self.vertices.get_mut(&vertex.uid)
+            && (&known.resource, &known.key, &known.owners) == (&vertex.resource, &vertex.key, &vertex.owners)
+        {
+            vertex.uid = Arc::clone(&known.uid);
+            let old = std::mem::replace(known, Arc::new(vertex));
+            return Some(Change { old: Some(old), new: Some(Arc::clone(known)) });
+        }
+        let vertex = Arc::new(vertex);
         let old = self.remove(&vertex.uid);
         let uid = || Arc::clone(&vertex.uid);
         self.kinds.get_mut(resource)?.objects.insert(uid());
@@ -161,14 +176,7 @@ impl OwnerGraph {
 
     pub(crate) fn delete(&mut self, uid: &str) -> Option<Change<Vertex>> {
         let old = self.remove(uid)?;
-        if self.deleted.insert(Arc::clone(&old.uid)) {
-            self.deleted_order.push_back(Arc::clone(&old.uid));
-        }
-        if self.deleted_order.len() > limits::REMEMBERED_OWNERS_MAX
-            && let Some(oldest) = self.deleted_order.pop_front()
-        {
-            self.deleted.remove(&oldest);
-        }
+        self.deleted.insert(Arc::clone(&old.uid));
         Some(Change { old: Some(old), new: None })
     }
 

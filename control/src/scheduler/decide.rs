@@ -34,8 +34,9 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
         Err(why) => return Decision::Unschedulable { message: nowhere(nodes, &why) },
     };
     // Others had to leave this node for the pod.
-    let nominated = view.nomination(&pod.key()).and_then(|node| view.candidate(node));
-    if let Some(found) = nominated.filter(|found| incoming.refusal(*found).is_none()) {
+    let nominated = view.nomination(&pod.key());
+    let mut obvious = nominated.into_iter().chain(only_node(pod)).filter_map(|node| view.candidate(node));
+    if let Some(found) = obvious.find(|found| incoming.refusal(*found).is_none()) {
         return Decision::Bind { node: found.view.name.clone() };
     }
     let enough = compared(nodes, view.profiles.of(pod));
@@ -70,6 +71,17 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
         candidates.iter().zip(&scores).filter(|(_, score)| **score == best).map(|(found, _)| found).collect();
     let chosen = tie(winners.len()) % winners.len();
     Decision::Bind { node: winners[chosen].view.name.clone() }
+}
+
+/// The node that the pod's affinity requires by name, as that of a DaemonSet does. Searching for it would read all nodes.
+fn only_node(pod: &Pod) -> Option<&str> {
+    let affinity = pod.spec.as_ref()?.affinity.as_ref()?.node_affinity.as_ref()?;
+    let terms = &affinity.required_during_scheduling_ignored_during_execution.as_ref()?.node_selector_terms;
+    let [term] = terms.as_slice() else { return None };
+    let field =
+        term.match_fields.iter().flatten().find(|field| field.key == "metadata.name" && field.operator == "In")?;
+    let [name] = field.values.as_deref()? else { return None };
+    Some(name)
 }
 
 /// How many possible nodes are compared.

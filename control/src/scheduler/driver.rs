@@ -31,7 +31,7 @@ use super::{NAME, limits};
 use crate::controllers::cluster::Watched;
 use crate::controllers::io::clock::Clock;
 use crate::controllers::io::events::EventRecorder;
-use crate::controllers::io::execute::{JSON, MERGE_PATCH, request};
+use crate::controllers::io::execute::{JSON, MERGE_PATCH, request, send};
 use crate::controllers::plan::{Action, EventRecord, Failure};
 use crate::controllers::pods;
 use crate::informers::cache::ObjectCache;
@@ -296,7 +296,7 @@ impl Driver {
                 "metadata": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid(), "annotations": annotations},
                 "target": {"apiVersion": "v1", "kind": "Node", "name": node},
             });
-            let result = request(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
+            let result = send(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
             let outcome = if result.is_ok() { Outcome::Scheduled } else { Outcome::Error };
             metrics::attempted(&pod, attempt, outcome, clock.now());
             Done::Bound { pod, node, result }
@@ -378,7 +378,7 @@ impl Driver {
         self.running.spawn(async move {
             // If the pod has changed, the next attempt writes the status.
             let path = format!("{}/status", target.path());
-            if let Err(failure) = request(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await {
+            if let Err(failure) = send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await {
                 tracing::debug!(pod = %target.key, %failure, "cannot write the status");
             }
             Done::StatusWritten

@@ -75,6 +75,7 @@ pub(crate) struct PendingQueue {
     bindings: BTreeMap<String, usize>,
     timers: BTreeSet<(Timestamp, Key)>,
     unschedulable: BTreeSet<Key>,
+    incomplete: BTreeSet<Key>,
     arrivals: u64,
     /// Incremented by each change that may help unschedulable pods.
     cycle: u64,
@@ -189,8 +190,7 @@ impl PendingQueue {
 
     /// Retries the pods that wait for claims, if `is_affected`.
     pub(crate) fn claims_changed(&mut self, is_affected: impl Fn(&Key) -> bool) {
-        let waiting = self.entries.iter().filter(|(_, entry)| matches!(entry.state, State::Incomplete { .. }));
-        let keys: Vec<Key> = waiting.map(|(key, _)| key.clone()).filter(|key| is_affected(key)).collect();
+        let keys: Vec<Key> = self.incomplete.iter().filter(|key| is_affected(key)).cloned().collect();
         keys.iter().for_each(|key| self.again(key));
     }
 
@@ -255,6 +255,8 @@ impl PendingQueue {
         self.unlink(key, &old);
         if matches!(state, State::Unschedulable { .. }) {
             self.unschedulable.insert(key.clone());
+        } else if matches!(state, State::Incomplete { .. }) {
+            self.incomplete.insert(key.clone());
         }
         match state {
             State::Ready { order } => {
@@ -269,6 +271,7 @@ impl PendingQueue {
 
     fn unlink(&mut self, key: &Key, state: &State) {
         self.unschedulable.remove(key);
+        self.incomplete.remove(key);
         match state {
             State::Ready { order } => {
                 let place = (*order, key.clone());

@@ -124,6 +124,13 @@ impl ClusterView {
         Candidate { id, node: view.node.as_ref().expect("existing nodes have an object"), view }
     }
 
+    /// `None` if only pods refer to the node.
+    #[must_use]
+    pub fn candidate_of(&self, id: NodeId) -> Option<Candidate<'_>> {
+        let view = &self.nodes[id.0];
+        Some(Candidate { id, node: view.node.as_ref()?, view })
+    }
+
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes[self.ids.get(name)?.0].node.as_ref()

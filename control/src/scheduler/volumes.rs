@@ -231,7 +231,7 @@ impl Storage {
                 let is_free = |volume: &&Arc<PersistentVolume>| {
                     !taken.contains(volume.name()) && volumes::is_reachable(volume, node)
                 };
-                volumes::best_match(claim, self.volumes.iter().filter(is_free))
+                volumes::best_match(claim, self.volumes.by(&Index::Unbound).filter(is_free))
             };
             let found = reserved.or_else(|| if selected.is_none() { on_node() } else { None });
             sources.push(match found {

@@ -3,17 +3,14 @@
 //! A body counts until its request ends, which takes long if a webhook hangs. So each namespace and each user has a
 //! share, and a request waits for its own shares before it takes anything from others.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::limits;
+use crate::semaphores::Semaphores;
 
-/// Semaphores with one permit per byte. Each exists while a request uses it.
+/// One permit per byte.
 #[derive(Debug, Default)]
-pub(super) struct LargeBodies(Mutex<HashMap<Share, Weak<Semaphore>>>);
+pub(super) struct LargeBodies(Semaphores<Share>);
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Share {
@@ -30,26 +27,14 @@ impl LargeBodies {
     pub(super) async fn room(&self, user: &str, namespace: &str, size: usize) -> Room {
         let size = u32::try_from(size).expect("the size limit of bodies fits");
         let mut room = Room::new();
-        for share in [Share::Namespace(namespace.to_owned()), Share::User(user.to_owned()), Share::All] {
-            let semaphore = self.semaphore(share);
-            room.push(semaphore.acquire_many_owned(size).await.expect("the semaphores are never closed"));
+        for (share, size_max) in [
+            (Share::Namespace(namespace.to_owned()), limits::LARGE_BODIES_SIZE_PER_NAMESPACE_MAX),
+            (Share::User(user.to_owned()), limits::LARGE_BODIES_SIZE_PER_USER_MAX),
+            (Share::All, limits::LARGE_BODIES_SIZE_MAX),
+        ] {
+            room.push(self.0.acquire(share, size, size_max).await);
         }
         room
-    }
-
-    fn semaphore(&self, share: Share) -> Arc<Semaphore> {
-        let mut shares = self.0.lock();
-        if let Some(semaphore) = shares.get(&share).and_then(Weak::upgrade) {
-            return semaphore;
-        }
-        shares.retain(|_, semaphore| semaphore.strong_count() > 0);
-        let semaphore = Arc::new(Semaphore::new(match share {
-            Share::Namespace(_) => limits::LARGE_BODIES_SIZE_PER_NAMESPACE_MAX,
-            Share::User(_) => limits::LARGE_BODIES_SIZE_PER_USER_MAX,
-            Share::All => limits::LARGE_BODIES_SIZE_MAX,
-        }));
-        shares.insert(share, Arc::downgrade(&semaphore));
-        semaphore
     }
 }
 

@@ -90,6 +90,7 @@ pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
 /// Fills nodes that lack a pod, and removes pods that are superfluous or finished.
 pub(crate) fn manage(view: &View<'_>) -> Changes {
     let mut changes = Changes::default();
+    let surges = super::rollout::surge(view) > 0;
     for (node, fit) in &view.nodes {
         let present = view.pods_on(node.name());
         let active = present.iter().filter(|pod| !pod.is_terminating());
@@ -100,10 +101,10 @@ pub(crate) fn manage(view: &View<'_>) -> Changes {
         } else {
             let (finished, running): (Vec<_>, Vec<_>) = active.partition(|pod| pods::is_finished(pod));
             finished.into_iter().for_each(|pod| replace_finished(view, pod, node.name(), &mut changes));
-            prune(view, &running, node.name(), *fit, &mut changes);
+            prune(view, &running, node.name(), *fit, surges, &mut changes);
         }
     }
-    let is_known = |name: &str| view.nodes.iter().any(|(node, _)| node.name() == name);
+    let is_known = |name: &str| view.nodes.binary_search_by(|(node, _)| node.name().cmp(name)).is_ok();
     // Nobody else would delete pods that wait for a deleted node.
     let waiting = view.pods.iter().filter(|(node, _)| !is_known(node)).flat_map(|(_, pods)| pods);
     changes.delete.extend(waiting.filter(|pod| pods::node_name(pod).is_none() && !pod.is_terminating()).cloned());
@@ -129,8 +130,8 @@ fn replace_finished(view: &View<'_>, pod: &Arc<Pod>, node: &str, changes: &mut C
 }
 
 /// Leaves one running pod on a node, or an old and a new one while the new one starts.
-fn prune(view: &View<'_>, running: &[&Arc<Pod>], node: &str, fit: Fit, changes: &mut Changes) {
-    if super::rollout::surge(view) == 0 {
+fn prune(view: &View<'_>, running: &[&Arc<Pod>], node: &str, fit: Fit, surges: bool, changes: &mut Changes) {
+    if !surges {
         changes.delete.extend(running.iter().skip(1).map(|pod| Arc::clone(pod)));
         return;
     }

@@ -79,7 +79,8 @@ fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
         *size -= cleaned;
         removable -= cleaned;
     }
-    let available: i64 = old.iter().chain([new]).map(|set| set.available).sum();
+    // The status of a set that has just shrunk still counts the pods that are about to go.
+    let available: i64 = old.iter().chain([new]).map(|set| set.available.min(set.size)).sum();
     let mut surplus = available - min_available;
     for size in &mut sizes {
         let removed = surplus.clamp(0, *size);
@@ -138,6 +139,11 @@ mod tests {
 
     fn set(size: i64, available: i64) -> Set {
         Set { size, available, pods: size, desired: Some(4), allowed: Some(5) }
+    }
+
+    #[test]
+    fn a_status_from_before_the_last_step_does_not_cost_availability() {
+        assert_eq!(next(&GOAL, &[set(3, 4)], &set(2, 1), true).old, [2]);
     }
 
     /// Runs a rollout in which every pod becomes available at once. A line per step: old sizes → new size.

@@ -72,6 +72,25 @@ async fn a_panic_stays_with_its_object_as_an_event() {
 }
 
 #[tokio::test]
+async fn a_resync_queues_all_objects_in_batches() {
+    let api = tower::service_fn(|_| std::future::pending::<Result<Response<Body>, Infallible>>());
+    let recorder = EventRecorder::new(kube::Client::new(api, "default"), &events::queue().0);
+    let executor = Executor::new(kube::Client::new(api, "default"), recorder.clone(), None);
+    let service = |name: usize| json!({"kind": "Service", "metadata": {"namespace": "a", "name": name.to_string()}});
+    let cluster = Cluster::default().with((0..2 * limits::RESYNC_BATCH).map(service));
+    let mut driver = Driver::new(cluster, [(Box::new(Fragile) as _, executor)], recorder, Clock::start());
+    driver.next_resync = driver.clock.now();
+    let mut queued = 0;
+    while driver.next_timer() <= driver.clock.now() {
+        driver.on_timer();
+        let batch = std::iter::from_fn(|| driver.queue.pop(driver.clock.now())).count();
+        assert!(batch <= limits::RESYNC_BATCH);
+        queued += batch;
+    }
+    assert_eq!(queued, 2 * limits::RESYNC_BATCH);
+}
+
+#[tokio::test]
 async fn requests_that_hang_in_one_namespace_hold_up_no_other() {
     run_until_z(&Vec::from_iter((0..limits::PLANS_AT_ONCE_MAX).map(|number| ("slow", number.to_string())))).await;
 }

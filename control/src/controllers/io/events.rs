@@ -10,10 +10,11 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::clock::Clock;
-use super::execute::{JSON, MERGE_PATCH, request};
+use super::execute::{self, JSON, MERGE_PATCH};
 use crate::controllers::limits;
 use crate::controllers::plan::{EventRecord, Failure};
 use crate::controllers::shares::{Share, Shares};
+use crate::controllers::spam_filter::SpamFilter;
 use crate::informers::resource::{Resource, Target};
 
 /// An event, and the client to write it with.
@@ -52,7 +53,7 @@ pub(crate) async fn write_queued(clock: Clock, mut records: mpsc::Receiver<Queue
     let mut series = Series::new(None, limits::EVENT_SERIES_MAX, Some(limits::EVENT_SERIES_AGE));
     let (mut shares, mut writes) = (Shares::<QueuedEvent>::default(), FuturesUnordered::new());
     let mut admitted: Option<(Vec<Share>, QueuedEvent)> = None;
-    let mut unwritten = 0;
+    let (mut unwritten, mut spam) = (0, SpamFilter::default());
     loop {
         while let Some((own, (client, record, due))) = admitted.take().or_else(|| shares.pop()) {
             shares.start(&own);
@@ -72,6 +73,9 @@ pub(crate) async fn write_queued(clock: Clock, mut records: mpsc::Receiver<Queue
             }
             queued = records.recv() => {
                 let Some(queued) = queued else { return };
+                if !spam.admits(&queued.1, clock.now()) {
+                    continue;
+                }
                 let namespace = Share { name: queued.1.namespace().to_owned(), size: 1 };
                 if unwritten >= limits::EVENTS_WAITING_MAX || shares.waiting(&namespace) >= limits::EVENT_QUEUE_MAX {
                     tracing::debug!(namespace = namespace.name, "event dropped, because too many are waiting");
@@ -90,11 +94,11 @@ async fn send(client: &Client, record: &EventRecord, write: Write) -> Option<Str
     let result = match &write {
         Write::Create { event, .. } => {
             let path = Resource::EVENT.path(record.namespace());
-            request(client, Method::POST, &path, Some(&json!(event)), JSON).await
+            execute::send(client, Method::POST, &path, Some(&json!(event)), JSON).await
         }
         Write::Repeat { name, patch } => {
             let path = Target::new(Resource::EVENT, record.namespace(), name).path();
-            request(client, Method::PATCH, &path, Some(patch), MERGE_PATCH).await
+            execute::send(client, Method::PATCH, &path, Some(patch), MERGE_PATCH).await
         }
     };
     match (result, write) {

@@ -17,13 +17,15 @@ use crate::controllers::plan::{Action, EventRecord, Failure, OutcomeEvents, Plan
 use crate::controllers::{policy_status, volumes};
 use crate::informers::object::Object;
 use crate::informers::resource::{Key, Resource, Target};
+use crate::informers::untyped::Untyped;
 use crate::limits::TOKEN_EXPIRATION_S_MAX;
 use crate::pki::signer::{CertificateOrder, Signer};
+use crate::semaphores::Semaphores;
 
 /// The state of an object after a write.
 #[derive(Clone, Debug)]
 pub(crate) enum Written {
-    Object(Resource, Value),
+    Object(Resource, Box<Untyped>),
     Removed { resource: Resource, key: Key, uid: String },
 }
 
@@ -33,17 +35,19 @@ pub(crate) struct Outcome {
     pub failure: Option<Failure>,
 }
 
-#[derive(Clone)]
+/// Executes the plans of one controller.
 pub(crate) struct Executor {
     client: Client,
     events: EventRecorder,
     signer: Option<Signer>,
+    /// By namespace. Many plans together would overflow the API server's queue, get 429, and back off.
+    writes: Semaphores<String>,
 }
 
 impl Executor {
     #[must_use]
     pub(crate) fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
-        Self { client, events, signer }
+        Self { client, events, signer, writes: Semaphores::default() }
     }
 
     pub(crate) async fn run(&self, plan: Plan) -> Outcome {
@@ -74,7 +78,12 @@ impl Executor {
     async fn step(&self, step: Step) -> Result<Option<Written>, Failure> {
         let Step { action, outcome_events } = step;
         let name = target_name(&action);
+        let permit = match written_namespace(&action) {
+            Some(namespace) => Some(self.writes.acquire(namespace.to_owned(), 1, limits::REQUESTS_AT_ONCE_MAX).await),
+            None => None,
+        };
         let result = self.execute(action).await;
+        drop(permit);
         if let Some(outcome_events) = outcome_events {
             self.record_outcome(outcome_events, &name, &result);
         }
@@ -96,13 +105,13 @@ impl Executor {
     async fn execute(&self, action: Action) -> Result<Option<Written>, Failure> {
         match action {
             Action::Create { resource, namespace, object } => {
-                let response = self.request(Method::POST, &resource.path(&namespace), Some(&object), JSON).await?;
-                Ok(Some(Written::Object(resource, response)))
+                let response = self.write(Method::POST, &resource.path(&namespace), Some(&object), JSON).await?;
+                Ok(Some(Written::Object(resource, Box::new(response))))
             }
             Action::Patch { target, subresource, patch } => {
                 let slash = if subresource.is_some() { "/" } else { "" };
                 let path = format!("{}{slash}{}", target.path(), subresource.unwrap_or_default());
-                let response = self.request(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
+                let response = self.write(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
                 Ok(Some(written(target, response)))
             }
             Action::Delete { target, uid, resource_version, grace_period_s, propagation } => {
@@ -121,12 +130,12 @@ impl Executor {
             Action::Certify { target, order, patch } => {
                 let patch = self.certify(&order, patch)?;
                 let path = format!("{}/status", target.path());
-                let response = self.request(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
+                let response = self.write(Method::PATCH, &path, Some(&patch), MERGE_PATCH).await?;
                 Ok(Some(written(target, response)))
             }
             Action::AddToken { account, target, uid, mut patch } => {
                 patch["data"]["token"] = STANDARD.encode(self.token(&account, &target, &uid).await?).into();
-                let response = self.request(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+                let response = self.write(Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
                 Ok(Some(written(target, response)))
             }
             Action::RequireUnused { claim } => self.require_unused(&claim).await.map(|()| None),
@@ -149,7 +158,7 @@ impl Executor {
         let mut object = self.request(Method::GET, &target.path(), None, JSON).await?;
         object["metadata"]["uid"] = planned["metadata"]["uid"].clone();
         object["spec"] = planned["spec"].clone();
-        let response = self.request(Method::PUT, &format!("{}/finalize", target.path()), Some(&object), JSON).await?;
+        let response = self.write(Method::PUT, &format!("{}/finalize", target.path()), Some(&object), JSON).await?;
         Ok(written(target, response))
     }
 
@@ -157,7 +166,7 @@ impl Executor {
         let status = policy_status::applied_status(policy, &type_check::warnings(&self.client, policy).await?);
         let target = Target::new(Resource::VALIDATING_ADMISSION_POLICY, "", policy.name());
         let path = format!("{}/status?fieldManager={}&force=true", target.path(), policy_status::FIELD_MANAGER);
-        let response = self.request(Method::PATCH, &path, Some(&status), "application/apply-patch+yaml").await?;
+        let response = self.write(Method::PATCH, &path, Some(&status), "application/apply-patch+yaml").await?;
         Ok(written(target, response))
     }
 
@@ -232,8 +241,8 @@ impl Executor {
     }
 
     async fn delete(&self, target: Target, uid: String, options: Value) -> Result<Written, Failure> {
-        match self.request(Method::DELETE, &target.path(), Some(&options), JSON).await {
-            Ok(response) if is_status(&response) => Ok(removed(target, uid)),
+        match self.write(Method::DELETE, &target.path(), Some(&options), JSON).await {
+            Ok(response) if response.kind == "Status" => Ok(removed(target, uid)),
             Ok(response) => Ok(written(target, response)),
             Err(Failure::NotFound(_)) => Ok(removed(target, uid)),
             Err(failure) => Err(failure),
@@ -249,6 +258,17 @@ impl Executor {
     ) -> Result<Value, Failure> {
         request(&self.client, method, path, body, media_type).await
     }
+
+    /// A request that is answered with the written object.
+    async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        media_type: &str,
+    ) -> Result<Untyped, Failure> {
+        parse(&send(&self.client, method, path, body, media_type).await?)
+    }
 }
 
 /// Sends a request with a JSON body and parses the JSON response.
@@ -259,6 +279,21 @@ pub(crate) async fn request(
     body: Option<&Value>,
     media_type: &str,
 ) -> Result<Value, Failure> {
+    parse(&send(client, method, path, body, media_type).await?)
+}
+
+fn parse<T: serde::de::DeserializeOwned>(response: &str) -> Result<T, Failure> {
+    serde_json::from_str(response).map_err(|error| failure(kube::Error::SerdeError(error)))
+}
+
+/// Sends a request with a JSON body, and returns the text of a successful response.
+pub(crate) async fn send(
+    client: &Client,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+    media_type: &str,
+) -> Result<String, Failure> {
     let bytes = body.map(|b| serde_json::to_vec(b).expect("a JSON value can be serialised")).unwrap_or_default();
     let request = Request::builder()
         .method(method)
@@ -267,7 +302,7 @@ pub(crate) async fn request(
         .header(http::header::CONTENT_TYPE, media_type)
         .body(bytes)
         .map_err(|error| Failure::Rejected { code: 400, reason: "BadRequest".into(), message: error.to_string() })?;
-    client.request::<Value>(request).await.map_err(failure)
+    client.request_text(request).await.map_err(failure)
 }
 
 pub(crate) const JSON: &str = "application/json";
@@ -295,6 +330,15 @@ pub(super) fn failure(error: kube::Error) -> Failure {
 fn is_namespace_terminating(status: &kube::core::Status) -> bool {
     let causes = status.details.iter().flat_map(|d| &d.causes);
     causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
+}
+
+/// For the actions of which a plan may have many. Cluster-scoped objects have an empty one.
+fn written_namespace(action: &Action) -> Option<&str> {
+    match action {
+        Action::Create { namespace, .. } => Some(namespace),
+        Action::Patch { target, .. } | Action::Delete { target, .. } => Some(&target.key.namespace),
+        _ => None,
+    }
 }
 
 fn target_name(action: &Action) -> String {
@@ -338,24 +382,62 @@ fn delete_options(
     options
 }
 
-fn is_status(response: &Value) -> bool {
-    response["kind"] == "Status"
-}
-
 fn removed(target: Target, uid: String) -> Written {
     Written::Removed { resource: target.resource, key: target.key, uid }
 }
 
 /// The response to a write may show the final state of an object: once nothing delays its deletion, it is gone.
-fn written(target: Target, response: Value) -> Written {
-    let metadata = &response["metadata"];
-    let is_terminating = !metadata["deletionTimestamp"].is_null();
-    let is_held = metadata["finalizers"].as_array().is_some_and(|f| !f.is_empty())
-        || response["spec"]["finalizers"].as_array().is_some_and(|f| !f.is_empty())
-        || metadata["deletionGracePeriodSeconds"].as_i64().is_some_and(|s| s > 0);
-    if is_terminating && !is_held {
-        let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
-        return removed(target, uid);
+fn written(target: Target, response: Untyped) -> Written {
+    let metadata = &response.metadata;
+    // Those of a namespace.
+    let has_finalizers = |fields: Value| fields["spec"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
+    let is_held = || {
+        metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty())
+            || metadata.deletion_grace_period_seconds.is_some_and(|s| s > 0)
+            || response.fields().is_ok_and(has_finalizers)
+    };
+    if metadata.is_terminating() && !is_held() {
+        return removed(target, metadata.uid().to_owned());
     }
-    Written::Object(target.resource, response)
+    Written::Object(target.resource, Box::new(response))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use kube::client::Body;
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::controllers::io::events;
+
+    #[tokio::test]
+    async fn many_plans_in_one_namespace_fit_into_the_queue_of_the_api_server() {
+        let (sent, reached) = (Arc::new(AtomicUsize::new(0)), Arc::new(Notify::new()));
+        let (count, last) = (sent.clone(), reached.clone());
+        let api = tower::service_fn(move |request: Request<Body>| {
+            if request.uri().path().contains("/last/") {
+                last.notify_one();
+            } else {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+            std::future::pending::<Result<http::Response<Body>, Infallible>>()
+        });
+        let client = Client::new(api, "default");
+        let executor = Executor::new(client.clone(), EventRecorder::new(client, &events::queue().0), None);
+        let run = |namespace: &str| {
+            let create = Action::Create { resource: Resource::POD, namespace: namespace.into(), object: json!({}) };
+            let mut plan = Plan::nothing();
+            plan.then(vec![Step::from(create); limits::REQUESTS_AT_ONCE_MAX]);
+            executor.run(plan)
+        };
+        tokio::select! {
+            _ = futures::future::join_all(["busy", "busy", "busy", "last"].map(run)) => unreachable!("nothing is answered"),
+            () = reached.notified() => {}
+        }
+        assert!((1..=crate::limits::WAITING_PER_USER_MAX).contains(&sent.load(Ordering::Relaxed)), "{sent:?}");
+    }
 }

@@ -5,16 +5,15 @@
 //! server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use futures::future::join_all;
 use http::Request;
 use http::header::ACCEPT;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricSpec};
 use kube::Client;
-use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::execute::JSON;
@@ -26,6 +25,7 @@ use crate::informers::cache::WatchEvent;
 use crate::informers::object::Object;
 use crate::informers::resource::{Key, Resource, Target};
 use crate::json_request;
+use crate::semaphores::Semaphores;
 use crate::tasks::contained_async;
 
 /// The kinds that the server offers. Empty until they are known.
@@ -36,7 +36,7 @@ struct Meter {
     kinds: watch::Receiver<Kinds>,
     controllers: mpsc::Sender<Watched>,
     /// The shares of requests that are in use.
-    shares: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    shares: Semaphores<String>,
 }
 
 struct Followed {
@@ -51,7 +51,7 @@ pub(crate) async fn follow(
     mut events: mpsc::Receiver<WatchEvent<HorizontalPodAutoscaler>>,
     controllers: mpsc::Sender<Watched>,
 ) {
-    let meter = Arc::new(Meter { client, kinds, controllers, shares: Mutex::default() });
+    let meter = Arc::new(Meter { client, kinds, controllers, shares: Semaphores::default() });
     let (mut all, mut unlisted) = (BTreeMap::<Key, Followed>::new(), BTreeSet::new());
     while let Some(event) = events.recv().await {
         match event {
@@ -150,25 +150,13 @@ impl Meter {
     async fn get(&self, group: &str, namespace: &str, path: &str) -> Result<Value, String> {
         let request = Request::get(path).header(ACCEPT, JSON).body(Vec::new()).map_err(|error| error.to_string())?;
         let answer = async {
-            let _own = self.permit(format!("{group}/{namespace}"), limits::MEASUREMENTS_PER_NAMESPACE_MAX).await;
-            let _all = self.permit(group.to_owned(), limits::MEASUREMENTS_PER_GROUP_MAX).await;
+            let _own =
+                self.shares.acquire(format!("{group}/{namespace}"), 1, limits::MEASUREMENTS_PER_NAMESPACE_MAX).await;
+            let _all = self.shares.acquire(group.to_owned(), 1, limits::MEASUREMENTS_PER_GROUP_MAX).await;
             json_request::send(&self.client, request, limits::MEASUREMENT_SIZE_MAX).await
         };
         let answer = tokio::time::timeout(limits::MEASUREMENT_TIMEOUT, answer).await;
         answer.map_err(|_| "no answer in time")?.map_err(|error| error.message)
-    }
-
-    async fn permit(&self, share: String, size: usize) -> OwnedSemaphorePermit {
-        let semaphore = {
-            let mut shares = self.shares.lock();
-            shares.get(&share).and_then(Weak::upgrade).unwrap_or_else(|| {
-                shares.retain(|_, semaphore| semaphore.strong_count() > 0);
-                let new = Arc::new(Semaphore::new(size));
-                shares.insert(share, Arc::downgrade(&new));
-                new
-            })
-        };
-        semaphore.acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 

@@ -97,8 +97,7 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
     let whole = async {
         if gateway::reads(&resource) {
             let api = Api::<Untyped>::all_with(client.clone(), &resource);
-            let read =
-                |event| Ok(Watched::Custom(resource.clone(), map(event, |object: Untyped| Ok(object.into_custom()))?));
+            let read = |event| Ok(Watched::Custom(resource.clone(), map(event, Untyped::into_custom)?));
             Box::pin(pump(watcher::watcher(api, watcher::Config::default()), read, subscribers.clone())).await;
         }
     };

@@ -14,7 +14,7 @@ use crate::informers::resource::Key;
 
 /// The Jobs that would adopt an orphan.
 pub(super) fn adopters<'a>(cluster: &'a Cluster, pod: &'a Pod) -> impl Iterator<Item = Key> {
-    let jobs = cluster.jobs.in_namespace(pod.namespace());
+    let jobs = cluster.jobs.selecting(pod);
     jobs.filter(|job| selector(job).is_some_and(|selector| selector.matches(|key| pod.label(key)))).map(|job| job.key())
 }
 
@@ -27,7 +27,7 @@ pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
         (None, true) if pods::is_active(pod) => Some(adopt(pod, job)),
         _ => None,
     };
-    cluster.pods.in_namespace(job.namespace()).filter_map(|pod| write(pod)).collect()
+    cluster.pods.claimable(job, Some(&selector)).into_iter().filter_map(|pod| write(pod)).collect()
 }
 
 fn adopt(pod: &Pod, job: &Job) -> Step {
@@ -39,7 +39,7 @@ fn adopt(pod: &Pod, job: &Job) -> Step {
 }
 
 /// `None` if the Job claims no pods.
-fn selector(job: &Job) -> Option<LabelSelector> {
+pub(crate) fn selector(job: &Job) -> Option<LabelSelector> {
     if job.is_terminating() || job.status.as_ref().and_then(finished).is_some() {
         return None;
     }

@@ -155,9 +155,10 @@ fn create(view: &View<'_>, count: usize) -> Vec<Step> {
 
 fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
     let namespace = view.job.namespace();
-    let seen = view.cluster.pods.in_namespace(namespace).map(|p| p.name());
+    let suffixes = Suffixes::new(prefix, view.job.uid());
+    let seen = view.cluster.pods.named(namespace, suffixes.prefix()).map(|p| p.name());
     let is_taken = |name: &str| pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name);
-    Suffixes::new(prefix, view.job.uid()).fresh(seen, count, is_taken)
+    suffixes.fresh(seen, count, is_taken)
 }
 
 /// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up instead.

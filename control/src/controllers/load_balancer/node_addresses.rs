@@ -12,6 +12,7 @@ use kontiki_rules::load_balancer::PEER_PORT;
 use super::{age, ingress, is_ours, nodes, requested};
 use crate::controllers::cluster::Cluster;
 use crate::controllers::pods;
+use crate::informers::cache::Index;
 use crate::informers::object::Object;
 use crate::informers::resource::Key;
 
@@ -27,7 +28,9 @@ pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet
         return Err("one of the ports belongs to the servers");
     }
     let mut taken = BTreeSet::new();
-    for other in cluster.services.iter().filter(|other| other.uid() != service.uid() && !other.is_terminating()) {
+    for other in
+        cluster.services.by(&Index::Exposed).filter(|other| other.uid() != service.uid() && !other.is_terminating())
+    {
         let Some(spec) = &other.spec else { continue };
         let mut node_ports =
             spec.ports.iter().flatten().filter_map(|port| Some((port.node_port?, protocol(&port.protocol))));
@@ -41,7 +44,7 @@ pub(super) fn addresses(cluster: &Cluster, service: &Service) -> Result<BTreeSet
             taken.extend(spec.external_ips.iter().flatten().map(String::as_str));
         }
     }
-    let with_pods = cluster.pods.iter().filter(|pod| host_ports(pod).any(|port| wanted.contains(&port)));
+    let with_pods = cluster.pods.by(&Index::Exposed).filter(|pod| host_ports(pod).any(|port| wanted.contains(&port)));
     let with_pods: BTreeSet<&str> =
         with_pods.filter(|pod| !pods::is_finished(pod)).filter_map(|pod| pods::node_name(pod)).collect();
     // By address, because several nodes may be on one machine.
@@ -89,9 +92,14 @@ fn protocol(name: &Option<String>) -> &str {
     name.as_deref().unwrap_or("TCP")
 }
 
+/// The Endpoints that list the servers.
+pub(super) fn servers() -> Key {
+    Key::new("default", "kubernetes")
+}
+
 /// A server that is down is not among the endpoints, so these are kept free on all nodes.
 fn server_ports(cluster: &Cluster) -> impl Iterator<Item = i32> {
-    let servers = cluster.endpoints.get(&Key::new("default", "kubernetes"));
+    let servers = cluster.endpoints.get(&servers());
     let subsets = servers.into_iter().flat_map(|servers| servers.subsets.iter().flatten());
     subsets.flat_map(|subset| subset.ports.iter().flatten()).map(|port| port.port).chain([PEER_PORT.into()])
 }

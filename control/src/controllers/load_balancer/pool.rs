@@ -1,6 +1,6 @@
 //! Addresses from `--load-balancer-pool`, and the nodes that answer ARP for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -9,8 +9,10 @@ use kontiki_rules::annotations::LINK;
 use kontiki_rules::network::Network;
 use sha2::{Digest as _, Sha256};
 
-use super::{age, ingress, is_ours, nodes, requested};
+use super::{age, ingress, nodes, requested};
 use crate::controllers::cluster::Cluster;
+use crate::controllers::endpoint_slices;
+use crate::informers::cache::Index;
 use crate::informers::object::Object;
 use crate::informers::resource::Key;
 
@@ -18,8 +20,7 @@ use crate::informers::resource::Key;
 ///
 /// Services keep what they have. Then requests are granted, and then the rest is handed out, each time oldest first.
 pub(crate) fn address(pool: &[Network], cluster: &Cluster, service: &Service) -> Result<IpAddr, &'static str> {
-    let mut waiting: Vec<&Service> =
-        cluster.services.iter().map(AsRef::as_ref).filter(|other| is_ours(other)).collect();
+    let mut waiting: Vec<&Service> = cluster.services.by(&Index::Balanced).map(AsRef::as_ref).collect();
     waiting.sort_by_key(|other| age(other));
     let mut owners: BTreeMap<IpAddr, &str> = BTreeMap::new();
     let current =
@@ -49,11 +50,10 @@ pub(crate) fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: I
         |node: &Node| node.annotation(LINK).and_then(Network::parse).is_none_or(|link| link.contains(address));
     let mut names: Vec<&str> = nodes(cluster).filter(|node| is_on_link(node)).map(|node| node.name()).collect();
     if service.spec.iter().any(|spec| spec.external_traffic_policy.as_deref() == Some("Local")) {
-        let slices = cluster.endpoint_slices.in_namespace(service.namespace());
-        let slices = slices.filter(|slice| service_of(slice) == Some(service.key()));
+        let slices = endpoint_slices::of_service(cluster, service);
         let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
         let ready = endpoints.filter(|endpoint| endpoint.conditions.iter().all(|state| state.ready != Some(false)));
-        let with_pods: Vec<&str> = ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect();
+        let with_pods: BTreeSet<&str> = ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect();
         names.retain(|name| with_pods.contains(name));
     }
     names.sort_by_cached_key(|name| Sha256::digest([service.uid(), name].concat()));

@@ -45,7 +45,9 @@ impl Controller for Evictions {
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
-            Changed::Pod(change) if change.new.is_some() => keys.push(change.object().key()),
+            Changed::Pod(change) => {
+                keys.extend(change.new.iter().filter(|pod| is_at_risk(cluster, pod)).map(|pod| pod.key()))
+            }
             Changed::Node(change) => {
                 let old = change.old.as_deref().map(|node| (ready_status(node), taints_of(node)));
                 if old != change.new.as_deref().map(|node| (ready_status(node), taints_of(node))) {
@@ -88,6 +90,12 @@ impl Controller for Evictions {
             evict_at => Plan { wake_at: evict_at.into_iter().chain(unready_at).min(), ..Plan::nothing() },
         }
     }
+}
+
+/// Whether a reconcile could find anything to do. For a pod on a healthy node it cannot.
+fn is_at_risk(cluster: &Cluster, pod: &Pod) -> bool {
+    let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
+    node.is_some_and(|node| ready_status(node) != "True" || !taints_of(node).is_empty() || is_marked(pod))
 }
 
 /// When the taint evicts the pod, if ever.

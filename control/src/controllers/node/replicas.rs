@@ -99,7 +99,7 @@ impl Controller for StrandedReplicas {
 
     fn reconcile(&self, cluster: &Cluster, _key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let (mut plan, mut replicas) = (Plan::nothing(), Vec::new());
-        for node in cluster.nodes.iter() {
+        for node in cluster.nodes.by(&Index::Failed) {
             let Some(taint) = taints_of(node).iter().find(|taint| is_failure(taint)) else { continue };
             match failed_at(cluster, node, now) {
                 Some(at) if at > now => plan.wake(at),

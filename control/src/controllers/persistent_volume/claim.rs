@@ -31,7 +31,8 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let waits = class.is_some_and(|class| volumes::waits_for_consumer(class));
     let reserved = volumes::reserved(claim, cluster.volumes.by(&Index::Claim(claim.key())));
     // If the claim waits for its first consumer, the scheduler chooses the volume.
-    let found = reserved.or_else(|| if waits { None } else { volumes::best_match(claim, cluster.volumes.iter()) });
+    let found =
+        reserved.or_else(|| if waits { None } else { volumes::best_match(claim, cluster.volumes.by(&Index::Unbound)) });
     if let Some(volume) = found {
         return bind(volume, claim);
     }

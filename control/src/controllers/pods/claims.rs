@@ -28,7 +28,7 @@ pub(crate) fn claim(
 ) -> Claims {
     let us = object::controller_reference(kind, owner);
     let mut claims = Claims::default();
-    for pod in cluster.pods.in_namespace(owner.namespace()) {
+    for pod in cluster.pods.claimable(owner, Some(selector)) {
         let is_selected = !selector.is_empty() && selector.matches(|key| pod.label(key)) && is_member(pod);
         match pod.controller() {
             Some(current) if current.uid == owner.uid() && is_selected => claims.owned.push(Arc::clone(pod)),

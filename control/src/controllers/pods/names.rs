@@ -57,6 +57,12 @@ impl Suffixes {
         }
     }
 
+    /// What all names begin with.
+    #[must_use]
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     #[must_use]
     pub(crate) fn name(&self, number: u64) -> String {
         let mut value = (self.multiplier * (number % VALUES) + self.offset) % VALUES;

@@ -19,6 +19,12 @@ pub(crate) fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
     format!("{template}-{}-{ordinal}", set.name())
 }
 
+/// The names that the set of a claim may have. Those of sets and templates can both contain dashes.
+pub(crate) fn possible_sets(claim: &str) -> impl Iterator<Item = &str> {
+    let prefix = identity::split(claim).map_or("", |(prefix, _)| prefix);
+    prefix.match_indices('-').map(move |(at, _)| &prefix[at + 1..])
+}
+
 /// Whether a claim of this name belongs to a pod of the set.
 #[must_use]
 pub(crate) fn is_of(claim: &str, set: &StatefulSet) -> bool {

@@ -1,7 +1,11 @@
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_kinds::verbs::selector::LabelSelector;
+use proptest::collection::{btree_map, vec};
+use proptest::{option, prop_assert_eq, proptest};
 use serde_json::json;
 
 use super::*;
+use crate::informers::VISITS;
 
 fn pod(name: &str, uid: &str, resource_version: u64) -> Arc<Pod> {
     let pod = json!({
@@ -110,4 +114,65 @@ fn a_recreated_object_is_reported_as_deleted_and_created() {
     let ends: Vec<(bool, bool)> = changes.iter().map(|c| (c.old.is_some(), c.new.is_some())).collect();
     assert_eq!(ends, [(true, false), (false, true)]);
     assert_eq!(cache.by(&Index::Node("node-of-1".into())).count(), 0);
+}
+
+/// A pod that is also filed as a selector of its own labels.
+fn labelled(name: &str, resource_version: u64, labels: &serde_json::Value) -> Arc<Pod> {
+    let mut pod = Pod::clone(&pod(name, name, resource_version));
+    pod.metadata.labels = serde_json::from_value(labels.clone()).unwrap();
+    Arc::new(pod)
+}
+
+fn label_indexes(pod: &Pod) -> Vec<Index> {
+    let labels = pod.metadata.labels.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
+    Index::labels(pod).chain([Index::owner(pod), Index::requiring(pod, labels)]).collect()
+}
+
+#[test]
+fn a_label_that_all_objects_share_costs_nothing_in_either_direction() {
+    let mut cache = ObjectCache::new(label_indexes);
+    for name in (0..20).map(|number| number.to_string()) {
+        cache.feed(WatchEvent::Apply(labelled(&name, 1, &json!({"a": "all", "m": name, "z": "all"}))));
+    }
+    let seventh = Arc::clone(cache.get(&Key::new("default", "7")).unwrap());
+    VISITS.set(0);
+    assert_eq!(cache.selected("default", &LabelSelector::parse("a=all,m=7,z=all").unwrap()), [&seventh]);
+    assert_eq!(cache.labelled("default", seventh.metadata.labels.as_ref().unwrap()), [&seventh]);
+    assert_eq!(Vec::from_iter(cache.selecting(seventh.as_ref())), [&seventh]);
+    assert_eq!(VISITS.get(), 3);
+}
+
+#[test]
+fn an_owner_reference_from_another_namespace_does_not_count() {
+    let (mut cache, owner) = (ObjectCache::new(label_indexes), pod("owner", "1", 1));
+    for namespace in ["default", "other"] {
+        let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "owner", "uid": "1", "controller": true}]);
+        let pod =
+            json!({"metadata": {"namespace": namespace, "name": "a", "uid": namespace, "ownerReferences": owners}});
+        cache.feed(WatchEvent::Apply(serde_json::from_value(pod).unwrap()));
+    }
+    assert_eq!(Vec::from_iter(cache.owned_by(owner.as_ref()).map(|pod| pod.namespace())), ["default"]);
+}
+
+proptest! {
+    #[test]
+    fn indexes_find_what_a_walk_finds(
+        events in vec(("[p-s]", option::weighted(0.8, btree_map("[a-c]", "[xy]", 0..3))), 0..20),
+        selector in "(|a=x|a in \\(x,y\\)|a!=x|a),(|b=y|!b|a=y)",
+    ) {
+        let (mut cache, selector) = (ObjectCache::new(label_indexes), LabelSelector::parse(&selector).unwrap());
+        for ((name, labels), version) in events.into_iter().zip(1..) {
+            let pod = labelled(&name, version, &json!(labels));
+            cache.feed(if labels.is_some() { WatchEvent::Apply(pod) } else { WatchEvent::Delete(pod) });
+        }
+        let walked = Vec::from_iter(cache.iter().filter(|pod| selector.matches(|key| pod.label(key))));
+        prop_assert_eq!(&cache.selected("default", &selector), &walked);
+        prop_assert_eq!(&cache.claimable(pod("owner", "1", 1).as_ref(), Some(&selector)), &walked);
+        for pod in cache.iter() {
+            let is_subset = |of: &&Arc<Pod>| of.metadata.labels.iter().flatten().all(|(k, v)| pod.label(k) == Some(v));
+            let mut found = Vec::from_iter(cache.selecting(pod.as_ref()));
+            found.sort_by_key(|pod| pod.key());
+            prop_assert_eq!(found, Vec::from_iter(cache.iter().filter(is_subset)));
+        }
+    }
 }

@@ -1,7 +1,5 @@
 //! Topology spread constraints: pods of a kind are spread evenly over the domains of a topology.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use kontiki_kinds::verbs::selector::LabelSelector;
@@ -89,31 +87,35 @@ struct Counted<'a> {
     domains: Vec<bool>,
 }
 
-/// Counts the pods of all constraints. A node `needs_all` their topologies to be included.
-fn count<'a>(
-    view: &'a ClusterView,
-    info: &PodInfo<'_>,
-    constraints: Vec<Constraint>,
-    needs_all: bool,
-) -> Vec<Counted<'a>> {
+/// An empty tally for each constraint.
+fn tallies<'a>(view: &'a ClusterView, constraints: &[Constraint]) -> Vec<Tally<'a>> {
+    constraints.iter().map(|constraint| Tally::new(view.topology(&constraint.pods.topology_key))).collect()
+}
+
+/// Adds the pods that a constraint is about, on nodes that are included.
+fn add_pods(view: &ClusterView, constraint: &Constraint, tally: &mut Tally<'_>, is_included: impl Fn(NodeId) -> bool) {
+    for entry in view.pods_of(&constraint.pods).filter(|entry| !entry.what.is_terminating) {
+        tally.add_pods(entry.pods.iter().filter(|(node, _)| is_included(**node)), 1);
+    }
+}
+
+/// Counts the pods of required constraints. A node needs all their topologies to be included.
+fn count<'a>(view: &'a ClusterView, info: &PodInfo<'_>, constraints: Vec<Constraint>) -> Vec<Counted<'a>> {
     if constraints.is_empty() {
         return Vec::new();
     }
-    let tallies: Vec<Tally<'_>> =
-        constraints.iter().map(|constraint| Tally::new(view.topology(&constraint.pods.topology_key))).collect();
-    let has_all = |node: NodeId| !needs_all || tallies.iter().all(|tally| tally.at(node).is_some());
+    let tallies = tallies(view, &constraints);
+    let has_all = |node: NodeId| tallies.iter().all(|tally| tally.at(node).is_some());
     let nodes: Vec<Candidate<'_>> = view.nodes().filter(|found| has_all(found.id)).collect();
     let mut counted = Vec::new();
-    for (constraint, mut tally) in constraints.into_iter().zip(tallies.clone()) {
+    for (constraint, mut tally) in constraints.into_iter().zip(tallies) {
         let mut included = vec![false; view.id_end()];
         let mut domains = vec![false; tally.domain_end()];
         for found in nodes.iter().filter(|found| constraint.includes(info, found)) {
             included[found.id.index()] = true;
             tally.domain(found.id).into_iter().for_each(|domain| domains[domain] = true);
         }
-        for entry in view.pods_of(&constraint.pods).filter(|entry| !entry.what.is_terminating) {
-            tally.add_pods(entry.pods.iter().filter(|(node, _)| included[node.index()]), 1);
-        }
+        add_pods(view, &constraint, &mut tally, |node| included[node.index()]);
         counted.push(Counted { constraint, tally, included, domains });
     }
     counted
@@ -137,7 +139,7 @@ impl<'a> Spread<'a> {
             let least = counted.least();
             (counted, least, is_counted)
         };
-        let required = count(view, info, constraints, true).into_iter().map(with_least).collect();
+        let required = count(view, info, constraints).into_iter().map(with_least).collect();
         Self { view, required }
     }
 
@@ -185,21 +187,27 @@ pub(crate) fn scores(info: &PodInfo<'_>, view: &ClusterView, candidates: &[Candi
         return vec![0; candidates.len()];
     }
     // A node without a zone can still be compared by its own pods, unless the user wants both.
-    let counted = count(view, info, constraints, !is_default);
-    let is_ignored = |node: NodeId| !is_default && counted.iter().any(|counted| counted.tally.at(node).is_none());
-    let weight = |counted: &Counted<'_>| {
-        let domains =
-            candidates.iter().filter(|found| !is_ignored(found.id)).map(|found| counted.tally.domain(found.id));
+    let needed = if is_default { Vec::new() } else { tallies(view, &constraints) };
+    let is_ignored = |node: NodeId| needed.iter().any(|tally| tally.domain(node).is_none());
+    // Unlike a requirement, a preference needs no minimum, so only the nodes that have such pods are read.
+    let count = |constraint: &Constraint| {
+        let mut tally = Tally::new(view.topology(&constraint.pods.topology_key));
+        let includes = |node| view.candidate_of(node).is_some_and(|found| constraint.includes(info, &found));
+        add_pods(view, constraint, &mut tally, |node| !is_ignored(node) && includes(node));
+        // The last place is for nodes without a domain.
+        let mut seen = vec![false; tally.domain_end() + 1];
+        let compared = candidates.iter().filter(|found| !is_ignored(found.id));
+        let domains = compared.map(|found| tally.domain(found.id).unwrap_or(tally.domain_end()));
+        let domains = domains.filter(|domain| !std::mem::replace(&mut seen[*domain], true)).count();
         // More domains have fewer pods each.
-        (domains.collect::<BTreeSet<_>>().len() as f64 + 2.0).ln()
+        (tally, (domains as f64 + 2.0).ln(), constraint.skew_max)
     };
-    let weights: Vec<f64> = counted.iter().map(weight).collect();
+    let counted: Vec<(Tally<'_>, f64, i64)> = constraints.iter().map(count).collect();
     let cost = |found: &Candidate<'_>| {
-        let of_constraint = |(counted, weight): (&Counted<'_>, &f64)| {
-            let pods = counted.tally.at(found.id)?;
-            Some(pods as f64 * weight + (counted.constraint.skew_max - 1) as f64)
+        let of_constraint = |(tally, weight, skew_max): &(Tally<'_>, f64, i64)| {
+            Some(tally.at(found.id)? as f64 * weight + (skew_max - 1) as f64)
         };
-        let sum: f64 = counted.iter().zip(&weights).filter_map(of_constraint).sum();
+        let sum: f64 = counted.iter().filter_map(of_constraint).sum();
         (!is_ignored(found.id)).then_some(sum.round() as i64)
     };
     let costs: Vec<Option<i64>> = candidates.iter().map(cost).collect();

@@ -7,16 +7,28 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as SelectorObject;
 use kontiki_kinds::verbs::selector::LabelSelector;
 
+use crate::controllers::indexes;
 use crate::informers::cache::ObjectCache;
-use crate::informers::object::{Object, selects};
+use crate::informers::object::Object;
 use crate::informers::resource::Resource;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Owners {
     pub services: ObjectCache<Service>,
     pub replication_controllers: ObjectCache<ReplicationController>,
     pub replica_sets: ObjectCache<ReplicaSet>,
     pub stateful_sets: ObjectCache<StatefulSet>,
+}
+
+impl Default for Owners {
+    fn default() -> Self {
+        Self {
+            services: ObjectCache::new(indexes::service),
+            replication_controllers: ObjectCache::default(),
+            replica_sets: ObjectCache::default(),
+            stateful_sets: ObjectCache::default(),
+        }
+    }
 }
 
 impl Owners {
@@ -31,12 +43,9 @@ impl Owners {
     /// Selects the pods that belong to the same Services and controller; `None` if there are none of them.
     #[must_use]
     pub fn selector(&self, pod: &Pod) -> Option<LabelSelector> {
-        let services = self.services.in_namespace(pod.namespace());
+        let services = self.services.selecting(pod);
         let selectors = services.filter_map(|service| service.spec.as_ref()?.selector.as_ref());
-        let mut labels: BTreeMap<String, String> = selectors
-            .filter(|selector| selects(selector, pod.metadata.labels.as_ref()))
-            .flat_map(|selector| selector.clone())
-            .collect();
+        let mut labels: BTreeMap<String, String> = selectors.flat_map(|selector| selector.clone()).collect();
         let mut expressions = Vec::new();
         if let Some(of_controller) = self.controller_selector(pod) {
             labels.extend(of_controller.match_labels.into_iter().flatten());
