@@ -87,7 +87,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         signals::end_with_parent()?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
+        // With a single worker, one long task would delay every request.
+        .worker_threads(std::thread::available_parallelism().map_or(1, usize::from).max(2))
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;

@@ -22,6 +22,10 @@ pub const STORE_PAGE: i64 = 1000;
 pub const HISTORY_CHANGES_MAX: usize = 8192;
 /// Total size of these changes.
 pub const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// Slots for the revisions of recent writes. Objects that share one are read from the store more often.
+pub const RECENT_WRITES: usize = 4096;
+/// Initial room for an encoded object. A larger one is copied as it grows.
+pub const ENCODING_BUFFER_SIZE: usize = 4096;
 /// How long a read waits for the cache to reach its revision. Then it reads the store, or gets 504.
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// Interval between bookmarks on a watch that requests them.
@@ -115,6 +119,20 @@ pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
 pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Cached verdicts per authentication or authorization webhook. A full cache is emptied, of refused tokens first.
 pub const CACHED_VERDICTS_MAX: usize = 8192;
+/// Tokens per key whose signatures are known to be valid. When there are more, all are verified again.
+pub const VERIFIED_TOKENS_MAX: usize = 16_384;
+/// JSON of the objects of one resource that stay parsed for admission and authentication. Past it, all are dropped.
+pub const PARSED_JSON_SIZE_MAX: usize = 256 << 10;
+/// Idle connections to webhooks and aggregated API servers, all together. Past it, the oldest is closed.
+pub const OUTGOING_IDLE_MAX: usize = 64;
+/// How long such a connection is kept without a request.
+pub const OUTGOING_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long their TLS settings are used. Then they are built again, and new connections are opened.
+pub const OUTGOING_TLS_AGE_MAX: Duration = Duration::from_secs(300);
+/// Rounds of concurrent writes behind one fence, after which the server pauses so that others get their turn.
+pub const FENCE_ROUNDS_MAX: u32 = 8;
+/// That pause lasts twice as long as a leader has taken to commit, up to this.
+pub const FENCE_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Size of such a webhook's answer. A larger one counts as a failure.
 pub const REVIEW_ANSWER_SIZE_MAX: usize = 1 << 20;
 /// Calls of such a webhook for one review while it fails transiently, and the delays between them.
@@ -186,6 +204,8 @@ pub const AGENTS_ASKED_AT_ONCE_MAX: usize = 64;
 pub const USAGE_SUMMARY_SIZE_MAX: usize = 4 << 20;
 /// How long the store may take to pass a health check.
 pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the leader counts the nodes, to choose the pace of their heartbeats.
+pub(crate) const NODE_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leader's controllers may take to start, or be stuck. Then `/readyz` fails.
 pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Combinations of labels in the metrics of requests. Further ones are not counted.

@@ -63,14 +63,21 @@ impl Converter {
     /// If their webhook fails.
     pub(crate) async fn entries(&self, kind: &Kind, stored: &[Stored]) -> Result<Vec<Option<Entry>>, StoreFailure> {
         let plain = Vec::from_iter(stored.iter().map(|stored| self.encryption.open(kind, stored).ok()));
-        let objects = plain.iter().map(|plain| plain.as_ref().and_then(|plain| parse(plain)).unwrap_or_default());
         // A missing key is logged once, not for each object.
+        let texts = plain.iter().map(Option::as_deref);
+        let Some(webhook) = webhook(kind) else {
+            let entry = |(stored, plain): (&Stored, Option<&[u8]>)| {
+                let plain = plain?;
+                Entry::from_text(kind, stored, plain)
+                    .or_else(|| Entry::from_stored(kind, stored, parse(plain).unwrap_or_default()))
+            };
+            return Ok(stored.iter().zip(texts).map(entry).collect());
+        };
+        let mut objects = Vec::from_iter(texts.map(|plain| plain.and_then(parse).unwrap_or_default()));
+        self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
         let entry = |(at, object): (usize, Value)| {
             plain[at].as_ref().and_then(|_| Entry::from_stored(kind, &stored[at], object))
         };
-        let Some(webhook) = webhook(kind) else { return Ok(objects.enumerate().map(entry).collect()) };
-        let mut objects: Vec<Value> = objects.collect();
-        self.convert(kind, webhook, &kind.api_version(), &mut objects).await?;
         Ok(objects.into_iter().enumerate().map(entry).collect())
     }
 

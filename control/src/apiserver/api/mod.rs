@@ -3,17 +3,19 @@
 
 mod admission;
 mod commit;
-mod defaults;
 mod definitions;
 mod dynamic;
+mod fence;
+mod guess;
+mod hooks;
 mod lists;
+mod roles;
 mod unreadable;
 mod webhooks;
 mod writes;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kontiki_schema::status::ApiError;
@@ -29,9 +31,8 @@ pub(crate) use writes::{Removed, WriteOptions};
 use super::conversion::Converter;
 use super::etcd::{Precondition, Storage, Stored};
 use super::watch_cache::WatchCache;
-use crate::auth::authorization::rbac::Policy;
+use crate::auth::authorization::rbac::Roles;
 use crate::tasks::Tasks;
-use defaults::WithDefaults;
 use kontiki_kinds::admission::pod_security;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
@@ -49,27 +50,34 @@ struct Inner {
     catalog: RwLock<Arc<Catalog>>,
     /// The definitions behind the custom kinds of the catalog.
     known_definitions: Mutex<KnownDefinitions>,
-    caches: RwLock<HashMap<CacheKey, OpenCache>>,
+    caches: RwLock<Caches>,
     /// Feed the watch caches.
     tasks: Tasks,
     ranges: Ranges,
     pod_security: pod_security::Settings,
     converter: Converter,
-    /// The policy of the stored roles, and the versions of their caches that it is made from.
-    policy: Mutex<Option<(PolicyVersion, Arc<Policy>)>>,
-    has_default_roles: AtomicBool,
-    fences: commit::Fences,
+    roles: OnceLock<Arc<dyn Roles>>,
+    default_roles: Arc<roles::Defaults>,
+    /// Set once all caches that admission reads are filled.
+    phases: OnceLock<admission::Phases>,
+    fences: fence::Fences,
+    recent_writes: guess::RecentWrites,
 }
 
-type PolicyVersion = (bool, [(u64, u64); 4]);
-
-/// Storage prefix and API version: each version of a resource is cached as it is served.
-type CacheKey = (String, String);
+/// By storage prefix, one for each API version: a resource is cached as it is served.
+type Caches = HashMap<String, Vec<OpenCache>>;
 
 #[derive(Debug)]
 struct OpenCache {
     cache: Arc<WatchCache>,
     stop: CancellationToken,
+}
+
+impl OpenCache {
+    fn is_of(&self, kind: &Kind) -> bool {
+        let own = self.cache.kind();
+        own.version == kind.version && own.group == kind.group
+    }
 }
 
 /// An object's key in the store.
@@ -134,9 +142,11 @@ impl Api {
                 ranges,
                 pod_security,
                 converter,
-                policy: Mutex::default(),
-                has_default_roles: AtomicBool::new(false),
-                fences: commit::Fences::default(),
+                roles: OnceLock::new(),
+                default_roles: Arc::default(),
+                phases: OnceLock::new(),
+                fences: fence::Fences::default(),
+                recent_writes: guess::RecentWrites::default(),
             }),
         };
         for (group, resource) in NEEDED.into_iter().chain(RBAC) {
@@ -166,45 +176,19 @@ impl Api {
     pub(crate) fn set_catalog(&self, catalog: Catalog) {
         let catalog = Arc::new(catalog);
         *self.inner.catalog.write() = catalog.clone();
-        self.inner.caches.write().retain(|_, open| {
+        let is_served = |open: &OpenCache| {
             let kind = open.cache.kind();
-            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
-            let is_served = now.is_some_and(|now| is_same(now, kind));
-            if !is_served {
-                open.stop.cancel();
-            }
-            is_served
+            catalog.find(&kind.group, &kind.version, &kind.resource).is_some_and(|now| is_same(now, kind))
+        };
+        self.inner.caches.write().retain(|_, versions| {
+            versions.extract_if(.., |open| !is_served(open)).for_each(|open| open.stop.cancel());
+            !versions.is_empty()
         });
     }
 
     /// Sets what calls webhooks.
     pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
         self.inner.converter.set_webhooks(webhooks);
-    }
-
-    /// The stored roles and bindings. Until the default ones are stored, they apply as well.
-    #[must_use]
-    pub(crate) fn policy(&self) -> Arc<Policy> {
-        let has_defaults = self.inner.has_default_roles.load(Ordering::Relaxed);
-        let version = (has_defaults, RBAC.map(|(group, resource)| self.cache(kind(group, resource)).version()));
-        let mut policy = self.inner.policy.lock();
-        match &*policy {
-            Some((of, policy)) if *of == version => policy.clone(),
-            _ => {
-                let current = if has_defaults { Policy::of(self) } else { Policy::of(&WithDefaults(self)) };
-                policy.insert((version, Arc::new(current))).1.clone()
-            }
-        }
-    }
-
-    /// Tells that the default roles have been stored.
-    pub(crate) fn set_default_roles_stored(&self) {
-        self.inner.has_default_roles.store(true, Ordering::Relaxed);
-    }
-
-    #[must_use]
-    pub(crate) fn has_default_roles(&self) -> bool {
-        self.inner.has_default_roles.load(Ordering::Relaxed)
     }
 
     /// The number of stored objects of each resource that has a watch cache.
@@ -216,7 +200,7 @@ impl Api {
             let name = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
             (name, open.cache.object_count())
         };
-        caches.values().map(count).collect()
+        caches.values().flatten().map(count).collect()
     }
 
     /// Waits until the caches that authorization depends on have reached the store's current revision.
@@ -232,34 +216,37 @@ impl Api {
     #[must_use]
     pub(crate) fn not_ready(&self) -> Option<String> {
         let caches = self.inner.caches.read();
-        caches.values().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
+        caches.values().flatten().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
     }
 
     /// The watch cache of a kind. The first call starts it.
     pub(crate) fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
-        let key = (kind.storage_prefix.clone(), kind.api_version());
-        let is_current = |open: &OpenCache| {
-            let catalog = self.inner.catalog.read();
-            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
-            is_same(open.cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind))
-        };
-        if let Some(open) = self.inner.caches.read().get(&key).filter(|open| is_current(open)) {
-            return open.cache.clone();
+        if let Some(cache) = self.open_cache(kind) {
+            return cache;
         }
         let mut caches = self.inner.caches.write();
-        // A request that began before the kind changed may have opened a cache of the old one.
-        if let Some(old) = caches.get(&key).filter(|open| !is_current(open)) {
-            old.stop.cancel();
-            caches.remove(&key);
+        let versions = caches.entry(kind.storage_prefix.clone()).or_default();
+        if let Some(at) = versions.iter().position(|open| open.is_of(kind)) {
+            let catalog = self.catalog();
+            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
+            if is_same(versions[at].cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind)) {
+                return versions[at].cache.clone();
+            }
+            // A request that began before the kind changed has opened a cache of the old one.
+            versions.remove(at).stop.cancel();
         }
-        let open = caches.entry(key).or_insert_with(|| {
-            let cache =
-                Arc::new(WatchCache::new(kind.clone(), self.inner.storage.clone(), self.inner.converter.clone()));
-            let stop = self.inner.tasks.shutdown.child_token();
-            self.inner.tasks.spawn("watch cache", cache.clone().feed(stop.clone()));
-            OpenCache { cache, stop }
-        });
-        open.cache.clone()
+        let cache = Arc::new(WatchCache::new(kind.clone(), self.inner.storage.clone(), self.inner.converter.clone()));
+        let stop = self.inner.tasks.shutdown.child_token();
+        self.inner.tasks.spawn("watch cache", cache.clone().feed(stop.clone()));
+        versions.push(OpenCache { cache: cache.clone(), stop });
+        cache
+    }
+
+    /// The watch cache of this very kind, if it has been started.
+    fn open_cache(&self, kind: &Kind) -> Option<Arc<WatchCache>> {
+        let caches = self.inner.caches.read();
+        let open = caches.get(&kind.storage_prefix)?.iter().find(|open| open.is_of(kind))?;
+        is_same(open.cache.kind(), kind).then(|| open.cache.clone())
     }
 
     /// Reads an object from the store, or if `cached` from the watch cache.
@@ -279,14 +266,8 @@ impl Api {
 
     /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
     pub(crate) async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
-        let (kind, stored) = (key.kind, self.stored(key).await?);
-        let cache = self
-            .inner
-            .caches
-            .read()
-            .get(&(kind.storage_prefix.clone(), kind.api_version()))
-            .map(|open| open.cache.clone());
-        let entry = cache.filter(|cache| is_same(cache.kind(), kind)).and_then(|cache| cache.get(&key.cache_key()));
+        let stored = self.stored(key).await?;
+        let entry = self.open_cache(key.kind).and_then(|cache| cache.get(&key.cache_key()));
         match entry.filter(|entry| entry.revision == stored.mod_revision) {
             Some(entry) => Ok(entry.json.clone()),
             None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?).expect("JSON values serialize").into()),
@@ -336,11 +317,12 @@ impl Api {
     ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
         let kind = core_kind("namespaces");
         let key = ObjectKey { kind, namespace: None, name: namespace };
-        let cached = if fresh { None } else { self.cache(kind).get(namespace) };
+        let cache = self.cache(kind);
+        let cached = if fresh { None } else { cache.get(namespace) };
         let (object, revision) = match cached {
-            Some(entry) => (entry.object(), entry.revision),
+            Some(entry) => (cache.parsed(&entry), entry.revision),
             None => match self.read(key).await {
-                Ok(found) => found,
+                Ok((object, revision)) => (Arc::new(object), revision),
                 Err(error) if error.code == 404 => return Ok((NamespaceState::Missing, None)),
                 Err(error) => return Err(error),
             },

@@ -49,7 +49,7 @@ impl Api {
 
     /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could not list them.
     pub(super) async fn remove_unreadable(&self, namespace: &str) -> Result<(), ApiError> {
-        let caches: Vec<_> = self.inner.caches.read().values().map(|open| open.cache.clone()).collect();
+        let caches: Vec<_> = self.inner.caches.read().values().flatten().map(|open| open.cache.clone()).collect();
         for cache in caches {
             for key in cache.unreadable(Some(namespace)) {
                 let key = format!("{}{key}", cache.prefix());

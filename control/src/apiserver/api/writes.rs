@@ -1,6 +1,6 @@
 //! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults, let admission complete
 //! the object, set defaults again, validate, let admission check the result, and store it. After a conflict, all of them
-//! run again.
+//! run again. The first attempt may start from the watch cache: see [`super::guess`].
 
 use std::sync::Arc;
 
@@ -12,8 +12,9 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::commit::{Commit, Committed};
+use super::guess::Base;
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::{Stored, Written};
+use crate::apiserver::etcd::Written;
 use crate::apiserver::revocation::records;
 use crate::clock;
 use crate::encryption::Sealed;
@@ -146,7 +147,7 @@ impl Api {
         self.validate(options, &write, &object).await?;
         unversioned?;
         match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
-            Committed::Stored(object, revision) => Ok(at_revision(object, revision)),
+            Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
             Committed::Conflict => Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
         }
@@ -180,47 +181,94 @@ impl Api {
         options: &WriteOptions,
         edit: Edit<'_>,
     ) -> Result<Value, ApiError> {
-        let kind = key.kind;
+        let mut guess = self.guess(key);
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let ctx = clock::context(&options.user);
-            let (old, stored) = self.read_stored(key).await?;
-            let revision = stored.mod_revision;
-            let new = edit(&old, &ctx)?;
-            let mut new = verbs::prepare_update(kind, key.namespace, &old, new, target, &ctx)?;
-            let write = options.attributes(Operation::Update, key, Some(&old));
-            options.track(kind, Some(&old), &mut new, &ctx.now);
-            self.mutate(options, &write, &mut new).await?;
-            let update = match verbs::finish_update(kind, &old, new, target)? {
-                // Storage migrations write objects as they are.
-                Update::Unchanged if self.inner.converter.is_outdated(kind, &stored) => Update::Write(old.clone()),
-                update => update,
+            let mut base = match guess.take() {
+                Some(base) => base,
+                None => self.read_stored(key).await.map(|(object, stored)| Base::read(object, stored))?,
             };
-            // Also without a change, because the response shows the object.
-            let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { &old };
-            self.validate(options, &write, checked).await?;
-            match update {
-                Update::Unchanged => return Ok(old),
-                Update::Remove(last) => {
-                    if options.dry_run {
-                        return Ok(last);
-                    }
-                    if kind.group.is_empty() && kind.resource == "namespaces" {
-                        self.remove_unreadable(key.name).await?;
-                    }
-                    if let Written::Done(revision) = self.remove(key, revision).await? {
-                        return Ok(at_revision(last, revision));
-                    }
-                }
-                Update::Write(new) => {
-                    match self.commit(Commit { key, write: &write, ctx: &ctx, expected: revision }, new).await? {
-                        Committed::Stored(new, revision) => return Ok(at_revision(new, revision)),
-                        Committed::DryRun(new) => return Ok(new),
-                        Committed::Conflict => {}
-                    }
-                }
+            let ctx = clock::context(&options.user);
+            let done = match self.plan_update(key, target, options, &mut base, (edit, &ctx)).await {
+                Ok(None) => None,
+                Ok(Some(Update::Unchanged)) => Some(base.object),
+                Ok(Some(Update::Remove(last))) => self.finish_deletion(key, &base, last, options.dry_run).await?,
+                Ok(Some(Update::Write(new))) => self.write_update(key, options, &base, new, &ctx).await?,
+                Err(error) => self.unwritten(key, &base, Err(error)).await?,
+            };
+            if let Some(object) = done {
+                return Ok(object);
             }
         }
-        Err(ApiError::stale(&kind.group, &kind.resource, key.name))
+        Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+
+    /// Takes an update through admission and validation. `None` if `base` has turned out to be stale.
+    async fn plan_update(
+        &self,
+        key: ObjectKey<'_>,
+        target: Target,
+        options: &WriteOptions,
+        base: &mut Base,
+        (edit, ctx): (Edit<'_>, &Context),
+    ) -> Result<Option<Update>, ApiError> {
+        let (kind, old) = (key.kind, &base.object);
+        let mut new = verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
+        let write = options.attributes(Operation::Update, key, Some(old));
+        options.track(kind, Some(old), &mut new, &ctx.now);
+        self.mutate(options, &write, &mut new).await?;
+        let mut update = verbs::finish_update(kind, old, new, target)?;
+        if let Update::Unchanged = update {
+            let Some(stored) = self.confirm(key, base).await? else { return Ok(None) };
+            // Storage migrations write objects as they are.
+            if self.inner.converter.is_outdated(kind, base.stored.insert(stored)) {
+                update = Update::Write(old.clone());
+            }
+        }
+        // Also without a change, because the response shows the object.
+        let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { old };
+        self.validate(options, &write, checked).await?;
+        Ok(Some(update))
+    }
+
+    /// `None` after a conflict.
+    async fn write_update(
+        &self,
+        key: ObjectKey<'_>,
+        options: &WriteOptions,
+        base: &Base,
+        new: Value,
+        ctx: &Context,
+    ) -> Result<Option<Value>, ApiError> {
+        let write = options.attributes(Operation::Update, key, Some(&base.object));
+        match self.commit(Commit { key, write: &write, ctx, expected: base.revision }, new).await {
+            Ok(Committed::Stored(new, revision)) => Ok(Some(self.written(key, new, revision))),
+            Ok(Committed::DryRun(new)) => self.unwritten(key, base, Ok(new)).await,
+            Ok(Committed::Conflict) => Ok(None),
+            // The write may have taken effect, and must not be repeated.
+            Err(error) if error.code >= 500 || error.code == 429 => Err(error),
+            Err(refusal) => self.unwritten(key, base, Err(refusal)).await,
+        }
+    }
+
+    /// Removes an object whose last finalizer is gone. `None` after a conflict.
+    async fn finish_deletion(
+        &self,
+        key: ObjectKey<'_>,
+        base: &Base,
+        last: Value,
+        dry_run: bool,
+    ) -> Result<Option<Value>, ApiError> {
+        if dry_run {
+            return self.unwritten(key, base, Ok(last)).await;
+        }
+        if key.kind.group.is_empty() && key.kind.resource == "namespaces" {
+            // This is not conditional on the namespace's revision.
+            if self.confirm(key, base).await?.is_none() {
+                return Ok(None);
+            }
+            self.remove_unreadable(key.name).await?;
+        }
+        Ok(self.if_written(key, last, &self.remove(key, base.revision).await?))
     }
 
     /// Removes an object from the store. The certificates of a Node are revoked in the same transaction.
@@ -255,43 +303,65 @@ impl Api {
         deletion: &DeleteOptions,
         options: &WriteOptions,
     ) -> Result<Removed, ApiError> {
-        let given = deletion.given();
+        let mut guess = self.guess(key);
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let ctx = clock::context(&options.user);
-            let (old, Stored { mod_revision: revision, .. }, is_readable) = self.read_any(key).await?;
-            let write = Attributes {
-                dry_run: deletion.dry_run,
-                options: &given,
-                ..options.attributes(Operation::Delete, key, Some(&old))
+            let (base, is_readable) = match guess.take() {
+                Some(base) => (base, true),
+                None => {
+                    self.read_any(key).await.map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?
+                }
             };
-            self.mutate(options, &write, &mut old.clone()).await?;
-            self.validate(options, &write, &old).await?;
-            let planned = verbs::delete(key.kind, &old, deletion, &ctx)?;
-            match if is_readable { planned } else { Deletion::Remove(old.clone()) } {
-                Deletion::Unchanged => return Ok(Removed::Marked(old)),
-                Deletion::Remove(last) => {
-                    if deletion.dry_run {
-                        return Ok(Removed::Deleted(last));
-                    }
-                    if let Written::Done(revision) = self.remove(key, revision).await? {
-                        return Ok(Removed::Deleted(at_revision(last, revision)));
-                    }
+            let planned = self.plan_deletion(key, deletion, options, &base.object).await;
+            let planned = planned.map(|plan| if is_readable { plan } else { Deletion::Remove(base.object.clone()) });
+            let done = match planned {
+                Ok(Deletion::Remove(last)) if !deletion.dry_run => {
+                    self.if_written(key, last, &self.remove(key, base.revision).await?).map(Removed::Deleted)
                 }
-                Deletion::Mark(new) => {
-                    if deletion.dry_run {
-                        return Ok(Removed::Marked(new));
-                    }
-                    let bytes = self.inner.converter.encode(key.kind, &new).await?;
-                    let (bytes, fence) = self.seal(key, bytes).await?;
+                Ok(Deletion::Mark(new)) if !deletion.dry_run => {
+                    let (bytes, fence) = self.seal(key, self.inner.converter.encode(key.kind, &new).await?).await?;
                     let storage = &self.inner.storage;
-                    let written = storage.update(key.storage_key(), bytes, revision, fence.as_slice(), 0).await?;
-                    if let Written::Done(revision) = written {
-                        return Ok(Removed::Marked(at_revision(new, revision)));
-                    }
+                    let written = storage.update(key.storage_key(), bytes, base.revision, fence.as_slice(), 0).await?;
+                    self.if_written(key, new, &written).map(Removed::Marked)
                 }
+                unwritten => self.unwritten(key, &base, unwritten).await?.map(|plan| match plan {
+                    Deletion::Remove(last) => Removed::Deleted(last),
+                    Deletion::Mark(new) => Removed::Marked(new),
+                    Deletion::Unchanged => Removed::Marked(base.object),
+                }),
+            };
+            if let Some(removed) = done {
+                return Ok(removed);
             }
         }
         Err(ApiError::stale(&key.kind.group, &key.kind.resource, key.name))
+    }
+
+    async fn plan_deletion(
+        &self,
+        key: ObjectKey<'_>,
+        deletion: &DeleteOptions,
+        options: &WriteOptions,
+        old: &Value,
+    ) -> Result<Deletion, ApiError> {
+        let given = deletion.given();
+        let write = Attributes {
+            dry_run: deletion.dry_run,
+            options: &given,
+            ..options.attributes(Operation::Delete, key, Some(old))
+        };
+        self.mutate(options, &write, &mut old.clone()).await?;
+        self.validate(options, &write, old).await?;
+        verbs::delete(key.kind, old, deletion, &clock::context(&options.user))
+    }
+
+    fn if_written(&self, key: ObjectKey<'_>, object: Value, written: &Written) -> Option<Value> {
+        if let Written::Done(revision) = written { Some(self.written(key, object, *revision)) } else { None }
+    }
+
+    /// The answer to a write at this revision.
+    fn written(&self, key: ObjectKey<'_>, object: Value, revision: i64) -> Value {
+        self.inner.recent_writes.record(key, revision);
+        at_revision(object, revision)
     }
 }
 

@@ -55,6 +55,10 @@ impl Registration {
         let storage = self.api.storage();
         for place in [self.address.to_string()].into_iter().chain(self.named.clone()) {
             let own = format!("{SERVERS}{place}");
+            // An idle cluster writes nothing to its disks.
+            if storage.keep_alive(own.clone()).await? {
+                continue;
+            }
             let (present, _) = storage.get(own.clone()).await?;
             let expected = present.map_or(0, |stored| stored.mod_revision);
             storage.update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S).await?;

@@ -135,6 +135,13 @@ pub(super) fn txn_call(mut endpoint: Endpoint, request: pb::TxnRequest) -> Call<
     Box::pin(async move { endpoint.kv.txn(request).await })
 }
 
+pub(super) fn keep_alive_call(mut endpoint: Endpoint, id: i64) -> Call<Option<pb::LeaseKeepAliveResponse>> {
+    Box::pin(async move {
+        let mut answers = endpoint.lease.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id })).await?;
+        answers.get_mut().message().await.map(tonic::Response::new)
+    })
+}
+
 pub(super) fn transport(service: impl StoreService) -> Transport {
     BoxCloneSyncService::new(service.map_err(|error| TransportError(error.into())))
 }

@@ -30,7 +30,7 @@ pub use watch::{StorePosition, StoreWatch, WatchBatch, WatchError};
 
 use crate::encryption::Encryption;
 use crate::limits;
-use endpoints::{Endpoints, range_call, transport, txn_call};
+use endpoints::{Endpoints, keep_alive_call, range_call, transport, txn_call};
 
 /// A value and the revision that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +69,10 @@ pub enum Precondition {
     /// The key was not written after this revision. The write also touches the key, so of all writes that were decided at
     /// the same revision, only one succeeds.
     Fence { key: Bytes, revision: i64 },
+    /// Like `Fence`, and the write leaves a token in the key.
+    TakeFence { key: Bytes, revision: i64, token: Bytes },
+    /// The key still has this token, so only writes that know it have touched the key since it was taken.
+    HoldFence { key: Bytes, token: Bytes },
     /// Like `At`, with 0 for a key that does not exist. The write also gives the key this value.
     Replace { key: Bytes, mod_revision: i64, value: Bytes },
 }
@@ -79,7 +83,12 @@ impl Precondition {
             Self::At { key, mod_revision } | Self::Replace { key, mod_revision, .. } => {
                 mod_revision_is(key.clone(), *mod_revision)
             }
-            Self::Fence { key, revision } => {
+            Self::HoldFence { key, token } => pb::Compare {
+                target: CompareTarget::Value.into(),
+                target_union: Some(TargetUnion::Value(token.clone())),
+                ..mod_revision_is(key.clone(), 0)
+            },
+            Self::Fence { key, revision } | Self::TakeFence { key, revision, .. } => {
                 pb::Compare { result: CompareResult::Less.into(), ..mod_revision_is(key.clone(), revision + 1) }
             }
         }
@@ -88,7 +97,9 @@ impl Precondition {
     fn effect(&self) -> Option<Op> {
         match self {
             Self::At { .. } => None,
-            Self::Replace { key, value, .. } => {
+            Self::Replace { key, value, .. }
+            | Self::TakeFence { key, token: value, .. }
+            | Self::HoldFence { key, token: value } => {
                 Some(Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() }))
             }
             Self::Fence { key, .. } => Some(Op::RequestPut(pb::PutRequest { key: key.clone(), ..Default::default() })),
@@ -309,6 +320,15 @@ impl Storage {
             self.inner.shared_leases.lock().push(SharedLease { ttl_s, id: response.id, granted: now, keys: 1 });
         }
         Ok(response.id)
+    }
+
+    /// Restarts the time to live of `key`, without a write. False if it has expired.
+    pub(crate) async fn keep_alive(&self, key: String) -> Result<bool, StoreFailure> {
+        let request = pb::RangeRequest { key: key.into(), ..Default::default() };
+        let (found, _) = self.inner.endpoints.call(|e| range_call(e, request.clone())).await?;
+        let Some(id) = found.kvs.first().map(|kv| kv.lease).filter(|id| *id != 0) else { return Ok(false) };
+        let (answer, _) = self.inner.endpoints.call(|e| keep_alive_call(e, id)).await?;
+        Ok(answer.is_some_and(|answer| answer.ttl > 0))
     }
 
     /// Compacts the history before `revision`.

@@ -67,6 +67,7 @@ impl HttpServer {
         if accepts_gzip {
             response = gzip::compress(response).await;
         }
+        self.inner.pace.announce(uri.path(), response.headers_mut());
         respond::warn(&mut response, &exchange.warnings.take());
         response
             .headers_mut()
@@ -139,9 +140,9 @@ impl HttpServer {
         exchange: &Exchange,
     ) -> Result<(User, Option<Credentials>), ApiError> {
         let authenticated = match &exchange.peer {
-            Peer::Tls { certificates, .. } => match self.check_certificate(&exchange.peer) {
+            Peer::Tls { .. } => match self.check_certificate(&exchange.peer) {
                 Ok(()) => {
-                    self.authenticate(&parts.headers, certificates).await.map(|(user, found)| (user, Some(found)))
+                    self.authenticate(&parts.headers, &exchange.peer).await.map(|(user, found)| (user, Some(found)))
                 }
                 Err(refusal) => Err(refusal),
             },

@@ -29,6 +29,7 @@ mod objects;
 mod outgoing;
 mod panics;
 mod patch;
+mod pool;
 mod protobuf;
 mod providers;
 mod proxy;
@@ -60,10 +61,11 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
-use super::bound_pods::BoundPodsView;
 use super::openapi::OpenApi;
 use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
+use super::watch_cache::WatchCache;
+use crate::apiserver::pace::Announcer;
 use crate::auth::authentication::certificate::Certificate;
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::token::SigningKey;
@@ -153,10 +155,12 @@ struct Inner {
     openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
     api_services: RwLock<aggregation::ApiServices>,
     /// The pods of each node, which determine what its agent may read.
-    bound_pods: BoundPodsView,
+    bound_pods: Arc<WatchCache>,
+    outgoing: pool::Pool,
     seats: Arc<seats::SeatQueue>,
     large_bodies: Arc<large_bodies::LargeBodies>,
     controllers: Pulse,
+    pace: Arc<Announcer>,
     requests: Arc<metrics::RequestMetrics>,
     metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
     revocations: Revocations,
@@ -199,8 +203,14 @@ impl Call {
 
 impl HttpServer {
     #[must_use]
-    pub(crate) fn new(api: Api, access: Access, controllers: Pulse, shutdown: CancellationToken) -> Self {
-        let (bound_pods, seats) = (BoundPodsView::new(api.cache(core_kind("pods"))), Arc::default());
+    pub(crate) fn new(
+        api: Api,
+        access: Access,
+        controllers: Pulse,
+        pace: Arc<Announcer>,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let (bound_pods, seats) = (api.cache(core_kind("pods")), Arc::default());
         let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
         let inner = Arc::new(Inner {
             api,
@@ -208,9 +218,11 @@ impl HttpServer {
             openapi,
             api_services,
             bound_pods,
+            outgoing: pool::Pool::default(),
             seats,
             large_bodies: Arc::default(),
             controllers,
+            pace,
             requests,
             metrics_sources: Mutex::default(),
             revocations: Revocations::default(),

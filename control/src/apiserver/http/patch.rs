@@ -5,6 +5,7 @@ use http::StatusCode;
 use kontiki_kinds::catalog::{Context, Kind};
 use kontiki_kinds::verbs::list::Query;
 use kontiki_kinds::verbs::{self, Target};
+use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, patch, strict};
 use serde_json::Value;
@@ -106,10 +107,16 @@ impl<'a> Patch<'a> {
     }
 
     pub(super) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+        let copy = |patch: &Value| {
+            let mut named = patch["metadata"].as_object().into_iter().flatten().map(|(name, _)| name);
+            // Also as part of a directive.
+            let edits_managers = named.any(|name| name.ends_with("managedFields"));
+            if edits_managers { old.clone() } else { without_managed_fields(old) }
+        };
         match self {
             Self::Json(ops) => patch::json(old, ops),
-            Self::Merge(document) => patch::merge(old, document),
-            Self::Strategic(document) => patch::strategic(old, document, gvk),
+            Self::Merge(document) => patch::merge_into(copy(document), document),
+            Self::Strategic(document) => patch::strategic_into(copy(document), document, gvk),
         }
     }
 }

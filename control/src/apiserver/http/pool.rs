@@ -176,7 +176,8 @@ mod tests {
         let mut servers = Vec::new();
         for _ in 0..=limits::OUTGOING_IDLE_MAX {
             let (client, server) = tokio::io::duplex(64);
-            pool.idle.lock().push(remote(1), handshake(client, "a test").await.unwrap());
+            let connection = handshake(client, "a test").await.unwrap();
+            pool.idle.lock().push(remote(1), connection);
             servers.push(server);
         }
         assert_eq!(pool.idle.lock().connections.len(), limits::OUTGOING_IDLE_MAX);

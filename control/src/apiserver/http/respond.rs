@@ -42,7 +42,9 @@ pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
 
 #[must_use]
 pub(crate) fn encoded(value: &Value) -> Bytes {
-    serde_json::to_vec(value).expect("JSON values serialize").into()
+    let mut json = Vec::with_capacity(limits::ENCODING_BUFFER_SIZE);
+    serde_json::to_writer(&mut json, value).expect("JSON values serialize");
+    json.into()
 }
 
 /// An error response.

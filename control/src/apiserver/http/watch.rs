@@ -21,10 +21,13 @@ use super::negotiate::Format;
 use super::objects::{response_format, watch_options};
 use super::protobuf::IsWatch;
 use super::{Call, HandlerResult, HttpServer, respond};
-use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher};
+use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher, metadata_of};
 use crate::auth::authentication::Credentials;
 use crate::clock;
 use crate::limits;
+
+/// What surrounds the object of an event, at most.
+const EVENT_FRAME: &str = "{\"type\":\"MODIFIED\",\"object\":}\n";
 
 /// State of an open watch.
 struct WatchResponse {
@@ -153,6 +156,8 @@ impl WatchResponse {
                 }
                 events = self.watcher.next() => match events {
                     Ok(events) => {
+                        let size = |event: &WatchEvent| event.entry().json.len() + EVENT_FRAME.len();
+                        out.reserve(events.iter().map(size).sum());
                         events.iter().for_each(|event| self.write_change(&mut out, event));
                         return Some(out.freeze());
                     }
@@ -206,15 +211,17 @@ async fn tick(interval: &mut Option<Interval>) {
 
 fn encode_object(kind: &Kind, format: Format, entry: &Entry, revision: i64, columns_sent: &mut bool) -> Bytes {
     let json = entry.json_at(revision);
-    if let Format::Json | Format::Yaml = format {
-        return json;
+    match format {
+        Format::Json | Format::Yaml => json,
+        Format::Partial(version, _) if table::shows_all_metadata(kind) => {
+            let head = format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#);
+            [&head, metadata_of(&json), "}"].concat().into()
+        }
+        Format::Partial(..) | Format::Table(..) => {
+            let object = serde_json::from_slice(&json).expect("encoded by the cache");
+            respond::encoded(&formatted(kind, format, object, columns_sent))
+        }
     }
-    respond::encoded(&formatted(
-        kind,
-        format,
-        serde_json::from_slice(&json).expect("encoded by the cache"),
-        columns_sent,
-    ))
 }
 
 fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool) -> Value {
@@ -233,7 +240,7 @@ fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool
 }
 
 fn write_event(out: &mut BytesMut, kind: &str, object: &[u8]) {
-    out.reserve(object.len() + r#"{"type":"MODIFIED","object":} "#.len());
+    out.reserve(object.len() + EVENT_FRAME.len());
     out.extend_from_slice(b"{\"type\":\"");
     out.extend_from_slice(kind.as_bytes());
     out.extend_from_slice(b"\",\"object\":");

@@ -5,10 +5,14 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::{meta, set_meta};
-use kontiki_schema::stored::check_types;
-use serde_json::Value;
+use kontiki_schema::stored::{Outline, check_types, outline};
+use kontiki_schema::types::TypeRef;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
 use crate::apiserver::etcd::Stored;
+use crate::limits;
 use crate::tasks::contained;
 
 /// An encoded object, and the values that selectors match.
@@ -41,9 +45,26 @@ impl Entry {
         entry.inspect_err(|why| tracing::error!(key = ?key(), why, "lists and watches omit a stored object")).ok()
     }
 
+    /// Like [`Self::from_stored`], several times faster. `None` unless `plain` can be served as it is stored.
+    #[must_use]
+    pub(crate) fn from_text(kind: &Kind, stored: &Stored, plain: &[u8]) -> Option<Self> {
+        let (TypeRef::Message(message), false) = (kind.type_ref(), kind.strategy.is_converted()) else { return None };
+        let Outline { head, version_at } = outline(message, plain, &kind.strategy.selected_paths())?;
+        check_identity(kind, stored, &head).ok()?;
+        let version = format!(r#","resourceVersion":"{}""#, stored.mod_revision);
+        let json = [&plain[..version_at], version.as_bytes(), &plain[version_at..]].concat();
+        contained(|| Self::with_json(kind, &head, stored.mod_revision, json.into()))
+    }
+
     /// `object` already has `revision` as its `resourceVersion`.
     #[must_use]
     pub(crate) fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
+        // A copy, because the buffer is up to twice as large as its content.
+        let json = Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize"));
+        Self::with_json(kind, object, revision, json)
+    }
+
+    fn with_json(kind: &Kind, object: &Value, revision: i64, json: Bytes) -> Self {
         let labels = object["metadata"]["labels"].as_object().into_iter().flatten();
         let mut labels: Box<[_]> = labels.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect();
         labels.sort_unstable();
@@ -53,8 +74,7 @@ impl Entry {
             revision,
             labels,
             fields: kind.strategy.selectable_fields(object).into(),
-            // A copy, because the buffer is up to twice as large as its content.
-            json: Bytes::copy_from_slice(&serde_json::to_vec(object).expect("JSON values serialize")),
+            json,
         }
     }
 
@@ -85,14 +105,39 @@ impl Entry {
         if revision == self.revision {
             return self.json.clone();
         }
-        let mut object = self.object();
-        set_meta(&mut object, "resourceVersion", Some(revision.to_string().into()));
-        serde_json::to_vec(&object).expect("JSON values serialize").into()
+        let version =
+            serde_json::from_str::<Versioned<'_>>(metadata_of(&self.json)).expect("encoded by the cache").version;
+        let start = version.get().as_ptr().addr() - self.json.as_ptr().addr();
+        let (before, after) = (&self.json[..start], &self.json[start + version.get().len()..]);
+        [before, format!("\"{revision}\"").as_bytes(), after].concat().into()
     }
+}
+
+/// The value of `metadata` in the JSON of an [`Entry`].
+#[must_use]
+pub(crate) fn metadata_of(json: &[u8]) -> &str {
+    serde_json::from_slice::<WithMetadata<'_>>(json).expect("encoded by the cache").metadata.get()
+}
+
+#[derive(Deserialize)]
+struct WithMetadata<'a> {
+    #[serde(borrow)]
+    metadata: &'a RawValue,
+}
+
+#[derive(Deserialize)]
+struct Versioned<'a> {
+    #[serde(borrow, rename = "resourceVersion")]
+    version: &'a RawValue,
 }
 
 /// Checks that clients can decode an object in its served form, and will find it again under its name.
 pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
+    check_identity(kind, stored, object)?;
+    check_types(kind.type_ref(), object).map_err(|path| format!("{path} has a wrong type or format"))
+}
+
+fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
     let (namespace, name) = (meta(object, "namespace"), meta(object, "name"));
     let key = if kind.namespaced { format!("/{namespace}/{name}") } else { format!("/{name}") };
     if name.is_empty() || !stored.key.ends_with(key.as_bytes()) {
@@ -103,7 +148,7 @@ pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Resu
     if kind.strategy.custom().is_none() && !(is("kind", &kind.kind) && is("apiVersion", &kind.api_version())) {
         return Err("it is of another kind".to_owned());
     }
-    check_types(kind.type_ref(), object).map_err(|path| format!("{path} has a wrong type or format"))
+    Ok(())
 }
 
 /// Brings a stored object into the form in which the kind is served, and adds its `resourceVersion`.
@@ -125,8 +170,38 @@ pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
 /// Encodes an object for the store, without `resourceVersion`, which follows from the key's revision.
 #[must_use]
 pub(crate) fn encode(kind: &Kind, object: &Value) -> Bytes {
-    let mut object = object.clone();
-    kind.strategy.convert_to_storage(&mut object);
-    set_meta(&mut object, "resourceVersion", None);
-    serde_json::to_vec(&object).expect("JSON values serialize").into()
+    let mut object = Cow::Borrowed(object);
+    if kind.strategy.is_converted() {
+        kind.strategy.convert_to_storage(object.to_mut());
+    }
+    let mut json = Vec::with_capacity(limits::ENCODING_BUFFER_SIZE);
+    let members = object.as_object().into_iter().flatten().map(|(name, value)| match value {
+        Value::Object(metadata) if name == "metadata" => (name, Member::Metadata(metadata)),
+        value => (name, Member::Other(value)),
+    });
+    serde_json::Serializer::new(&mut json).collect_map(members).expect("JSON values serialize");
+    json.into()
 }
+
+/// A member of an object as it is stored.
+enum Member<'a> {
+    /// Sorted, so that [`Entry::from_text`] accepts it.
+    Metadata(&'a Map<String, Value>),
+    Other(&'a Value),
+}
+
+impl Serialize for Member<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Metadata(metadata) => {
+                let mut members = Vec::from_iter(metadata.iter().filter(|(name, _)| *name != "resourceVersion"));
+                members.sort_unstable_by_key(|(name, _)| *name);
+                serializer.collect_map(members)
+            }
+            Self::Other(value) => value.serialize(serializer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

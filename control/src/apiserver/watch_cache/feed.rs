@@ -33,7 +33,7 @@ struct EndGuard<'a>(&'a WatchCache);
 impl Drop for EndGuard<'_> {
     fn drop(&mut self) {
         self.0.has_ended.store(true, Ordering::SeqCst);
-        self.0.reached.send_modify(|_| {});
+        self.0.subscribers.lock().wake_all();
     }
 }
 

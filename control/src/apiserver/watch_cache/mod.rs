@@ -7,18 +7,24 @@
 
 mod entry;
 mod feed;
+pub(crate) mod index;
+mod parsed;
+mod subscribers;
+#[cfg(test)]
+mod tests;
+mod usage;
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-pub(crate) use entry::{Entry, check_served, complete, encode};
+pub(crate) use entry::{Entry, check_served, complete, encode, metadata_of};
 pub(crate) use watcher::{WatchEvent, Watcher};
 
 use super::conversion::Converter;
@@ -27,6 +33,13 @@ use crate::limits;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
+use subscribers::Subscribers;
+
+/// The field by which each node selects its pods.
+const NODE_NAME: &str = "spec.nodeName";
+
+/// Objects by their keys relative to the resource's prefix: `namespace/name` or `name`.
+type Items = BTreeMap<Box<str>, Arc<Entry>>;
 
 /// A change to an object.
 #[derive(Debug)]
@@ -44,13 +57,15 @@ pub(crate) struct WatchCache {
     storage: Storage,
     converter: Converter,
     state: RwLock<State>,
+    /// Locked after `state`.
+    subscribers: Mutex<Subscribers>,
     /// The revision that the feed has reached; 0 before the first list.
     reached: watch::Sender<i64>,
     /// Why the first list fails for now, although the store answers.
     obstacle: watch::Sender<Option<StoreFailure>>,
     /// Notified when a reader waits for a revision: the feed then requests a progress notification.
     progress_wanted: Notify,
-    /// Set when the feed stops for good. Watchers are then woken through `reached`.
+    /// Set when the feed stops for good.
     has_ended: AtomicBool,
 }
 
@@ -62,8 +77,10 @@ impl std::fmt::Debug for WatchCache {
 
 #[derive(Default)]
 struct State {
-    /// By key relative to the resource's prefix: `namespace/name` or `name`.
-    items: BTreeMap<Box<str>, Arc<Entry>>,
+    items: Items,
+    /// Those that have a [`NODE_NAME`].
+    by_node: HashMap<Box<str>, Items>,
+    indexes: index::Indexes,
     /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it has one: a DELETED event
     /// would make the garbage collector delete the dependents.
     unreadable: BTreeSet<String>,
@@ -77,6 +94,24 @@ struct State {
     epoch: u64,
     /// When that was, and from which of the store's clusters.
     listed: Option<(Instant, u64)>,
+}
+
+impl State {
+    /// Moves an object in [`Self::by_node`] from where it was before a change to where it is afterwards.
+    fn index(&mut self, key: &str, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
+        let [from, to] = [before, after].map(|entry| entry?.field(NODE_NAME).filter(|node| !node.is_empty()));
+        if let Some(node) = from.filter(|_| from != to)
+            && let Some(items) = self.by_node.get_mut(node)
+        {
+            items.remove(key);
+            if items.is_empty() {
+                self.by_node.remove(node);
+            }
+        }
+        if let Some((node, entry)) = to.zip(after) {
+            self.by_node.entry(node.into()).or_default().insert(key.into(), entry.clone());
+        }
+    }
 }
 
 /// Objects at a single revision.
@@ -102,6 +137,15 @@ impl Filter<'_> {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
+    /// The key of the only object that it can select, if it pins a name.
+    fn key(&self, is_namespaced: bool) -> Option<String> {
+        let name = self.fields.pinned("metadata.name")?;
+        match self.namespace {
+            Some(namespace) => Some(format!("{namespace}/{name}")),
+            None => (!is_namespaced).then(|| name.to_owned()),
+        }
+    }
+
     #[must_use]
     pub(crate) fn accepts(&self, entry: &Entry) -> bool {
         self.namespace.is_none_or(|n| n == &*entry.namespace)
@@ -120,6 +164,7 @@ impl WatchCache {
             storage,
             converter,
             state: RwLock::new(State::default()),
+            subscribers: Mutex::default(),
             reached,
             obstacle,
             progress_wanted: Notify::new(),
@@ -136,13 +181,6 @@ impl WatchCache {
     #[must_use]
     pub(crate) fn prefix(&self) -> String {
         format!("/registry/{}/", &self.kind.storage_prefix)
-    }
-
-    /// Changes whenever an object does.
-    #[must_use]
-    pub(crate) fn version(&self) -> (u64, u64) {
-        let state = self.state.read();
-        (state.epoch, state.first_position + state.history.len() as u64)
     }
 
     /// The revision that the cache has reached.
@@ -165,6 +203,9 @@ impl WatchCache {
 
     /// Waits for the first list.
     pub(crate) async fn wait_ready(&self) -> Result<(), ApiError> {
+        if self.revision() > 0 {
+            return Ok(());
+        }
         let mut obstacle = self.obstacle.subscribe();
         tokio::select! {
             biased;
@@ -224,21 +265,25 @@ impl WatchCache {
     /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0 for all).
     #[must_use]
     pub(crate) fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
+        self.select(&self.state.read(), filter, start, limit)
+    }
+
+    fn select(&self, state: &State, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
         let scope = filter.namespace.map(|n| format!("{n}/")).unwrap_or_default();
         let from = if start > scope.as_str() { start } else { scope.as_str() };
-        let state = self.state.read();
         let revision = self.revision();
-        // A pinned name allows a direct lookup.
-        if let Some(name) = filter.fields.pinned("metadata.name")
-            && (filter.namespace.is_some() || !self.kind.namespaced)
-        {
-            let found = state.items.get(format!("{scope}{name}").as_str()).filter(|e| filter.accepts(e)).cloned();
+        if let Some(key) = filter.key(self.kind.namespaced) {
+            let found = state.items.get(key.as_str()).filter(|e| filter.accepts(e)).cloned();
             return Snapshot { revision, items: found.into_iter().collect(), truncated: None };
         }
+        let none = Items::new();
+        let candidates = match filter.fields.pinned(NODE_NAME) {
+            None | Some("") => &state.items,
+            Some(node) => state.by_node.get(node).unwrap_or(&none),
+        };
         let mut items = Vec::new();
         let mut last = None;
-        let mut range = state
-            .items
+        let mut range = candidates
             .range::<str, _>((Bound::Included(from), Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(&scope));
         for (key, entry) in range.by_ref() {
@@ -276,6 +321,7 @@ impl WatchCache {
     /// Applies the changes of complete revisions, in order. `None` is the write of an unreadable object.
     fn apply(&self, changes: Vec<(String, Option<Change>)>, complete_to: i64) {
         let mut state = self.state.write();
+        let subscribers = self.subscribers.lock();
         for (key, change) in changes {
             let Some(mut change) = change else {
                 state.unreadable.insert(key);
@@ -284,15 +330,18 @@ impl WatchCache {
             state.unreadable.remove(&key);
             // Prefer the shared cached entry to the store's separate copy.
             let before = match &change.current {
-                Some(entry) => state.items.insert(key.into(), entry.clone()),
+                Some(entry) => state.items.insert(key.as_str().into(), entry.clone()),
                 None => state.items.remove(key.as_str()),
             };
+            state.index(&key, before.as_ref(), change.current.as_ref());
+            state.indexes.change(&self.kind, before.as_ref(), change.current.as_ref());
             if before.is_some() {
                 change.previous = before;
             }
             if change.current.is_none() && change.previous.is_none() {
                 continue;
             }
+            subscribers.announce(&key, &change, state.first_position + state.history.len() as u64);
             state.history_bytes += change_size(&change);
             state.history.push_back(Arc::new(change));
         }
@@ -311,18 +360,15 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(
-        &self,
-        items: BTreeMap<Box<str>, Arc<Entry>>,
-        unreadable: BTreeSet<String>,
-        revision: i64,
-        listed: (Instant, u64),
-    ) {
+    fn replace(&self, items: Items, unreadable: BTreeSet<String>, revision: i64, listed: (Instant, u64)) {
         let mut state = self.state.write();
         let is_newer = |(key, old): (&str, &Entry)| items.get(key).is_some_and(|new| new.revision < old.revision);
         let is_restored = revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
         state.listed = Some(listed);
         state.unreadable = unreadable;
+        state.indexes = index::Indexes::default();
+        state.by_node.clear();
+        items.iter().for_each(|(key, entry)| state.index(key, None, Some(entry)));
         state.items = items;
         state.first_position += state.history.len() as u64;
         state.history.clear();
@@ -330,6 +376,7 @@ impl WatchCache {
         state.complete_after = revision;
         state.epoch += 1;
         self.reached.send_modify(|reached| *reached = revision);
+        self.subscribers.lock().wake_all();
         if is_restored {
             tracing::warn!(resource = &self.kind.resource, revision, "the store has been restored to an earlier state");
             self.storage.restores().send_replace(());

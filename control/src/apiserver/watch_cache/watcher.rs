@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
-use tokio::sync::watch;
 
-use super::{Change, Entry, Filter, WatchCache};
+use super::subscribers::{Cursor, Topic};
+use super::{Change, Entry, Filter, State, WatchCache};
 
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +18,14 @@ pub(crate) enum WatchEvent {
     Deleted(Arc<Entry>, i64),
 }
 
+impl WatchEvent {
+    #[must_use]
+    pub(crate) fn entry(&self) -> &Arc<Entry> {
+        let (Self::Added(entry) | Self::Modified(entry) | Self::Deleted(entry, _)) = self;
+        entry
+    }
+}
+
 /// Reads the changes of a cache at its own pace.
 pub(crate) struct Watcher {
     cache: Arc<WatchCache>,
@@ -25,9 +33,8 @@ pub(crate) struct Watcher {
     labels: LabelSelector,
     fields: FieldSelector,
     epoch: u64,
-    /// Position of the next change.
-    position: u64,
-    reached: watch::Receiver<i64>,
+    topic: (Topic, Box<str>),
+    cursor: Arc<Cursor>,
     /// The client has seen all changes up to this revision.
     start: i64,
     /// All changes up to this revision have been processed.
@@ -43,16 +50,11 @@ impl Watcher {
         labels: LabelSelector,
         fields: FieldSelector,
     ) -> (Self, Vec<Arc<Entry>>) {
-        let mut reached = cache.reached.subscribe();
         // The lock makes objects and cursor consistent, because changes take it exclusively.
         let state = cache.state.read();
         let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
-        let items = state.items.values().filter(|e| filter.accepts(e)).cloned().collect();
-        let (epoch, position) = (state.epoch, state.first_position + state.history.len() as u64);
-        let revision = *reached.borrow_and_update();
-        drop(state);
-        let start = revision;
-        (Self { cache, namespace, labels, fields, epoch, position, reached, start, revision }, items)
+        let items = cache.select(&state, &filter, "", 0).items;
+        (Self::subscribe(&cache, &state, &filter, cache.revision(), None), items)
     }
 
     /// Starts after `revision`.
@@ -66,22 +68,38 @@ impl Watcher {
         fields: FieldSelector,
         revision: i64,
     ) -> Result<Self, ApiError> {
-        let reached = cache.reached.subscribe();
         let state = cache.state.read();
         if revision < state.complete_after {
             return Err(too_old(revision, state.complete_after));
         }
         let skip = state.history.partition_point(|change| change.revision <= revision);
-        let (epoch, position) = (state.epoch, state.first_position + skip as u64);
-        drop(state);
-        let start = revision;
-        Ok(Self { cache, namespace, labels, fields, epoch, position, reached, start, revision })
+        let unread = (skip < state.history.len()).then_some(state.first_position + skip as u64);
+        let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
+        Ok(Self::subscribe(&cache, &state, &filter, revision, unread))
+    }
+
+    fn subscribe(cache: &Arc<WatchCache>, state: &State, filter: &Filter<'_>, start: i64, unread: Option<u64>) -> Self {
+        let (topic, cursor) = (Topic::of(filter, cache.kind.namespaced), Arc::new(Cursor::new(unread)));
+        cache.subscribers.lock().add(&topic, &cursor);
+        Self {
+            cache: cache.clone(),
+            namespace: filter.namespace.map(str::to_owned),
+            labels: filter.labels.clone(),
+            fields: filter.fields.clone(),
+            epoch: state.epoch,
+            topic,
+            cursor,
+            start,
+            revision: start,
+        }
     }
 
     /// The revision up to which all changes have been delivered, as used in bookmarks.
     #[must_use]
     pub(crate) fn revision(&self) -> i64 {
-        self.revision
+        let state = self.cache.state.read();
+        let is_current = state.epoch == self.epoch && self.cursor.unread().is_none();
+        if is_current { self.revision.max(self.cache.revision()) } else { self.revision }
     }
 
     /// Waits for matching changes.
@@ -90,7 +108,6 @@ impl Watcher {
     /// 410 if this watcher is too slow for the history, 503 if the cache has stopped.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
-            self.reached.borrow_and_update();
             let events = self.take()?;
             if !events.is_empty() {
                 return Ok(events);
@@ -98,49 +115,44 @@ impl Watcher {
             if self.cache.has_ended.load(Ordering::SeqCst) {
                 return Err(ApiError::unavailable("the watch cache has stopped", 1));
             }
-            self.reached.changed().await.expect("the cache has the sender");
-        }
-    }
-
-    /// Returns pending changes without waiting.
-    ///
-    /// # Errors
-    /// 410 if this watcher is too slow for the history.
-    pub(crate) fn pending(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
-        let mut events = Vec::new();
-        loop {
-            let before = self.position;
-            events.extend(self.take()?);
-            if self.position == before {
-                return Ok(events);
+            if self.cursor.unread().is_none() {
+                self.cursor.wake.notified().await;
             }
         }
     }
 
     fn take(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
-        let cache = self.cache.clone();
-        let state = cache.state.read();
-        if state.epoch != self.epoch || self.position < state.first_position {
+        let state = self.cache.state.read();
+        let end = state.first_position + state.history.len() as u64;
+        let mut position = self.cursor.unread().unwrap_or(end);
+        if state.epoch != self.epoch || position < state.first_position {
             return Err(too_old(self.revision, state.complete_after));
         }
-        let skip = usize::try_from(self.position - state.first_position).expect("the history fits in memory");
+        let skip = usize::try_from(position - state.first_position).expect("the history fits in memory");
         let filter = Filter { namespace: self.namespace.as_deref(), labels: &self.labels, fields: &self.fields };
         let mut events = Vec::new();
-        for change in state.history.iter().skip(skip).take(CHANGES_PER_TURN) {
-            self.position += 1;
+        for change in state.history.range(skip..).take(CHANGES_PER_TURN) {
+            position += 1;
             self.revision = self.revision.max(change.revision);
             // A watcher that moved here from a server further ahead has already seen the first changes.
             if change.revision > self.start {
                 events.extend(event(change, &filter));
             }
         }
-        if self.position == state.first_position + state.history.len() as u64 {
-            self.revision = self.revision.max(*cache.reached.borrow());
-        } else if events.is_empty() {
-            // More changes are pending, so process them without waiting for a new one.
-            self.reached.mark_changed();
-        }
+        self.cursor.set_unread((position < end).then_some(position));
         Ok(events)
+    }
+
+    /// Whether a change has woken it.
+    #[cfg(test)]
+    pub(super) fn is_woken(&self) -> bool {
+        self.cursor.unread().is_some()
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.cache.subscribers.lock().remove(&self.topic, &self.cursor);
     }
 }
 
