@@ -278,12 +278,21 @@ impl Raft {
 
     /// Whether Raft campaigns when its own timer has expired. It does not at first.
     pub(crate) fn allow_elections(&self, allowed: bool) {
-        self.core.runtime_config().elect(allowed && !self.is_retired.load(Ordering::Relaxed));
+        let allowed = allowed && !self.is_retired.load(Ordering::Relaxed);
+        self.core.runtime_config().elect(allowed);
+        // The tick fires five times per heartbeat, and has nothing else to do.
+        self.core.runtime_config().tick(allowed);
     }
 
+    /// Whether reads may send heartbeats.
     pub(crate) fn allow_heartbeats(&self, allowed: bool) {
         self.sends_heartbeats.store(allowed, Ordering::Relaxed);
-        self.core.runtime_config().heartbeat(allowed);
+    }
+
+    /// Sends one heartbeat to each follower, if this member leads. Raft sends none by itself.
+    pub(crate) async fn send_heartbeat(&self) {
+        // Fails only when Raft has stopped.
+        let _ = self.core.trigger().heartbeat().await;
     }
 
     /// # Errors
@@ -414,8 +423,10 @@ fn config(options: &RaftOptions) -> openraft::Config {
         enable_leader_restore: Some(false),
         // Replicate in parallel with the leader's own disk write.
         broadcast_submitted_on_append: Some(true),
-        // The member's election timer decides both, because it knows when this process did not run.
+        // The member's election timer decides these, because it knows when this process did not run.
         enable_elect: false,
+        enable_tick: false,
+        enable_heartbeat: false,
         quorum_loss_probe_interval: None,
         backoff: "10ms 20ms 40ms 80ms 160ms 200ms".to_owned(),
         max_payload_entries: limits::APPEND_ENTRIES_MAX,

@@ -13,14 +13,15 @@ use std::future::{Future, Ready, ready};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::future::{Either, FutureExt};
+use futures::future::{Either, FutureExt, TryFutureExt as _};
 use kontiki_api::etcdserverpb::alarm_request::AlarmAction;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
 use tonic::{Extensions, Request, Status};
-use tower::{Service, ServiceExt};
+use tower::{Layer as _, Service, ServiceExt};
 
+use super::surface::KV_PATH;
 use super::{Edge, EdgeConfig};
 use crate::auth::{AuthError, AuthState, Caller};
 use crate::error::StoreError;
@@ -84,9 +85,16 @@ pub fn embedded(
     config: EdgeConfig,
 ) -> impl Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send> + Clone + Send + Sync
 {
-    super::grpc(member, config).map_request(|mut request: http::Request<Body>| {
+    let edge = Edge::new(member, config);
+    let (kv, rest) = (edge.counting().layer(edge.kv()), edge.grpc());
+    tower::service_fn(move |mut request: http::Request<Body>| {
         request.extensions_mut().insert(Embedded);
-        request
+        // As in `Surface`, the frequent calls bypass the router.
+        if request.uri().path().starts_with(KV_PATH) {
+            Either::Left(kv.clone().oneshot(request).map_ok(|response| response.map(Body::new)))
+        } else {
+            Either::Right(rest.clone().oneshot(request))
+        }
     })
 }
 

@@ -21,6 +21,8 @@ use super::metrics::layer::{Call, Counted};
 use super::offloading::Offloading;
 use crate::io::serve::Received;
 
+pub(super) const KV_PATH: &str = "/etcdserverpb.KV/";
+
 type Kv = Counted<Authorized<Offloading<KvServer<Edge>>>>;
 
 /// Everything that a client port serves.
@@ -50,7 +52,7 @@ impl Service<http::Request<Received>> for Surface {
     }
 
     fn call(&mut self, request: http::Request<Received>) -> Answering {
-        match request.uri().path().starts_with("/etcdserverpb.KV/") && !is_from_web_page(request.headers()) {
+        match request.uri().path().starts_with(KV_PATH) && !is_from_web_page(request.headers()) {
             true => Answering::Kv(self.kv.call(request)),
             false => Answering::Rest(self.rest.call(request)),
         }

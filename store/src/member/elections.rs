@@ -1,4 +1,4 @@
-//! Drives the [`ElectionTimer`]: tells Raft when it may campaign, and when it may send heartbeats.
+//! Drives the [`ElectionTimer`]: tells Raft when it may campaign, and when to send heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,15 @@ impl Shared {
         let mut timer = ElectionTimer::new(self.config.timing);
         let mut changes = self.raft.changes();
         let mut suspicion = std::pin::pin!(Fuse::terminated());
-        let (mut known, mut woke) = (None, Instant::now());
+        let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
         loop {
-            let (step, was_due, width) = (timer.step(), timer.is_due(), timer.width());
+            let (was_due, width) = (timer.is_due(), timer.width());
+            // The next heartbeat ends this sleep, so that an idle follower wakes up once for both.
+            let step = if std::mem::take(&mut is_beat) { timer.step() * 3 / 2 } else { timer.step() };
             if known.is_some() {
                 tokio::select! {
                     () = sleep(step) => {}
+                    () = self.contact.heartbeat.notified() => is_beat = true,
                     changed = changes.changed() => if changed.is_err() { return },
                     Some(length) = &mut suspicion => timer.hiccup(length),
                     () = self.stop.cancelled() => return,
@@ -48,6 +51,12 @@ impl Shared {
             }
             self.raft.allow_elections(timer.is_due());
             self.raft.allow_heartbeats(timer.may_send_heartbeats());
+            if role == Role::Leader
+                && timer.may_send_heartbeats()
+                && raft.membership.membership().nodes().nth(1).is_some()
+            {
+                self.raft.send_heartbeat().await;
+            }
             self.contact.note(timer.silence(), timer.width());
             if timer.width() != width {
                 tracing::info!(factor = timer.width(), "adapted the election timeout to recent delays");

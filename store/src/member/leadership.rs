@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::Shared;
 use super::{Leadership, Member};
@@ -25,6 +25,8 @@ pub(super) struct Contact {
     /// Milliseconds from the member's start to the message.
     heard: AtomicU64,
     resumed: Notify,
+    /// Wakes the election timer while the thread is awake anyway.
+    pub(super) heartbeat: Notify,
     /// The election timer's silence, in milliseconds, and its width.
     silence: AtomicU64,
     width: AtomicU32,
@@ -76,8 +78,8 @@ impl Shared {
         self.contact.width() * self.config.timing.election_max
     }
 
-    /// Raft's leader, unless contact to it is lost; `since` is when it was elected.
-    fn current_leadership(&self, raft: &ServerState, since: Instant) -> Leadership {
+    /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is when it was elected.
+    fn current_leadership(&self, raft: &ServerState, since: Instant) -> (Leadership, Duration) {
         let term = Term(raft.vote.leader_id.term);
         let is_self = raft.leader == Some(self.config.id);
         let silence = match is_self {
@@ -85,10 +87,9 @@ impl Shared {
             true => self.last_acknowledged(raft).map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
             false => self.last_heard().max(since).elapsed().min(self.contact.silence()),
         };
-        let is_silent = silence > SILENT_ELECTIONS * self.election_timeout();
-        match raft.leader {
-            Some(_) if is_silent => Leadership { leader: None, term, is_self: false },
-            leader => Leadership { leader, term, is_self },
+        match (SILENT_ELECTIONS * self.election_timeout()).checked_sub(silence) {
+            Some(left) => (Leadership { leader: raft.leader, term, is_self }, left),
+            None => (Leadership { leader: None, term, is_self: false }, Duration::ZERO),
         }
     }
 }
@@ -112,11 +113,9 @@ impl Member {
 /// Publishes [`Leadership`], and aborts the process if Raft fails.
 pub(super) async fn follow(shared: Arc<Shared>, leading: watch::Sender<Leadership>) {
     let mut changes = shared.raft.changes();
-    let mut ticks = tokio::time::interval(shared.config.timing.election_min);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut elected, mut since) = (None, Instant::now());
     loop {
-        let now = {
+        let (now, left) = {
             let raft = shared.raft.state();
             let current = Some((raft.leader, raft.vote));
             if elected != current {
@@ -137,7 +136,7 @@ pub(super) async fn follow(shared: Arc<Shared>, leading: watch::Sender<Leadershi
         });
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { break },
-            _ = ticks.tick() => {}
+            () = sleep(left.max(shared.config.timing.election_min)) => {}
             () = shared.contact.resumed.notified() => {}
             () = shared.stop.cancelled() => return,
         }

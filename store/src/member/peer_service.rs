@@ -161,6 +161,7 @@ impl Shared {
             return Err("a heartbeat has no entries".to_owned());
         }
         self.heard_from(&request.vote);
+        self.contact.heartbeat.notify_one();
         let response = self.raft.handle_heartbeat(request).await.map_err(text)?;
         Ok(wire::encode_append_response(&response))
     }
