@@ -65,6 +65,8 @@ pub struct ContainerRecord {
     pub image: Option<ImageRef>,
     /// What the spec named when the image was looked up.
     pub requested_image: Option<String>,
+    /// Since when the spec names another image than the running instance has.
+    pub outdated_since: Option<Timestamp>,
     pub user: Option<ContainerUser>,
     /// Some instance was started since the pod last began with its init containers. Later containers wait only for
     /// the first start of a sidecar.
@@ -108,6 +110,7 @@ impl ContainerRecord {
             attempt: None,
             image: None,
             requested_image: None,
+            outdated_since: None,
             user: None,
             was_started: false,
             is_image_ready: false,

@@ -1,10 +1,16 @@
 //! Why containers start again: their policy, a rule that restarts the whole pod, a new sandbox, or a changed spec.
 
-use super::{Activity, ContainerRecord, Machine, containers_of};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+
+use super::{Activity, ContainerRecord, Machine, Next, containers_of};
 use crate::limits::GRACE_DEFAULT_S;
-use crate::pod::backoff::Backoff;
+use crate::pod::backoff::{Backoff, after};
 use crate::pod::restart::{ContainerKind, RestartPolicy, rule_action};
 use crate::pod::termination::Termination;
+
+/// How long a container keeps running after its image has changed. A kubelet takes about this long to report the stop,
+/// and clients such as the conformance suite expect a pod that they have just patched to be still ready.
+const IMAGE_CHANGE_DELAY: SignedDuration = SignedDuration::from_secs(1);
 
 impl Machine {
     /// Whether the container starts again after this end.
@@ -65,20 +71,26 @@ impl Machine {
     }
 
     /// Replaces containers whose image has changed in the spec. A new image resets the back-off.
-    pub(super) fn follow_images(&mut self) {
+    pub(super) fn follow_images(&mut self, now: Timestamp, next: &mut Next) {
         for container in 0..self.containers.len() {
+            let outdated_since = self.containers[container].outdated_since.take();
             let record = &self.containers[container];
             let is_changed =
                 record.requested_image.is_some() && record.requested_image != self.container_spec(container).image;
             if !is_changed || record.activity != Activity::Idle {
                 continue;
             }
+            let record = &mut self.containers[container];
             if !record.is_running() {
-                let record = &mut self.containers[container];
                 (record.requested_image, record.is_image_ready, record.image_failure) = (None, false, None);
                 (record.image_backoff, record.crash_backoff) = (Backoff::default(), Backoff::default());
             } else if record.kind != ContainerKind::Init {
-                self.restart_for_update(container, "definition changed, will be restarted");
+                let due = after(*record.outdated_since.insert(outdated_since.unwrap_or(now)), IMAGE_CHANGE_DELAY);
+                if now < due {
+                    next.wake_at(due);
+                } else {
+                    self.restart_for_update(container, "definition changed, will be restarted");
+                }
             }
         }
     }

@@ -37,7 +37,7 @@ impl Machine {
             (Sandbox::Creating | Sandbox::Ready | Sandbox::Removing, _) => {}
         }
         self.resize(now, next);
-        self.follow_images();
+        self.follow_images(now, next);
         if self.is_restarting_all() {
             self.restart_all();
         }

@@ -160,14 +160,14 @@ impl Replay {
 }
 
 #[test]
-fn a_new_image_replaces_the_container_once() {
+fn a_new_image_replaces_the_container_once_after_a_second() {
     let mut replay = Replay::new(one("Never"));
     replay.prepared(0).started(0, 0, 0).starts_and_stops();
     replay.see(5, Input::Pod(pod(json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "alpine"}]}))));
-    replay.exited(6, 0, 0, 143).image(6, 0).started(6, 0, 1).exited(7, 0, 1, 0);
+    replay.run(6).exited(6, 0, 0, 143).image(6, 0).started(6, 0, 1).exited(7, 0, 1, 0);
     assert_eq!(
         replay.starts_and_stops(),
-        "5: Stop { container: 0, grace_s: 30 }; 6: Start { container: 0, attempt: 1 }"
+        "6: Stop { container: 0, grace_s: 30 }; 6: Start { container: 0, attempt: 1 }"
     );
     assert!(replay.status(7).starts_with("Succeeded"));
 }
