@@ -1,0 +1,164 @@
+//! A history: every request with its outcome, every watch, and what the members held at the end.
+//!
+//! Times count from the start of the run, on one clock. Nobody else writes to the store during the run.
+
+use std::time::Duration;
+
+pub type Revision = i64;
+pub type LeaseId = i64;
+
+/// One of a few keys under a common prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key(pub u16);
+
+/// No two requests write the same value, so a value names its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Value(pub u64);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct History {
+    /// The store's revision before the first operation. None of the keys exists at that revision.
+    pub revision: Revision,
+    pub operations: Vec<Operation>,
+    pub watches: Vec<Watch>,
+    pub replicas: Vec<Replica>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Operation {
+    pub client: usize,
+    /// The member that the request was sent to.
+    pub member: usize,
+    pub invoked: Duration,
+    /// When the response arrived, or the client gave up.
+    pub completed: Duration,
+    pub request: Request,
+    pub outcome: Outcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Request {
+    Get {
+        key: Key,
+    },
+    /// Reads all keys.
+    List,
+    Put {
+        key: Key,
+        value: Value,
+        lease: Option<LeaseId>,
+    },
+    Delete {
+        key: Key,
+    },
+    /// Compare-and-swap, as Kubernetes writes: a put if the key has this mod revision (0: is absent), else a get.
+    Swap {
+        key: Key,
+        mod_revision: Revision,
+        value: Value,
+    },
+    /// Writes two different keys in one transaction.
+    PutPair {
+        keys: [Key; 2],
+        value: Value,
+    },
+    /// No lease id is granted twice.
+    Grant {
+        lease: LeaseId,
+        ttl_s: i64,
+    },
+    KeepAlive {
+        lease: LeaseId,
+    },
+    Revoke {
+        lease: LeaseId,
+    },
+    Compact {
+        revision: Revision,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    Done(Response),
+    /// The request has certainly had no effect.
+    Refused(String),
+    /// The request may have taken effect, or still may.
+    Unknown(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Response {
+    /// Of `Get` and `List`, in the order of the keys.
+    Read {
+        revision: Revision,
+        found: Vec<KeyValue>,
+    },
+    /// Of `Put`, `PutPair`, and a `Swap` that succeeded.
+    Written {
+        revision: Revision,
+    },
+    Deleted {
+        revision: Revision,
+        existed: bool,
+    },
+    /// Of a `Swap` that failed.
+    Conflict {
+        revision: Revision,
+        found: Option<KeyValue>,
+    },
+    /// Of `Grant` and `KeepAlive`.
+    Leased {
+        ttl_s: i64,
+    },
+    Revoked {
+        revision: Revision,
+    },
+    /// Of a `Put`, `KeepAlive` or `Revoke` whose lease does not exist.
+    NoSuchLease,
+    Compacted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct KeyValue {
+    pub key: Key,
+    pub value: Value,
+    pub create_revision: Revision,
+    pub mod_revision: Revision,
+    pub version: i64,
+    pub lease: Option<LeaseId>,
+}
+
+/// One watch of all keys, on one stream. A client resumes with a new one.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Watch {
+    pub client: usize,
+    pub member: usize,
+    /// The first revision that it asked for.
+    pub from: Revision,
+    /// With the time of arrival.
+    pub deliveries: Vec<(Duration, Delivery)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Delivery {
+    Events(Vec<Event>),
+    /// All events up to this revision have been delivered.
+    Progress(Revision),
+    /// The watch has ended, because the revisions before this one are compacted.
+    Compacted(Revision),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Event {
+    Put(KeyValue),
+    Delete { key: Key, revision: Revision },
+}
+
+/// A serializable read of all keys from one member: possibly stale, but a state that the store has had.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Replica {
+    pub member: usize,
+    pub revision: Revision,
+    pub found: Vec<KeyValue>,
+}
