@@ -162,3 +162,68 @@ pub struct Replica {
     pub revision: Revision,
     pub found: Vec<KeyValue>,
 }
+
+impl Request {
+    /// The keys that it puts if it succeeds, with the value and the lease.
+    pub(crate) fn puts(&self) -> Option<(&[Key], Value, Option<LeaseId>)> {
+        match self {
+            Self::Put { key, value, lease } => Some((std::slice::from_ref(key), *value, *lease)),
+            Self::Swap { key, value, .. } => Some((std::slice::from_ref(key), *value, None)),
+            Self::PutPair { keys, value } => Some((keys, *value, None)),
+            Self::Get { .. }
+            | Self::List
+            | Self::Delete { .. }
+            | Self::Grant { .. }
+            | Self::KeepAlive { .. }
+            | Self::Revoke { .. }
+            | Self::Compact { .. } => None,
+        }
+    }
+}
+
+impl Outcome {
+    /// The store's revision right after the request, if the response has one.
+    pub fn revision(&self) -> Option<Revision> {
+        let Self::Done(response) = self else { return None };
+        match response {
+            Response::Read { revision, .. }
+            | Response::Written { revision }
+            | Response::Deleted { revision, .. }
+            | Response::Conflict { revision, .. }
+            | Response::Revoked { revision } => Some(*revision),
+            Response::Leased { .. } | Response::NoSuchLease | Response::Compacted => None,
+        }
+    }
+
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::Unknown(_))
+    }
+}
+
+impl Watch {
+    /// Where the next watch should start: after all that this one has delivered, or at the compact revision.
+    pub fn resume_from(&self) -> Revision {
+        let next = self.deliveries.iter().filter_map(|(_, delivery)| match delivery {
+            Delivery::Events(events) => events.last().map(|event| event.revision().saturating_add(1)),
+            Delivery::Progress(revision) => Some(revision.saturating_add(1)),
+            Delivery::Compacted(revision) => Some(*revision),
+        });
+        next.fold(self.from, Revision::max)
+    }
+}
+
+impl Event {
+    pub fn key(&self) -> Key {
+        match self {
+            Self::Put(kv) => kv.key,
+            Self::Delete { key, .. } => *key,
+        }
+    }
+
+    pub fn revision(&self) -> Revision {
+        match self {
+            Self::Put(kv) => kv.mod_revision,
+            Self::Delete { revision, .. } => *revision,
+        }
+    }
+}
