@@ -192,6 +192,27 @@ fn a_benchmark_interrupted_during_a_disk_stall_cleans_up() {
     assert_nothing_left(dir.path());
 }
 
+/// The first fault is a partition that lasts until the majority has written and the other member has been read.
+#[test]
+fn verification_passes_unless_reads_are_serializable() {
+    let (dir, report) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let verify = |words: &[&str]| {
+        let mut command = Command::new(KONTIKI);
+        command
+            .args(["bench", "verify", "--faults=partition", "--duration=1ms", "--clients=3", "--seed=1"])
+            .args(words);
+        let output = command.arg("--dir").arg(dir.path()).arg("--report").arg(report.path()).output().unwrap();
+        assert_nothing_left(dir.path());
+        (output.status.success(), text(&output.stdout) + &text(&output.stderr))
+    };
+    let (passed, printed) = verify(&[]);
+    assert!(passed && printed.contains("faults: 1,"), "{printed}");
+    let (passed, printed) = verify(&["--serializable"]);
+    assert!(!passed && printed.contains("FAILED: linearizability violation") && printed.contains("\n  #"), "{printed}");
+    let page = std::fs::read_to_string(report.path().join("index.html")).unwrap();
+    assert!(page.contains(">partition</text>") && page.contains("<circle") && page.contains(" -&gt; "));
+}
+
 /// Checks for processes, loop devices and files.
 fn assert_nothing_left(dir: &Path) {
     wait_for("the members and their devices to be gone", Duration::from_secs(5), || {

@@ -9,10 +9,14 @@ use crate::disk::Disk;
 use crate::failover::Fault;
 use crate::netns::{Link, Network};
 
+/// Of a member with its own network.
+pub(crate) const PEER_PORT: u16 = 2380;
+
 pub(crate) enum Isolation {
     Shared,
     Networks(Network),
     Disks,
+    NetworksAndDisks(Network),
 }
 
 /// Addresses, directory and devices of one member.
@@ -37,17 +41,17 @@ impl Isolation {
     /// Sets up `count` members with their data below `dir`.
     pub(crate) fn sites(&mut self, dir: &Path, count: usize) -> Result<Vec<Site>> {
         let ports = match self {
-            Self::Networks(_) => [2379, 2380].repeat(count),
+            Self::Networks(_) | Self::NetworksAndDisks(_) => [2379, PEER_PORT].repeat(count),
             Self::Shared | Self::Disks => free_ports(2 * count).context("cannot find free ports")?,
         };
         let site = |(number, ports): (usize, &[u16])| {
             let link = match self {
-                Self::Networks(network) => Some(network.link()?),
+                Self::Networks(network) | Self::NetworksAndDisks(network) => Some(network.link()?),
                 Self::Shared | Self::Disks => None,
             };
             let own = dir.join(format!("m{number}"));
             let disk = match self {
-                Self::Disks => Some(Disk::mount(&own.with_extension("ext4"), &own)?),
+                Self::Disks | Self::NetworksAndDisks(_) => Some(Disk::mount(&own.with_extension("ext4"), &own)?),
                 Self::Shared | Self::Networks(_) => None,
             };
             // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is there.

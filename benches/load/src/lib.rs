@@ -4,7 +4,7 @@
 //! interval of the paired ratios excludes 1. CPU time, bytes written and memory are measured only for servers that the
 //! benchmark starts itself, with `--start` or `--etcd-bin`.
 //!
-//! [`kubernetes`] does the same for Kubernetes clusters.
+//! [`kubernetes`] does the same for Kubernetes clusters. [`verify`] checks guarantees instead of speed.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
 
@@ -26,6 +26,7 @@ mod responses;
 mod servers;
 mod table;
 mod threads;
+mod verify;
 mod watchers;
 
 use std::io::IsTerminal;
@@ -55,7 +56,7 @@ const NOT_OPTIMISED: &str = "this is an unoptimised build, several times slower 
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct Arguments {
     #[command(subcommand)]
-    kubernetes: Option<Box<kubernetes::Benchmark>>,
+    subcommand: Option<Box<Subcommand>>,
     /// Loads to run, such as `put` or `put:64` for 64 clients; see --list [default: all].
     loads: Vec<String>,
     /// List the available loads and exit.
@@ -112,6 +113,14 @@ pub struct Arguments {
     access: Access,
 }
 
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Subcommand {
+    #[command(flatten)]
+    Kubernetes(kubernetes::Benchmark),
+    /// Check that a new cluster of Kontiki or etcd keeps etcd's guarantees while its members fail.
+    Verify(verify::Arguments),
+}
+
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 enum Output {
     Table,
@@ -130,8 +139,10 @@ struct Results {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
-    if let Some(benchmark) = &arguments.kubernetes {
-        return kubernetes::run(benchmark);
+    match arguments.subcommand.as_deref() {
+        Some(Subcommand::Kubernetes(benchmark)) => return kubernetes::run(benchmark),
+        Some(Subcommand::Verify(verification)) => return verify::run(verification),
+        None => {}
     }
     if arguments.list {
         print!("{}", load::list());

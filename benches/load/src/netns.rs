@@ -22,6 +22,20 @@ pub fn ensure_possible() -> Result<()> {
     ip("-V")
 }
 
+/// # Errors
+/// When a program that [`Link::block`] needs is missing.
+pub(crate) fn ensure_blocking_possible() -> Result<()> {
+    ensure_possible()?;
+    run(Command::new("nft").arg("--version"))
+}
+
+/// Who opens a connection: another member, or this one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Direction {
+    Inbound,
+    Outbound,
+}
+
 /// The bridge. The thread that created it stays in its namespace until this is dropped.
 pub struct Network {
     links: u8,
@@ -84,6 +98,23 @@ impl Link {
     /// Undoes [`Link::cut`], from the same thread.
     pub fn mend(&self) -> Result<()> {
         ip(&format!("link set {} up", self.port)).context("cannot mend a link")
+    }
+
+    /// Drops all packets of the connections to `port` in these directions, and ends any earlier block.
+    pub(crate) fn block(&self, port: u16, directions: &[Direction]) -> Result<()> {
+        let mut script = String::from(
+            "flush ruleset; add table ip fault; add chain ip fault arriving { type filter hook input priority 0; }; \
+             add chain ip fault leaving { type filter hook output priority 0; }",
+        );
+        for direction in directions {
+            let (arriving, leaving) = match direction {
+                Direction::Inbound => ("dport", "sport"),
+                Direction::Outbound => ("sport", "dport"),
+            };
+            script += &format!("; add rule ip fault arriving iifname eth0 tcp {arriving} {port} drop");
+            script += &format!("; add rule ip fault leaving oifname eth0 tcp {leaving} {port} drop");
+        }
+        self.inside(|| Ok(run(Command::new("nft").arg(script))))?.context("cannot filter packets")
     }
 
     /// Runs `work` in the member's namespace, on a separate thread so that the caller never changes its own.

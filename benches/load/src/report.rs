@@ -69,7 +69,7 @@ fn html(results: &Results) -> String {
     page
 }
 
-const HEAD: &str = "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>kontiki bench</title><style>
+pub(crate) const HEAD: &str = "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>kontiki bench</title><style>
 body{font:15px/1.5 system-ui,sans-serif;max-width:72rem;margin:2rem auto;padding:0 1rem;color:#222;background:#fff}
 section{border-top:1px solid #ddd;padding:.5rem 0 1.5rem}h2{font-size:1.2rem}code{font-size:.8rem;color:#555}
 table{border-collapse:collapse;margin:.5rem 0}td,th{padding:.15rem .7rem;text-align:right}th{color:#555;font-weight:600}
@@ -78,7 +78,7 @@ svg{max-width:100%;height:auto}svg text{font-size:11px;fill:#555}.grid{stroke:#e
 </style></head><body><h1>kontiki bench</h1>
 ";
 
-fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

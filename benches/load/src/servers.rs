@@ -142,14 +142,20 @@ impl Server {
 
     /// Waits until a member that was signalled has exited, restarts it, and returns how long it took to serve again.
     pub(crate) async fn restart(&mut self, member: usize) -> Result<Duration> {
+        let start = self.respawn(member).await?;
+        self.await_ready(member).await?;
+        Ok(start.elapsed())
+    }
+
+    /// Like [`Server::restart`], but returns at once, with the time of the start.
+    pub(crate) async fn respawn(&mut self, member: usize) -> Result<Instant> {
         let ended = &mut self.members[member];
         if tokio::time::timeout(STOP_TIMEOUT, ended.child.wait()).await.is_err() {
             ended.child.kill().await.context("cannot stop a member")?;
         }
         let start = Instant::now();
         ended.child = spawn(&ended.program, &ended.arguments, &ended.log, ended.link.as_ref(), ended.disk.as_ref())?;
-        self.await_ready(member).await?;
-        Ok(start.elapsed())
+        Ok(start)
     }
 
     pub(crate) async fn await_ready(&self, member: usize) -> Result<()> {
@@ -247,6 +253,15 @@ impl Servers {
 
     /// Starts three members of Kontiki, and three of the program `etcd` if given, with their default settings.
     pub(crate) async fn start(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
+        let mut servers = Self::start_one(isolation, dir, None).await?;
+        if let Some(etcd) = etcd {
+            servers.add("etcd", etcd, &[]).await?;
+        }
+        Ok(servers)
+    }
+
+    /// Starts three members of the program `etcd` if given, and otherwise of Kontiki.
+    pub(crate) async fn start_one(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("kontiki-bench-");
         let dir = match dir {
@@ -254,10 +269,11 @@ impl Servers {
             None => builder.tempdir().context("cannot use the temporary directory")?,
         };
         let mut servers = Self { servers: Vec::new(), isolation, dir: Some(dir) };
-        let own = std::env::current_exe().context("cannot locate this program's executable")?;
-        servers.add("kontiki", &own, &["store"]).await?;
         if let Some(etcd) = etcd {
             servers.add("etcd", etcd, &[]).await?;
+        } else {
+            let own = std::env::current_exe().context("cannot locate this program's executable")?;
+            servers.add("kontiki", &own, &["store"]).await?;
         }
         Ok(servers)
     }

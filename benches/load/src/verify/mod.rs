@@ -1,0 +1,161 @@
+//! `kontiki bench verify`: checks a real cluster of Kontiki or etcd against etcd's guarantees, under faults.
+//!
+//! [`clients`] record a history while [`faults`] follow a seeded [`schedule`]. The store's simulator judges its
+//! histories with the same checker. The seed repeats the schedule and the mix of requests, but not their timing.
+
+mod clients;
+mod faults;
+mod page;
+mod schedule;
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum as _;
+use kontiki_encodings::duration;
+use kontiki_history::{History, Outcome, Violation};
+
+use self::clients::{Clients, Leadership};
+use self::faults::{Fault, Injected};
+use crate::servers::{Description, Servers};
+use crate::{Signals, runtime};
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub(crate) struct Arguments {
+    /// Start three members of Kontiki on this machine, and verify them. This is the default.
+    #[arg(long, conflicts_with = "etcd_bin")]
+    start: bool,
+    /// Verify three members of Kontiki, and then three of this etcd program.
+    #[arg(long, value_name = "FILE")]
+    etcd_bin: Option<PathBuf>,
+    /// Data directory of the members [default: the temporary directory].
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Length of the schedule of faults. Recovery adds to it.
+    #[arg(long, default_value = "60s", value_parser = duration::parse)]
+    duration: Duration,
+    /// Comma-separated faults to inject [default: all that are possible here].
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Seed of the faults and the requests [default: random].
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Number of concurrent clients.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    clients: u16,
+    /// Send serializable reads, but check them as linearizable. Such a run should fail.
+    #[arg(long)]
+    serializable: bool,
+    /// Write an HTML page with the timeline to this directory.
+    #[arg(long, value_name = "DIR")]
+    report: Option<PathBuf>,
+}
+
+/// What happened to one cluster.
+struct Run {
+    server: Description,
+    history: History,
+    faults: Vec<Injected>,
+    leaders: Vec<Leadership>,
+    violation: Option<Violation>,
+    /// Why the run ended early, such as a cluster that did not serve again.
+    error: Option<anyhow::Error>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let faults = possible(&arguments.faults)?;
+    let seed = arguments.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    println!("seed {seed}");
+    runtime()?.block_on(async { Signals::listen()?.interrupt(verify_all(arguments, &faults, seed)).await })
+}
+
+/// Refuses an impossible fault that was asked for, and warns of one that is only part of the default.
+fn possible(chosen: &[Fault]) -> Result<Vec<Fault>> {
+    if !chosen.is_empty() {
+        chosen.iter().try_for_each(|fault| fault.ensure_possible())?;
+        return Ok(chosen.to_vec());
+    }
+    let mut faults = Vec::new();
+    for fault in Fault::value_variants() {
+        match fault.ensure_possible() {
+            Ok(()) => faults.push(*fault),
+            Err(error) => eprintln!("warning: leaving out a fault: {error:#}"),
+        }
+    }
+    Ok(faults)
+}
+
+async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Result<()> {
+    let mut runs = Vec::new();
+    for etcd in std::iter::once(None).chain(arguments.etcd_bin.as_deref().map(Some)) {
+        let servers = Servers::start_one(faults::isolation(faults)?, arguments.dir.as_deref(), etcd).await?;
+        let run = verify(servers, arguments, faults, seed).await?;
+        print!("\n{}\n{}", run.summary(), run.verdict());
+        runs.push(run);
+        // After each run, because the next cluster may fail to start.
+        if let Some(dir) = &arguments.report {
+            page::write(dir, seed, &runs).with_context(|| format!("cannot write to {}", dir.display()))?;
+        }
+    }
+    if let Some(dir) = &arguments.report {
+        eprintln!("{}", dir.join(page::FILE).display());
+    }
+    let failed: Vec<&str> = runs.iter().filter(|run| !run.passed()).map(|run| &*run.server.name).collect();
+    ensure!(failed.is_empty(), "{} failed with seed {seed}", failed.join(" and "));
+    Ok(())
+}
+
+async fn verify(mut servers: Servers, arguments: &Arguments, faults: &[Fault], seed: u64) -> Result<Run> {
+    let server = servers.describe().remove(0);
+    let mut clients = Clients::start(&server.endpoints, arguments.clients, arguments.serializable, seed).await?;
+    let mut injected = Vec::new();
+    let served = async {
+        for episode in schedule::draw(faults, server.endpoints.len(), arguments.duration, seed) {
+            faults::play(&episode, servers.get_mut(0), &mut clients, &mut injected).await?;
+        }
+        clients.settle().await
+    };
+    let error = served.await.err();
+    let (history, leaders) = clients.stop().await;
+    servers.stop().await?;
+    let violation = kontiki_history::check(&history).err();
+    Ok(Run { server, history, faults: injected, leaders, violation, error })
+}
+
+impl Run {
+    fn passed(&self) -> bool {
+        self.violation.is_none() && self.error.is_none()
+    }
+
+    fn summary(&self) -> String {
+        let operations = &self.history.operations;
+        let done = operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Done(_))).count();
+        let unknown = operations.iter().filter(|operation| operation.outcome.is_unknown()).count();
+        format!(
+            "{} {}: faults: {}, operations: {} ({done} answered, {unknown} of unknown outcome), watches: {}",
+            self.server.name,
+            self.server.version.escape_debug(),
+            self.faults.len(),
+            operations.len(),
+            self.history.watches.len(),
+        )
+    }
+
+    /// In lines, with the offending operations.
+    fn verdict(&self) -> String {
+        let mut text = String::from(if self.passed() { "passed\n" } else { "" });
+        if let Some(violation) = &self.violation {
+            let _ = writeln!(text, "FAILED: {violation}");
+            for index in &violation.operations {
+                let _ = writeln!(text, "  #{index} {}", self.history.operations[*index]);
+            }
+        }
+        if let Some(error) = &self.error {
+            let _ = writeln!(text, "FAILED: {error:#}");
+        }
+        text
+    }
+}

@@ -1,0 +1,147 @@
+//! The HTML page of a verification: faults, leaders and latency of each run on one timeline, and the verdict.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use kontiki_history::Outcome;
+
+use super::Run;
+use crate::report::{HEAD, escaped};
+
+pub(super) const FILE: &str = "index.html";
+
+const WIDTH: f64 = 1100.0;
+/// Space for the labels.
+const LEFT: f64 = 70.0;
+const MEMBER_HEIGHT: f64 = 32.0;
+/// Latency runs from 100 µs to 10 s.
+const LATENCIES: [&str; 6] = ["0.1 ms", "1 ms", "10 ms", "100 ms", "1 s", "10 s"];
+const DECADE_HEIGHT: f64 = 44.0;
+
+const LEADER: &str = "#17713a";
+const FAULT: &str = "#f0b35b";
+const ANSWERED: &str = "#0b6e99";
+const FAILED: &str = "#8e44ad";
+const VIOLATION: &str = "#b3261e";
+
+pub(super) fn write(dir: &Path, seed: u64, runs: &[Run]) -> io::Result<()> {
+    let mut page = format!("{HEAD}<p>verify, seed {seed}</p>\n");
+    for run in runs {
+        let class = if run.passed() { "better" } else { "worse" };
+        let _ = writeln!(page, "<section><h2>{}</h2><p>{}</p>", escaped(&run.server.name), escaped(&run.summary()));
+        let verdict = escaped(&run.verdict());
+        let _ = writeln!(page, "<pre class=\"{class}\" style=\"white-space:pre-wrap\">{verdict}</pre>");
+        let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(run));
+        for (colour, name) in
+            [(LEADER, "leader"), (FAULT, "fault"), (ANSWERED, "answered"), (FAILED, "failed"), (VIOLATION, "violation")]
+        {
+            let _ = write!(page, "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; ");
+        }
+        page.push_str("each request stands at the time when it was sent</p></section>\n");
+    }
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join(FILE), page + "</body></html>\n")
+}
+
+/// A lane for each member, above the latencies.
+struct Timeline {
+    svg: String,
+    length_s: f64,
+    bottom: f64,
+}
+
+impl Timeline {
+    fn draw(run: &Run) -> String {
+        let ends = run.history.operations.iter().map(|operation| operation.completed);
+        let length_s = ends.chain(run.faults.iter().map(|fault| fault.until)).max().unwrap_or_default().as_secs_f64();
+        let lanes = run.server.endpoints.len() as f64 * MEMBER_HEIGHT;
+        let bottom = lanes + 16.0 + (LATENCIES.len() - 1) as f64 * DECADE_HEIGHT;
+        let svg = format!("<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">", bottom + 24.0);
+        let mut timeline = Self { svg, length_s: length_s.max(1.0), bottom };
+        timeline.axes();
+        timeline.members(run);
+        timeline.latencies(run);
+        timeline.violation(run);
+        timeline.svg + "</svg>"
+    }
+
+    fn x(&self, at: Duration) -> f64 {
+        LEFT + (at.as_secs_f64() / self.length_s).min(1.0) * (WIDTH - LEFT - 20.0)
+    }
+
+    fn y(&self, latency: Duration) -> f64 {
+        let decades = (latency.as_secs_f64() / 1e-4).log10().clamp(0.0, (LATENCIES.len() - 1) as f64);
+        self.bottom - decades * DECADE_HEIGHT
+    }
+
+    fn axes(&mut self) {
+        let steps = [1, 2, 5, 10, 30, 60, 300, 1800];
+        let step = steps.into_iter().find(|step| self.length_s / *step as f64 <= 16.0).unwrap_or(7200);
+        for second in (0..=self.length_s as u64).step_by(step) {
+            let x = self.x(Duration::from_secs(second));
+            self.rectangle((x, 0.0), (1.0, self.bottom), "#e5e5e5");
+            self.text((x, self.bottom + 16.0), "middle", &format!("{second} s"));
+        }
+        for (decade, label) in LATENCIES.iter().enumerate() {
+            let y = self.bottom - decade as f64 * DECADE_HEIGHT;
+            self.rectangle((LEFT, y), (WIDTH - LEFT - 20.0, 1.0), "#e5e5e5");
+            self.text((LEFT - 6.0, y + 4.0), "end", label);
+        }
+    }
+
+    fn members(&mut self, run: &Run) {
+        let top = |member: usize| member as f64 * MEMBER_HEIGHT;
+        for member in 0..run.server.endpoints.len() {
+            self.text((LEFT - 6.0, top(member) + 16.0), "end", &format!("member {member}"));
+        }
+        for fault in &run.faults {
+            let (x, width) = (self.x(fault.from), self.x(fault.until) - self.x(fault.from));
+            self.rectangle((x, 0.0), (width, self.bottom), "#f0b35b22");
+            self.rectangle((x, top(fault.member) + 2.0), (width, 16.0), FAULT);
+            self.text((x + 2.0, top(fault.member) + 14.0), "start", &fault.fault.to_string());
+        }
+        for leader in &run.leaders {
+            let (x, width) = (self.x(leader.from), self.x(leader.until) - self.x(leader.from));
+            self.rectangle((x, top(leader.member) + 20.0), (width, 6.0), LEADER);
+        }
+    }
+
+    /// One mark for all requests that fall on the same spot, which bounds the size of the page.
+    fn latencies(&mut self, run: &Run) {
+        let spots = run.history.operations.iter().map(|operation| {
+            let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
+            (!matches!(operation.outcome, Outcome::Done(_)), x as u32 / 2 * 2, y as u32 / 2 * 2)
+        });
+        for (failed, x, y) in spots.collect::<BTreeSet<_>>() {
+            self.rectangle((x.into(), y.into()), (2.0, 2.0), if failed { FAILED } else { ANSWERED });
+        }
+    }
+
+    fn violation(&mut self, run: &Run) {
+        let Some(violation) = &run.violation else { return };
+        self.rectangle((self.x(violation.at), 0.0), (1.5, self.bottom), VIOLATION);
+        for index in &violation.operations {
+            let operation = &run.history.operations[*index];
+            let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
+            let title = escaped(&format!("#{index} {operation}"));
+            let _ = write!(
+                self.svg,
+                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\" fill=\"{VIOLATION}\"><title>{title}</title></circle>"
+            );
+        }
+    }
+
+    fn rectangle(&mut self, (x, y): (f64, f64), (width, height): (f64, f64), colour: &str) {
+        let _ = write!(
+            self.svg,
+            "<rect x=\"{x:.1}\" y=\"{y:.0}\" width=\"{width:.1}\" height=\"{height:.0}\" fill=\"{colour}\"/>"
+        );
+    }
+
+    fn text(&mut self, (x, y): (f64, f64), anchor: &str, text: &str) {
+        let _ = write!(self.svg, "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>", escaped(text));
+    }
+}
