@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{LINGER, Limits};
+use crate::on_wake::OnWake;
 use crate::table::{Activity, Entered, Table};
 
 /// Admits connections to a port.
@@ -129,12 +130,12 @@ impl Place {
 
     /// Completes when the connection must close, with the time it has to shut down.
     fn closing(self: Arc<Self>, timeouts: Timeouts, shutdown: CancellationToken, drain: Duration) -> End {
-        Box::pin(async move {
+        End::new(Box::pin(async move {
             tokio::select! {
                 () = self.must_close(timeouts) => LINGER,
                 () = shutdown.cancelled() => drain,
             }
-        })
+        }))
     }
 
     /// Time until the connection times out unless its activity changes; then it is checked again.
@@ -177,7 +178,7 @@ impl Place {
     }
 }
 
-type End = Pin<Box<dyn Future<Output = Duration> + Send>>;
+type End = OnWake<dyn Future<Output = Duration> + Send>;
 
 pin_project! {
     /// The future of [`Place::drive`]. Not an `async fn`, because the compiler cannot prove that one holding a generic
@@ -198,7 +199,7 @@ impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut this = self.project();
         if let Some(must_end) = this.must_end
-            && let Poll::Ready(linger) = must_end.as_mut().poll(context)
+            && let Poll::Ready(linger) = Pin::new(must_end).poll(context)
         {
             *this.must_end = None;
             (this.shut_down)(this.connection.as_mut());

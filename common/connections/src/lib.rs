@@ -16,6 +16,7 @@
 
 mod gate;
 pub mod limits;
+mod on_wake;
 mod request_body;
 mod response_body;
 pub mod table;
@@ -23,5 +24,6 @@ pub mod unverified_tls;
 
 pub use gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use limits::raise_descriptor_limit;
+pub use on_wake::OnWake;
 pub use request_body::RequestBody;
 pub use response_body::ResponseBody;

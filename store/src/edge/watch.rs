@@ -11,12 +11,12 @@ use std::task::{Context, Poll, ready};
 
 use async_stream::stream;
 use bytes::{Bytes, BytesMut};
-use futures::future::BoxFuture;
 use futures::{FutureExt as _, Stream};
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Frame;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::watch_request::RequestUnion;
+use kontiki_connections::OnWake;
 use tonic::body::Body;
 use tonic::codec::{Codec as _, CompressionEncoding};
 use tonic::server::NamedService;
@@ -91,7 +91,7 @@ impl Edge {
             watch: self.member.reader().watch().stream_with(options),
             requests,
             half_closed: false,
-            ended,
+            ended: OnWake::new(ended),
         };
         let mut response = http::Response::new(Body::new(Frames { chunks: Some(Box::pin(session.responses())) }));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -163,7 +163,7 @@ struct Session {
     /// The client sends no more requests; its watchers continue.
     half_closed: bool,
     /// Resolves with the reason when the client must move to another member.
-    ended: BoxFuture<'static, Status>,
+    ended: OnWake<dyn Future<Output = Status> + Send>,
 }
 
 impl Session {

@@ -212,6 +212,11 @@ impl WatchStream {
         if !self.fragments.is_empty() {
             return if budget.is_some() { Err(Heavy) } else { Ok(self.fragments.pop_front().map(Into::into)) };
         }
+        // Most calls find nothing, and need not read the clock.
+        if self.replies_waiting() == 0 && self.all_served() {
+            self.shared = None;
+            return Ok(None);
+        }
         let since = self.since.unwrap_or_else(Stopwatch::start);
         let next_response = self.next_response(budget)?;
         match &next_response {
