@@ -7,6 +7,20 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use clock, disk and network directly"))]
 
+/// Whether the simulator has planted this bug, to show that it would find it. A program has no such code.
+#[cfg(test)]
+macro_rules! planted {
+    ($bug:ident) => {
+        crate::simulation::is_planted(crate::simulation::Bug::$bug)
+    };
+}
+#[cfg(not(test))]
+macro_rules! planted {
+    ($bug:ident) => {
+        false
+    };
+}
+
 pub mod auth;
 pub mod bolt;
 pub mod cluster;
@@ -25,6 +39,8 @@ pub mod maintenance;
 pub mod member;
 pub mod metrics;
 pub mod mvcc;
+#[cfg(test)]
+mod simulation;
 pub mod state;
 pub mod wal_format;
 pub mod watch;

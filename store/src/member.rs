@@ -25,11 +25,12 @@ use crate::consensus::raft::RaftError;
 use crate::error::StoreError;
 use crate::ids::{ClusterId, LeaseId, LogIndex, MemberId, Term};
 use crate::io::checkpoint::CheckpointDir;
+use crate::io::offload::blocking;
 use crate::io::tls::TlsError;
 use crate::limits;
 use crate::maintenance::MaintenanceOptions;
 use crate::metrics::Metrics;
-use crate::state::Reader;
+use crate::state::{Reader, StateOptions};
 
 mod alarms;
 mod authenticator;
@@ -120,6 +121,11 @@ pub struct Tuning {
     pub keep_entries: u64,
     /// For recent values, and again for recent events. Older ones are read from disk.
     pub cache_bytes: usize,
+    pub segment_bytes: u64,
+    /// For the newest log entries.
+    pub log_cache_bytes: usize,
+    /// Unflushed data at which the database flushes on its own.
+    pub write_buffer_bytes: usize,
 }
 
 impl Default for Tuning {
@@ -130,6 +136,9 @@ impl Default for Tuning {
             flush_entries: limits::FLUSH_ENTRIES,
             keep_entries: limits::LOG_KEEP_ENTRIES,
             cache_bytes: limits::CACHE_BYTES,
+            segment_bytes: limits::LOG_SEGMENT_BYTES,
+            log_cache_bytes: limits::LOG_CACHE_BYTES,
+            write_buffer_bytes: StateOptions::default().write_buffer_bytes,
         }
     }
 }
@@ -258,6 +267,21 @@ impl Member {
     pub fn start(config: MemberConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         // An `async fn` is compiled in the crate that awaits it, which would get its own copy of Raft.
         Box::pin(async move { Ok(Self { shared: start::start(config).await? }) })
+    }
+
+    /// [`Member::start`] on another network, without looking at the format of the data directory.
+    #[cfg(test)]
+    pub(crate) async fn start_on(
+        config: MemberConfig,
+        network: Arc<dyn crate::io::network::Network>,
+    ) -> Result<Self, StartError> {
+        Ok(Self { shared: start::start_on(config, cluster::versions::Versions::CURRENT, network).await? })
+    }
+
+    /// The voters of Raft's committed configuration.
+    #[cfg(test)]
+    pub(crate) fn voters(&self) -> Vec<MemberId> {
+        self.shared.raft.state().committed_membership.voter_ids().collect()
     }
 
     /// [`Member::propose_as`] without a user, which fails while authentication is enabled.
@@ -461,7 +485,7 @@ impl Member {
     pub async fn checkpoint(&self) -> std::io::Result<CheckpointDir> {
         let (storage, dir) = (self.shared.storage.clone(), self.shared.checkpoints.outgoing());
         let copy = move || storage.checkpoint(dir.path()).map(|_| dir);
-        tokio::task::spawn_blocking(copy).await.map_err(std::io::Error::other)?
+        blocking(copy).await
     }
 
     /// Transfers leadership, flushes the state and stops.

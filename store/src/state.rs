@@ -24,7 +24,6 @@ pub(crate) mod testing;
 mod tests;
 pub(crate) mod watermark;
 
-use std::fs;
 use std::io;
 use std::mem;
 use std::path::{Path, PathBuf};
@@ -41,7 +40,9 @@ use crate::auth::Caller;
 use crate::command::{Command, Reply};
 use crate::ids::LogIndex;
 use crate::io::clock::Stopwatch;
+use crate::io::disk::disk;
 use crate::io::engine::{self, Engine, EngineOptions};
+use crate::io::worker::Worker;
 use crate::limits;
 use crate::metrics::StateMetrics;
 use crate::watch::hub::Hub;
@@ -153,7 +154,7 @@ pub struct State {
     hub: Arc<Hub>,
     reader: Arc<Reader>,
     compactor: Arc<Compactor>,
-    compactor_thread: Option<std::thread::JoinHandle<()>>,
+    _compaction: Option<Worker>,
     stage: Stage,
     applied: Applied,
 }
@@ -169,9 +170,8 @@ impl State {
     ///
     /// # Errors
     /// When the directory or the database cannot be read or is damaged.
-    #[allow(clippy::disallowed_methods, reason = "creates the directory that the engine then owns")]
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, OpenError> {
-        fs::create_dir_all(dir)?;
+        disk().create_dir(dir)?;
         let found = engine::current_generation(dir)?;
         let generation = found.unwrap_or(1);
         engine::remove_other_generations(dir, generation)?;
@@ -186,7 +186,8 @@ impl State {
         let hub = Arc::new(Hub::new(core.clone(), revision, options.watch_ring_bytes, options.watch_replay_keys));
         let compactor = Arc::new(Compactor::new(core.clone(), pruned));
         let reader = Arc::new(Reader::new(core.clone(), hub.clone(), compactor.clone()));
-        let compactor_thread = options.background_compaction.then(|| compactor.clone().spawn(options.compaction_pace));
+        let compaction =
+            options.background_compaction.then(|| compactor.clone().start(options.compaction_pace)).transpose()?;
         let stage = Stage { revision, floor, auth: core.auth(), ..Stage::default() };
         // Resume a compaction that a crash interrupted.
         compactor.wake();
@@ -199,7 +200,7 @@ impl State {
             hub,
             reader,
             compactor,
-            compactor_thread,
+            _compaction: compaction,
             stage,
             applied,
         })
@@ -246,7 +247,11 @@ impl State {
             token_changes,
         } = mem::replace(&mut self.stage, fresh);
         let watermark = Watermark { revision, floor, applied };
-        watermark.put(&self.engine, &mut batch);
+        if planted!(WatermarkApart) {
+            Watermark { revision, floor, applied: self.applied.clone() }.put(&mut batch);
+        } else {
+            watermark.put(&mut batch);
+        }
         let writing = Stopwatch::start();
         let written = self.engine.write(batch).map_err(|error| self.engine.exit_if_full(error));
         written.expect("the state database must accept writes");
@@ -321,15 +326,12 @@ impl State {
     ///
     /// # Errors
     /// When the checkpoint cannot be opened; the old contents are kept.
-    #[allow(clippy::disallowed_methods, reason = "moves directories for the engine")]
     pub fn install(&mut self, checkpoint_dir: &Path) -> Result<(), OpenError> {
         assert!(self.stage.records.is_empty(), "applied commands must be committed before a checkpoint is installed");
         let generation = self.generation + 1;
         let path = engine::generation_path(&self.dir, generation);
-        if path.exists() {
-            fs::remove_dir_all(&path)?;
-        }
-        fs::rename(checkpoint_dir, &path)?;
+        disk().remove_tree(&path)?;
+        disk().rename(checkpoint_dir, &path)?;
         let engine = Arc::new(Engine::open(&path, engine_options(&self.options))?);
         let contents = Contents::load(&engine, self.options.value_cache_bytes)?;
         engine::switch_generation(&self.dir, generation)?;
@@ -352,16 +354,6 @@ impl State {
     /// Runs one slice of physical compaction, for a state without a compaction thread; returns false when done.
     pub fn compact_step(&self) -> bool {
         self.compactor.step()
-    }
-}
-
-impl Drop for State {
-    fn drop(&mut self) {
-        self.compactor.stop();
-        if let Some(thread) = self.compactor_thread.take() {
-            // A panic has already been reported.
-            let _ = thread.join();
-        }
     }
 }
 

@@ -26,6 +26,7 @@ mod runner;
 mod s3;
 mod schema_table;
 mod setup;
+mod simulate;
 mod suites;
 mod test;
 mod tiers;
@@ -50,6 +51,8 @@ cargo xtask <command>
   s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
+  simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
+           and --planted shows that it finds planted bugs
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
@@ -77,6 +80,7 @@ fn main() -> ExitCode {
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),
+        "simulate" => simulate::command(&rest),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),

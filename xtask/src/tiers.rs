@@ -64,6 +64,7 @@ const SLOW: &[&str] = &[
     "store/kontiki_store bolt::tests::",
     "store/kontiki_store member::tests::maintenance::",
     "store/kontiki_store member::tests::membership::",
+    "store/kontiki_store simulation::",
 ];
 
 /// Tests that measure time, or check that the whole machine is as it was.

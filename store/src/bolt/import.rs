@@ -9,11 +9,10 @@ use std::io;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::mvccpb::KeyValue;
 use prost::Message;
-use rocksdb::WriteBatch;
 
 use super::schema::{self, StoredLease};
 use super::{BoltError, Db, Source, Value};
-use crate::io::engine::{Engine, Family, Step};
+use crate::io::engine::{Batch, Engine, Family, Step};
 use crate::limits::IMPORT_BATCH_BYTES;
 use crate::mvcc::record::{self, Kind, Stamp};
 use crate::state::Applied;
@@ -58,7 +57,7 @@ pub enum ImportError {
 /// # Errors
 /// When the file is damaged or not etcd's, or when writing to the database fails.
 pub fn import<S: Source + ?Sized>(db: &Db<'_, S>, engine: &Engine, changes: &Changes) -> Result<Imported, ImportError> {
-    let mut import = Import { db, engine, batch: WriteBatch::default(), imported: Imported::default() };
+    let mut import = Import { db, engine, batch: Batch::default(), imported: Imported::default() };
     import.imported.compact_revision = import.compact_revision()?;
     import.records()?;
     import.leases()?;
@@ -66,7 +65,7 @@ pub fn import<S: Source + ?Sized>(db: &Db<'_, S>, engine: &Engine, changes: &Cha
     let Changes { members, applied, bump_revision, mark_compacted } = changes;
     for member in members {
         let bytes = member.encode_to_vec();
-        engine.put(&mut import.batch, Family::Members, &member.id.to_be_bytes(), &bytes);
+        import.batch.put(Family::Members, &member.id.to_be_bytes(), &bytes);
     }
     let mut imported = import.imported;
     // The newest changes may have been tombstones that compaction has removed.
@@ -77,7 +76,7 @@ pub fn import<S: Source + ?Sized>(db: &Db<'_, S>, engine: &Engine, changes: &Cha
         imported.compact_revision = imported.revision;
     }
     let (revision, floor) = (imported.revision, imported.compact_revision);
-    Watermark { revision, floor, applied: applied.clone() }.put(engine, &mut import.batch);
+    Watermark { revision, floor, applied: applied.clone() }.put(&mut import.batch);
     engine.write(import.batch)?;
     Ok(imported)
 }
@@ -88,7 +87,7 @@ type VisitPair<'a, I> = dyn FnMut(&mut I, &[u8], &[u8]) -> Result<(), ImportErro
 struct Import<'a, S: ?Sized> {
     db: &'a Db<'a, S>,
     engine: &'a Engine,
-    batch: WriteBatch,
+    batch: Batch,
     imported: Imported,
 }
 
@@ -146,7 +145,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
             }
             Kind::Put => kv,
         };
-        self.engine.put(&mut self.batch, Family::Records, &stamp.to_bytes(), &record::encode(kind, &kv));
+        self.batch.put(Family::Records, &stamp.to_bytes(), &record::encode(kind, &kv));
         self.imported.records += 1;
         self.write_if_full()
     }
@@ -156,7 +155,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
             let lease = StoredLease::decode(value)
                 .map_err(|error| BoltError::Schema { bucket: schema::LEASE, what: error.to_string() })?;
             let (id, ttl) = (lease.id.to_be_bytes(), lease.ttl.to_be_bytes());
-            import.engine.put(&mut import.batch, Family::Leases, &id, &ttl);
+            import.batch.put(Family::Leases, &id, &ttl);
             import.imported.leases += 1;
             import.write_if_full()
         })?;
@@ -168,7 +167,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
         for bucket in [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS] {
             self.pairs(bucket, &mut |_, key, value| Ok(contents.take(bucket, key, value)?))?;
         }
-        let stored = contents.put(self.engine, &mut self.batch);
+        let stored = contents.put(&mut self.batch);
         stored.map_err(|error| ImportError::Refused(error.to_string()))
     }
 

@@ -112,10 +112,10 @@ fn tuning(settings: &StoreSettings) -> Tuning {
     let given = |flag: &str, value: u64, default: u64| if settings.given.contains(flag) { value } else { default };
     Tuning {
         log_dir: settings.wal_dir.clone(),
-        cache_bytes: defaults.cache_bytes,
         pre_vote: settings.raft.pre_vote,
         flush_entries: given("snapshot-count", settings.raft.snapshot_count, defaults.flush_entries).max(1),
         keep_entries: given("snapshot-catchup-entries", settings.raft.snapshot_catchup_entries, defaults.keep_entries),
+        ..defaults
     }
 }
 

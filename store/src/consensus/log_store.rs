@@ -17,6 +17,8 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use super::codec;
 use super::types::{CommandBytes, Entry, LogId, Types, Vote, entry_id, log_id};
 use crate::ids::MemberId;
+use crate::io::offload::blocking;
+use crate::io::task::spawn;
 use crate::io::wal::{Wal, WalReader};
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::wal_format as wal;
@@ -115,9 +117,7 @@ impl LogReader {
             Some(entries) => entries,
             None => {
                 let wal = self.wal.clone();
-                tokio::task::spawn_blocking(move || wal.read(start, end, bytes_max))
-                    .await
-                    .map_err(io::Error::other)??
+                blocking(move || wal.read(start, end, bytes_max)).await?
             }
         };
         entries.into_iter().map(from_wal).collect()
@@ -177,7 +177,7 @@ impl RaftLogReader<Types> for LogReader {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let vote = self.wal.vote();
-        if vote.is_empty() {
+        if vote.is_empty() || planted!(VoteForgotten) {
             return Ok(None);
         }
         codec::decode(&vote).map(Some).map_err(io::Error::other)
@@ -216,7 +216,7 @@ impl RaftLogStorage<Types> for LogStore {
         match self.leads {
             true => {
                 let wal = self.wal.clone();
-                tokio::spawn(async move {
+                spawn(async move {
                     yield_times(YIELDS_BEFORE_WRITE).await;
                     wal.wake();
                 });

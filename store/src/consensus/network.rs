@@ -6,12 +6,13 @@
 use std::future::Future;
 use std::io;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::Either;
+use futures::{StreamExt, TryFutureExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
@@ -29,6 +30,7 @@ use crate::io::clock::Stopwatch;
 use crate::io::peer::client::{Client, Clients};
 use crate::io::peer::snapshot::{SendError, send};
 use crate::io::peer::{Kind, Lane, PeerError};
+use crate::io::time;
 use crate::limits::{PEER_APPEND_TIMEOUT, PEER_APPENDS_IN_FLIGHT, RAFT_CALL_TIMEOUT_MIN};
 
 /// Creates a [`Peer`] per follower and purpose.
@@ -89,7 +91,7 @@ impl<S: Storage> Peer<S> {
         timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
         let (body, timeout) = (Bytes::from(codec::encode(request)), timeout.max(RAFT_CALL_TIMEOUT_MIN));
-        let answer = match tokio::time::timeout(timeout, self.control.call(kind, body, timeout)).await {
+        let answer = match time::timeout(timeout, self.control.call(kind, body, timeout)).await {
             Ok(answer) => answer.map_err(|error| rpc_error(&error))?,
             Err(_) => {
                 let target = self.control.member();
@@ -163,7 +165,12 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
     where
         I: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
-        Box::pin(async move {
+        let connected = async move {
+            // Raft backs off before it yields a request. Failing to connect before that would make it retry in a busy loop.
+            let mut requests = requests.peekable();
+            if !planted!(RetryWithoutBackoff) {
+                Pin::new(&mut requests).peek().await;
+            }
             let connection = self.appends.ordered().await.map_err(|error| rpc_error(&error))?;
             let kind = self.kind;
             let answers = requests.map(move |request| {
@@ -172,7 +179,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
                 let call = connection.call(kind, wire::encode_append(request));
                 async move {
                     let call = call.map_err(|error| rpc_error(&error))?;
-                    let answer = tokio::time::timeout(PEER_APPEND_TIMEOUT, call)
+                    let answer = time::timeout(PEER_APPEND_TIMEOUT, call)
                         .await
                         .map_err(|_| rpc_error(&PeerError::Lost("an append timed out".to_owned())))?;
                     let response = wire::decode_append_response(answer.map_err(|error| rpc_error(&error))?)
@@ -193,8 +200,11 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
                 });
                 futures::future::ready(item)
             });
-            Ok(Box::pin(results) as BoxStream<'s, AppendResult>)
-        })
+            Ok::<_, RPCError<Types>>(results)
+        };
+        // As part of the stream, because Raft can cancel only that.
+        let results: BoxStream<'s, AppendResult> = Box::pin(connected.try_flatten_stream());
+        Box::pin(futures::future::ready(Ok(results)))
     }
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RPCError<Types>> {

@@ -432,7 +432,7 @@ fn config(options: &RaftOptions) -> openraft::Config {
         max_payload_entries: limits::APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.keep_entries,
-        purge_batch_size: 1024,
+        purge_batch_size: options.keep_entries.clamp(1, 1024),
         replication_lag_threshold: limits::LOG_KEEP_ENTRIES,
         ..Default::default()
     }

@@ -16,6 +16,7 @@ use super::types::{CommandBytes, Entry, StoredMembership};
 use super::{StateMachine, Storage, codec};
 use crate::ids::LogIndex;
 use crate::io::checkpoint::CheckpointDir;
+use crate::io::offload::blocking;
 use crate::io::wal::WalReader;
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::state::{Applied, Context};
@@ -38,9 +39,7 @@ impl<M: StateMachine> Rebuilder<M> {
     pub async fn rebuild(&self, log: WalReader, dir: CheckpointDir, upto: LogIndex) -> io::Result<LogIndex> {
         let _exclusive = self.apply_lock.write().await;
         let state = self.state.clone();
-        tokio::task::spawn_blocking(move || replace(&mut *state.lock(), &log, &dir, upto))
-            .await
-            .map_err(io::Error::other)?
+        blocking(move || replace(&mut *state.lock(), &log, &dir, upto)).await
     }
 }
 

@@ -1,15 +1,18 @@
-//! Tokio for openraft, with two differences: messages get more time, and a panic ends the process.
+//! The store's tasks, timers and random numbers for openraft, with two additions: messages get more time, and a panic ends the process.
 //!
 //! openraft discards the answer to a heartbeat after one heartbeat interval, and a vote after the shortest election
 //! timeout. With our short timers, a busy machine or a slow disk would never keep or elect a leader. A late answer is
 //! safe: openraft matches votes by term, and dates an acknowledgement to when its heartbeat was sent.
 
+use std::convert::Infallible;
+use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
-use crate::io::essential;
+use crate::io::random::{Random, SystemRandom};
+use crate::io::{essential, task, time};
 use crate::limits::RAFT_CALL_TIMEOUT_MIN;
 
 /// openraft's [`AsyncRuntime`].
@@ -17,48 +20,49 @@ use crate::limits::RAFT_CALL_TIMEOUT_MIN;
 pub struct Runtime(TokioRuntime);
 
 impl AsyncRuntime for Runtime {
-    type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
-    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type JoinError = task::JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = task::JoinHandle<T>;
+    type Sleep = time::Sleep;
+    type Instant = Instant;
+    type TimeoutError = time::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = time::Timeout<T>;
+    type ThreadLocalRng = Rng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     type Watch = <TokioRuntime as AsyncRuntime>::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
+    #[allow(clippy::disallowed_methods, reason = "starts Raft's tasks")]
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(essential::task("raft", future))
+        task::spawn(essential::task("raft", future))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.max(RAFT_CALL_TIMEOUT_MIN), future)
+        time::timeout(duration.max(RAFT_CALL_TIMEOUT_MIN), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        time::timeout_at(deadline.0, future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
+        time::sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        time::sleep_until(deadline.0)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
-        TokioRuntime::is_panic(error)
+        error.is_panic()
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        TokioRuntime::thread_rng()
+        Rng
     }
 
     fn new(threads: usize) -> Self {
@@ -67,5 +71,70 @@ impl AsyncRuntime for Runtime {
 
     fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Instant(time::Instant);
+
+impl openraft::Instant for Instant {
+    #[allow(clippy::disallowed_methods, reason = "Raft's clock")]
+    fn now() -> Self {
+        Self(time::Instant::now())
+    }
+}
+
+impl Add<Duration> for Instant {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + duration)
+    }
+}
+
+impl AddAssign<Duration> for Instant {
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
+    }
+}
+
+impl Sub<Duration> for Instant {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0 - duration)
+    }
+}
+
+impl SubAssign<Duration> for Instant {
+    fn sub_assign(&mut self, duration: Duration) {
+        *self = *self - duration;
+    }
+}
+
+impl Sub for Instant {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.0 - earlier.0
+    }
+}
+
+pub struct Rng;
+
+impl rand_core::TryRng for Rng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok(SystemRandom.next_u64() as u32)
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(SystemRandom.next_u64())
+    }
+
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        bytes.fill_with(|| SystemRandom.next_u64() as u8);
+        Ok(())
     }
 }

@@ -254,7 +254,9 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         tracing::info!("snapshot-index" = index, "applied snapshot");
         self.membership = encode_membership(&mark.membership);
         self.mark = mark;
-        self.applier.requests.fail_all();
+        if !planted!(SnapshotKeepsProposals) {
+            self.applier.requests.fail_all();
+        }
         self.applier.progress.send_replace(Progress::at(self.mark.last));
         Ok(())
     }
@@ -266,6 +268,9 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         if !self.running.load(Ordering::Relaxed) {
             // Raft purges the log up to the position reported here, and what it has just replayed is only in memtables.
             let storage = self.storage.clone();
+            if planted!(PurgeAfterReplay) {
+                return Ok(Some(Snapshot { meta: self.mark.meta(), snapshot: SnapshotData::Live(storage) }));
+            }
             let meta = Mark::decode(&blocking(move || storage.flush()).await?)?.meta();
             return Ok(Some(Snapshot { meta, snapshot: SnapshotData::Live(self.storage.clone()) }));
         }

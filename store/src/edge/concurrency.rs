@@ -95,8 +95,9 @@ impl Events {
                 return Ok(event);
             }
             let response = tokio::select! {
-                answer = self.stream.next() => answer.decoded(),
+                biased;
                 () = self.member.stopped() => return Err(StoreError::Stopped.into()),
+                answer = self.stream.next() => answer.decoded(),
             };
             self.stream.sent();
             if response.canceled {

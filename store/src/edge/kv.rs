@@ -60,7 +60,7 @@ impl Edge {
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let since = Stopwatch::start();
-        let settled = if serializable { Ok(()) } else { self.member.read_barrier().await };
+        let settled = if serializable || planted!(StaleRead) { Ok(()) } else { self.member.read_barrier().await };
         let answer = match settled {
             Ok(()) => read.await,
             Err(error) => Err(error),

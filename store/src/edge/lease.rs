@@ -111,9 +111,10 @@ impl Lease for Edge {
                 return None;
             }
             let request = tokio::select! {
-                request = requests.next() => request?,
+                biased;
                 // The client then renews its leases on another member.
                 () = edge.member.stopped() => Err(StoreError::Stopped.into()),
+                request = requests.next() => request?,
             };
             let request = match request {
                 Ok(request) => request,

@@ -44,6 +44,7 @@ impl Edge {
                     return;
                 }
                 tokio::select! {
+                    biased;
                     Ok(()) = leadership.changed() => {}
                     Ok(()) = quarantine.changed() => {}
                     () = self.member.stopped() => stops = true,

@@ -29,6 +29,7 @@ use super::{Edge, wants_leader};
 use crate::auth::AuthError;
 use crate::error::StoreError;
 use crate::io::offload::offload;
+use crate::io::time::timeout;
 use crate::limits;
 use crate::member::{Leadership, Member};
 use crate::mvcc::cost::{Budget, Heavy};
@@ -216,12 +217,14 @@ impl Session {
         loop {
             let accepts = !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
             tokio::select! {
+                // Requests cannot starve responses: `accepts` ends when their replies pile up.
+                biased;
+                status = &mut self.ended => return Err(status),
                 request = self.requests.message(), if accepts => match request? {
                     Some(request) => self.handle(request).await,
                     None => self.half_closed = true,
                 },
                 answer = self.watch.next_within(Some(Budget::BATCH)) => return Ok(answer),
-                status = &mut self.ended => return Err(status),
             }
         }
     }
@@ -258,7 +261,7 @@ async fn leaderless(mut leadership: tokio::sync::watch::Receiver<Leadership>) {
         let changed = leadership.changed();
         let changed = match known {
             true => changed.await,
-            false => match tokio::time::timeout(limits::LEADERLESS_WATCH_GRACE, changed).await {
+            false => match timeout(limits::LEADERLESS_WATCH_GRACE, changed).await {
                 Ok(changed) => changed,
                 Err(_) => return,
             },

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::disk::disk;
+
 /// Allocates directories for checkpoints.
 #[derive(Clone, Debug)]
 pub struct Checkpoints {
@@ -22,11 +24,8 @@ impl Checkpoints {
     /// # Errors
     /// When the directory cannot be emptied or created.
     pub fn open(root: PathBuf) -> io::Result<Self> {
-        match std::fs::remove_dir_all(&root) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        std::fs::create_dir_all(&root)?;
+        disk().remove_tree(&root)?;
+        disk().create_dir(&root)?;
         Ok(Self { root, next: Arc::new(AtomicU64::new(0)) })
     }
 
@@ -63,11 +62,8 @@ impl CheckpointDir {
 
 impl Drop for CheckpointDir {
     fn drop(&mut self) {
-        match std::fs::remove_dir_all(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %self.path.display(), %error, "cannot remove a checkpoint's directory");
-            }
-            _ => {}
+        if let Err(error) = disk().remove_tree(&self.path) {
+            tracing::warn!(dir = %self.path.display(), %error, "cannot remove a checkpoint's directory");
         }
     }
 }

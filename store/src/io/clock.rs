@@ -1,9 +1,11 @@
 //! The store's clock: monotonic, with an arbitrary start.
 //!
-//! It serves leases, measurements and liveness checks. Raft's timers use tokio's clock, which tests can pause. The time
-//! of day is used only for new member ids, signed tokens and the time of the last compaction.
+//! It serves leases, measurements and liveness checks. The time of day is used only for new member ids, signed tokens
+//! and the time of the last compaction.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use super::time::Instant;
 
 /// A monotonic clock.
 pub trait Clock: Send + Sync + 'static {
@@ -14,6 +16,10 @@ pub trait Clock: Send + Sync + 'static {
 /// Seconds since 1970, or 0 if the machine's clock is set to an earlier time.
 #[must_use]
 pub fn unix_seconds() -> u64 {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        return crate::simulation::time::unix_seconds();
+    }
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 

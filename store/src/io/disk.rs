@@ -1,4 +1,4 @@
-//! The file operations that the log needs, behind a trait so that tests can simulate a faulty disk.
+//! The file operations of a running member, behind a trait so that tests can simulate a faulty disk.
 //!
 //! Files are created at their full size and written in place, so a sync never has to write metadata, which would make
 //! it 20 to 30 % slower. [`LocalDisk`] is the real disk, `SimulatedDisk` the faulty one.
@@ -9,12 +9,31 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+use kontiki_data_dir::durable;
+
 #[cfg(test)]
 pub mod simulated;
 
+/// The disk of this machine.
+#[must_use]
+pub fn disk() -> Arc<dyn Disk> {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        return Arc::new(crate::simulation::disk());
+    }
+    Arc::new(LocalDisk)
+}
+
+/// What a path names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Node {
+    Dir,
+    File { size: u64 },
+}
+
 /// A directory tree with explicit durability.
 pub trait Disk: Send + Sync + 'static {
-    /// Creates `dir` and its missing parents.
+    /// Creates `dir` and its missing parents, durably.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
     /// The names of the files in `dir`, unordered.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
@@ -25,6 +44,17 @@ pub trait Disk: Send + Sync + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    fn stat(&self, path: &Path) -> io::Result<Node>;
+    /// The contents of a small file.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+    /// Replaces a small file, atomically and durably.
+    fn replace(&self, path: &Path, contents: &[u8]) -> io::Result<()>;
+    /// Removes `dir` with its contents, if it exists.
+    fn remove_tree(&self, dir: &Path) -> io::Result<()>;
+
+    fn read_text(&self, path: &Path) -> io::Result<String> {
+        String::from_utf8(self.read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
 }
 
 /// A file of fixed size, written in place.
@@ -43,7 +73,7 @@ pub struct LocalDisk;
 
 impl Disk for LocalDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(dir)
+        durable::create_dir(dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -81,11 +111,33 @@ impl Disk for LocalDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         std::fs::File::open(dir)?.sync_all()
     }
+
+    fn stat(&self, path: &Path) -> io::Result<Node> {
+        let found = std::fs::metadata(path)?;
+        Ok(if found.is_dir() { Node::Dir } else { Node::File { size: found.len() } })
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        std::fs::read(path)
+    }
+
+    fn replace(&self, path: &Path, contents: &[u8]) -> io::Result<()> {
+        durable::write(path, contents)
+    }
+
+    fn remove_tree(&self, dir: &Path) -> io::Result<()> {
+        match std::fs::remove_dir_all(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
 }
 
 fn allocate(file: &std::fs::File, size: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, size) {
         Ok(()) => {}
+        // It refuses to allocate nothing.
+        Err(rustix::io::Errno::INVAL) if size == 0 => {}
         // Not supported by every file system; a sparse file works too, only slower.
         Err(rustix::io::Errno::OPNOTSUPP) => file.set_len(size)?,
         Err(error) => return Err(error.into()),

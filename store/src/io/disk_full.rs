@@ -23,6 +23,8 @@ pub fn exit_if_full(error: &io::Error, dir: &Path, what: &str) {
     }
     let reason = format!("{} has no space for {what}; free some space and restart this member", describe(dir));
     tracing::error!(target: crate::config::logs::FATAL, "{reason}");
+    #[cfg(test)]
+    crate::simulation::exit_if_running();
     // A closed standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr(), "kontiki: {reason}");
     // Not `abort`, because a core dump would need disk space, and not `std::process::exit`, because destructors would

@@ -7,11 +7,10 @@
 //! magic 8 | crc32c of the list u32 | list, encoded by `consensus::codec`
 //! ```
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
-use kontiki_data_dir::durable;
-
+use super::disk::disk;
 use crate::cluster::join::MemberList;
 use crate::consensus::codec;
 
@@ -25,7 +24,7 @@ const NAME: &str = "members";
 /// When it cannot be written.
 pub fn save(dir: &Path, list: &MemberList) -> io::Result<()> {
     let body = codec::encode(list);
-    durable::write(&dir.join(NAME), &[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
+    disk().replace(&dir.join(NAME), &[&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
 }
 
 /// Loads the list from `dir`, if there is one. Blocks on the disk.
@@ -33,7 +32,7 @@ pub fn save(dir: &Path, list: &MemberList) -> io::Result<()> {
 /// # Errors
 /// When the file is unreadable or corrupt.
 pub fn load(dir: &Path) -> io::Result<Option<MemberList>> {
-    let bytes = match fs::read(dir.join(NAME)) {
+    let bytes = match disk().read(&dir.join(NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
@@ -48,6 +47,8 @@ pub fn load(dir: &Path) -> io::Result<Option<MemberList>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::cluster::join::ListedMember;
     use crate::ids::{ClusterId, MemberId};

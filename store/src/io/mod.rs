@@ -1,7 +1,7 @@
 //! Access to the outside world: clock, disk, network, randomness, and the components built directly on them.
 //!
-//! All other modules receive these as arguments, so they run in tests (and later in a seeded simulation of a whole
-//! member) exactly as in production.
+//! In the simulator, [`time`], [`task`], [`worker`], [`disk`], [`engine`] and [`random`] lead to the simulated machine
+//! that is running. A program has only the real ones: the switch exists only in tests.
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
@@ -21,13 +21,18 @@ pub mod process;
 pub mod random;
 pub mod restore;
 pub mod serve;
+pub(crate) mod task;
+pub(crate) mod time;
 pub mod tls;
 pub mod wal;
+pub(crate) mod worker;
 
 /// Aborts the process and prints the reason to standard error, regardless of the log configuration.
 pub(crate) fn abort(reason: &str) -> ! {
     use std::io::Write;
     tracing::error!(target: crate::config::logs::FATAL, "{reason}");
+    #[cfg(test)]
+    crate::simulation::exit_if_running();
     // Not `eprintln`, which test harnesses capture. Ignore errors: standard error may be closed.
     let _ = writeln!(std::io::stderr(), "kontiki: {reason}");
     std::process::abort()

@@ -29,6 +29,11 @@ pub(crate) async fn offload<F>(future: F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        blocking(|| ()).await;
+        return future.await;
+    }
     // In a task of its own: the caller may not be polled for long, as with a slow client, and would keep its permit.
     joined(AbortOnDropHandle::new(tokio::spawn(poll_elsewhere(future))).await).await
 }
@@ -67,6 +72,10 @@ where
 
 /// Runs `work` on a blocking thread at once, without queueing behind offloaded requests. Its panic is the caller's.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        return crate::simulation::task::blocking(work).await;
+    }
     joined(tokio::task::spawn_blocking(work).await).await
 }
 

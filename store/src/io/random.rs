@@ -3,6 +3,11 @@
 /// A source of random numbers: unpredictable in production, reproducible in tests.
 pub trait Random: Send + Sync + 'static {
     fn next_u64(&self) -> u64;
+
+    /// Uniform in `0.0..1.0`.
+    fn fraction(&self) -> f64 {
+        (self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
+    }
 }
 
 /// A thread-local generator seeded by the operating system.
@@ -11,6 +16,10 @@ pub struct SystemRandom;
 
 impl Random for SystemRandom {
     fn next_u64(&self) -> u64 {
+        #[cfg(test)]
+        if crate::simulation::is_running() {
+            return crate::simulation::draw();
+        }
         rand::random()
     }
 }

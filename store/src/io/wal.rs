@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use super::disk::{Disk, File};
 use super::random::Random;
+use super::worker::{Signal, Worker};
 use crate::metrics::WalMetrics;
 use crate::wal_format::frame::decode_record;
 use crate::wal_format::recovery::Damage;
@@ -69,16 +69,10 @@ enum Job {
     Purge { id: EntryId },
 }
 
-#[derive(Default)]
-struct Queue {
-    jobs: Vec<Job>,
-    stop: bool,
-}
-
 struct Shared {
     tail: Mutex<Tail>,
-    queue: Mutex<Queue>,
-    wake: Condvar,
+    queue: Mutex<Vec<Job>>,
+    signal: Arc<Signal>,
     /// The files of all live segments, by number.
     segments: Mutex<BTreeMap<u32, Arc<dyn File>>>,
     metrics: WalMetrics,
@@ -86,15 +80,15 @@ struct Shared {
 
 impl Shared {
     fn push(&self, job: Job) {
-        self.queue.lock().jobs.push(job);
-        self.wake.notify_one();
+        self.queue.lock().push(job);
+        self.signal.wake();
     }
 }
 
 /// An open log. Dropping it writes what is queued and stops the thread.
 pub struct Wal {
     shared: Arc<Shared>,
-    thread: Option<JoinHandle<()>>,
+    _writer: Worker,
 }
 
 /// Reads the log from any thread.
@@ -139,12 +133,12 @@ impl Wal {
                 tail.append(entry.clone());
             }
         }
-        self.shared.queue.lock().jobs.push(Job::Append { entries, done });
+        self.shared.queue.lock().push(Job::Append { entries, done });
     }
 
     /// Wakes the log's thread to process the queue.
     pub fn wake(&self) {
-        self.shared.wake.notify_one();
+        self.shared.signal.wake();
     }
 
     pub fn save_vote(&self, vote: Bytes, done: Done) {
@@ -172,16 +166,6 @@ impl Wal {
     #[must_use]
     pub fn reader(&self) -> WalReader {
         WalReader { shared: self.shared.clone() }
-    }
-}
-
-impl Drop for Wal {
-    fn drop(&mut self) {
-        self.shared.queue.lock().stop = true;
-        self.shared.wake.notify_one();
-        if let Some(thread) = self.thread.take() {
-            thread.join().expect("the log's thread aborts instead of panicking");
-        }
     }
 }
 

@@ -17,8 +17,9 @@ impl Shared {
         let mut known = self.reader.agreed();
         loop {
             tokio::select! {
-                changed = version.changed() => if changed.is_err() { return },
+                biased;
                 () = self.stop.cancelled() => return,
+                changed = version.changed() => if changed.is_err() { return },
             }
             let now = self.reader.agreed();
             self.quarantined.send_replace(now.alarms.quarantines(self.config.id));

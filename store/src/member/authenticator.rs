@@ -4,8 +4,6 @@
 //! that has not applied that entry yet waits for it. A JWT needs no log entry. Passwords are checked by the member that
 //! gets the request, never in apply.
 
-use tokio::time::{Instant, timeout_at};
-
 use super::shared::Shared;
 use crate::auth::command::AssignToken;
 use crate::auth::jwt::Jwt;
@@ -15,6 +13,7 @@ use crate::error::StoreError;
 use crate::io::clock::unix_seconds;
 use crate::io::credentials::{self, PasswordWork};
 use crate::io::random::SystemRandom;
+use crate::io::time::{Instant, timeout_at};
 use crate::limits::{AUTH_TOKEN_AHEAD_MAX, AUTH_TOKEN_WAIT, AUTHENTICATE_RETRIES};
 
 /// The keys and the bcrypt pool behind authentication.

@@ -12,6 +12,7 @@ use crate::command::Command;
 use crate::edge::ETCD_VERSION;
 use crate::error::StoreError;
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::timeout_at;
 use crate::limits::VERSION_CALL_TIMEOUT;
 use crate::maintenance::ClusterVersion;
 use crate::maintenance::version::{self, DowngradeError, Version};
@@ -112,7 +113,7 @@ impl Member {
             if let Some(version) = self.agreed().cluster_version {
                 return Some(version);
             }
-            tokio::time::timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
+            timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
         }
     }
 

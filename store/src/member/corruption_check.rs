@@ -15,7 +15,9 @@ use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
 use crate::io::clock::{Breaks, Clock, SystemClock};
+use crate::io::offload::blocking;
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::timeout;
 use crate::limits::{CHECK_TICK, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
 use crate::maintenance::Quarantine;
 use crate::maintenance::alarms::{Alarm, Cause};
@@ -48,8 +50,9 @@ impl Shared {
                 continue;
             }
             tokio::select! {
-                () = self.check() => {}
+                biased;
                 () = self.stop.cancelled() => return,
+                () = self.check() => {}
             }
             if floor > last.floor {
                 tracing::info!(compact_revision = floor, "finished compaction hash check");
@@ -141,16 +144,16 @@ impl Shared {
             reader.revision().0 >= point.revision && reader.compact_revision().0 >= point.floor
         };
         let reached = progress.wait_for(|_| there(&reader));
-        tokio::time::timeout(DIGEST_TIMEOUT, reached)
+        timeout(DIGEST_TIMEOUT, reached)
             .await
             .map_err(|_| "the member lags behind".to_owned())?
             .map_err(|_| "stopping".to_owned())?;
         let reader = self.reader.clone();
-        let digest = tokio::task::spawn_blocking(move || {
+        let digest = blocking(move || {
             let mut breaks = Breaks::new(DIGEST_REST_FACTOR);
             reader.hash_kv_resting(Revision(point.revision), &mut || breaks.rest())
         });
-        let digest = digest.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let digest = digest.await.map_err(|error| error.to_string())?;
         match digest.compact_revision == point.floor {
             true => Ok(digest.hash),
             false => Err("the member has compacted further".to_owned()),
@@ -185,13 +188,6 @@ impl Member {
         let reader = self.shared.reader.clone();
         blocking(move || reader.hash()).await
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
-) -> Result<T, StoreError> {
-    // Fails only when the runtime shuts down.
-    tokio::task::spawn_blocking(work).await.unwrap_or(Err(StoreError::Stopped))
 }
 
 fn encode(point: HashPoint) -> Bytes {

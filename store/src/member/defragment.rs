@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 
 use super::Member;
 use super::shared::Shared;
+use crate::io::offload::blocking;
+use crate::io::time::timeout;
 use crate::limits::DEFRAGMENT_WAIT;
 
 impl Shared {
@@ -12,7 +14,7 @@ impl Shared {
     async fn defragment(self: &Arc<Self>) {
         let floor = self.reader.compact_revision();
         let compacted = self.reader.compacted_physically(floor);
-        if tokio::time::timeout(DEFRAGMENT_WAIT, compacted).await.is_err() {
+        if timeout(DEFRAGMENT_WAIT, compacted).await.is_err() {
             tracing::info!(compact_revision = %floor, "not waiting for the running compaction any longer");
         }
         if self.defragmenting.swap(true, Ordering::AcqRel) {
@@ -21,8 +23,8 @@ impl Shared {
         let shared = self.clone();
         self.tasks.spawn(async move {
             let (storage, stop) = (shared.storage.clone(), shared.stop.clone());
-            let reclaimed = tokio::task::spawn_blocking(move || storage.reclaim(&|| stop.is_cancelled()));
-            match reclaimed.await.map_err(std::io::Error::other).flatten() {
+            let reclaimed = blocking(move || storage.reclaim(&|| stop.is_cancelled()));
+            match reclaimed.await {
                 Ok(()) => tracing::info!("finished defragmenting"),
                 Err(error) => tracing::warn!(%error, "defragmentation failed"),
             }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Fuse;
-use tokio::time::{Instant, sleep};
 
 use super::election_timer::{ElectionTimer, Role};
 use super::shared::Shared;
 use crate::consensus::raft::ServerState;
 use crate::ids::MemberId;
 use crate::io::peer::{Kind, Lane};
+use crate::io::random::{Random, SystemRandom};
+use crate::io::time::{Instant, sleep};
 
 impl Shared {
     pub(super) async fn run_election_timer(self: Arc<Self>) {
@@ -26,11 +27,12 @@ impl Shared {
             let step = if std::mem::take(&mut is_beat) { timer.step() * 3 / 2 } else { timer.step() };
             if known.is_some() {
                 tokio::select! {
+                    biased;
+                    () = self.stop.cancelled() => return,
                     () = sleep(step) => {}
                     () = self.contact.heartbeat.notified() => is_beat = true,
                     changed = changes.changed() => if changed.is_err() { return },
                     Some(length) = &mut suspicion => timer.hiccup(length),
-                    () = self.stop.cancelled() => return,
                 }
             }
             let (raft, now) = (self.raft.state(), Instant::now());
@@ -44,7 +46,7 @@ impl Shared {
             let heard_ago = if has_changed { Duration::MAX } else { now.saturating_duration_since(heard) };
             timer.advance(step, now - std::mem::replace(&mut woke, now), heard_ago);
             if has_changed {
-                timer.restart(role, rand::random());
+                timer.restart(role, SystemRandom.fraction());
             }
             if role == Role::Follower && timer.is_due() && !was_due {
                 suspicion.set(self.silence_of(raft.vote.leader_id.node_id, timer.silence(), timer.hiccup_max()).fuse());

@@ -12,19 +12,20 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
 
 use super::shared::Shared;
 use crate::consensus::types::{Address, TransferLeaderRequest};
 use crate::ids::MemberId;
+use crate::io::time::{Instant, sleep, sleep_until};
 use crate::limits::{CAMPAIGN_PAUSE, CAMPAIGNS_MAX, GONE_CHECK_PAUSES};
 
 impl Shared {
     pub(super) async fn watch_connections(self: Arc<Self>, mut disconnects: mpsc::Receiver<MemberId>) {
         loop {
             let member = tokio::select! {
-                member = disconnects.recv() => member,
+                biased;
                 () = self.stop.cancelled() => return,
+                member = disconnects.recv() => member,
             };
             let Some(member) = member else { return };
             if self.leader().is_some_and(|leader| leader.member == member && !leader.is_self)
@@ -48,7 +49,7 @@ impl Shared {
             if self.leader().is_none_or(|now| now.member != leader) {
                 return false;
             }
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
         }
         self.clients.is_gone(address).await
     }
@@ -58,8 +59,9 @@ impl Shared {
         let first = Instant::now() + CAMPAIGN_PAUSE * self.rank_without(dead);
         for attempt in 0..CAMPAIGNS_MAX {
             tokio::select! {
-                () = sleep_until(first + CAMPAIGN_PAUSE * attempt) => {}
+                biased;
                 () = self.stop.cancelled() => return,
+                () = sleep_until(first + CAMPAIGN_PAUSE * attempt) => {}
             }
             if self.has_successor(dead) {
                 return;

@@ -7,6 +7,7 @@ use kontiki_data_dir::format;
 
 use super::Member;
 use super::shared::Shared;
+use crate::io::offload::blocking;
 use crate::io::peer::Lane;
 
 impl Shared {
@@ -30,14 +31,12 @@ impl Shared {
                 continue;
             }
             let dir = self.config.data_dir.clone();
-            match tokio::task::spawn_blocking(move || format::set(&dir, next)).await {
-                Ok(Ok(())) => {
+            match blocking(move || format::set(&dir, next)).await {
+                Ok(()) => {
                     dialer.set_format(next);
                     tracing::info!(format = next, "all members read a newer data format, which is used from now on");
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "cannot record the new data format, retrying"),
-                // The runtime is shutting down.
-                Err(_) => return,
+                Err(error) => tracing::warn!(%error, "cannot record the new data format, retrying"),
             }
         }
     }

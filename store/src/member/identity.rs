@@ -1,18 +1,18 @@
 //! Determines this member's id, cluster and peers: from its data, else from the cluster that it joins, else from the
 //! flags.
 
-use tokio::time::{Instant, sleep, timeout_at};
-
 use super::member_list::{load_peers, peers};
 use super::{MemberConfig, StartError};
 use crate::cluster::join::{Addresses, JoinError, MemberList, find, host_names};
 use crate::consensus::codec;
 use crate::ids::{ClusterId, MemberId};
-use crate::io::disk::LocalDisk;
+use crate::io::disk::disk;
 use crate::io::network::resolve;
+use crate::io::offload::blocking;
 use crate::io::peer::client::call_url;
 use crate::io::peer::dial::Dialer;
 use crate::io::peer::{JOINER, Kind};
+use crate::io::time::{Instant, sleep, timeout_at};
 use crate::io::wal;
 use crate::limits::{IS_KNOWN_TIMEOUT, JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT};
 
@@ -29,7 +29,7 @@ pub(super) enum StartMode {
 pub(super) async fn identify(config: &mut MemberConfig, dialer: &Dialer) -> Result<StartMode, StartError> {
     let dir = config.log_dir();
     let at = dir.clone();
-    let owner = tokio::task::spawn_blocking(move || wal::owner(&LocalDisk, &at)).await.expect("reading does not panic");
+    let owner = blocking(move || wal::owner(&*disk(), &at)).await;
     let owner = owner.map_err(|error| StartError::Data { dir, reason: error.to_string() })?;
     if let Some(owner) = owner {
         let (id, cluster) = (MemberId(owner.member), ClusterId(owner.cluster));

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::Shared;
 use super::{Leadership, Member};
@@ -17,6 +16,7 @@ use crate::consensus::raft::ServerState;
 use crate::consensus::types::Vote;
 use crate::error::StoreError;
 use crate::ids::Term;
+use crate::io::time::{Instant, sleep, timeout};
 use crate::limits::{AWAITED_ELECTIONS, SILENT_ELECTIONS};
 
 /// The last message from the current leader.
@@ -135,10 +135,11 @@ pub(super) async fn follow(shared: Arc<Shared>, leading: watch::Sender<Leadershi
             changed
         });
         tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { break },
             () = sleep(left.max(shared.config.timing.election_min)) => {}
             () = shared.contact.resumed.notified() => {}
-            () = shared.stop.cancelled() => return,
         }
     }
     if !shared.is_stopping() {

@@ -10,7 +10,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kontiki_api::etcdserverpb as pb;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
-use tokio::time::Instant;
 
 use super::shared::{Shared, until};
 use super::{Leadership, TimeToLive};
@@ -20,6 +19,7 @@ use crate::ids::{LeaseId, Term};
 use crate::io::clock::Clock;
 use crate::io::offload::{discard, offload_if};
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::{Instant, sleep_until, timeout};
 use crate::lease::Lessor;
 use crate::limits::READ_INDEX_TIMEOUT;
 use crate::state::{LeaseChange, LeaseChanges, Reader};
@@ -57,6 +57,8 @@ impl Leases {
         let load = async move {
             let (_, version) = reader.lease_changes(0);
             let (leases, mut lessor) = (reader.leases(), Lessor::default());
+            let leases =
+                leases.into_iter().map(|(id, ttl_s)| (id, if planted!(NewLeaderShortensLeases) { 1 } else { ttl_s }));
             lessor.promote(clock.now(), leases, extend);
             Timed { lessor, version, primary: Some(term) }
         };
@@ -144,10 +146,13 @@ impl Shared {
     /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must not renew a lease
     /// that its successor may have revoked.
     pub(super) async fn handle_lease_call(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Bytes {
+        if planted!(RenewalWithoutQuorum) {
+            return encode_ttl(self.leases.renew(self.leadership.borrow().term, lease));
+        }
         let Some(proof) = self.prove_leadership().await else { return encode_times(Lease::NotPrimary) };
         let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
-        match tokio::time::timeout(READ_INDEX_TIMEOUT, applied).await {
+        match timeout(READ_INDEX_TIMEOUT, applied).await {
             Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.leases.renew(term, lease)),
             Ok(Ok(_)) => encode_times(self.leases.remaining(term, lease)),
             Ok(Err(_)) | Err(_) => encode_times(Lease::NotPrimary),
@@ -215,15 +220,16 @@ impl Shared {
             }
             let sleep = async {
                 match next {
-                    Some(next) => tokio::time::sleep_until(next).await,
+                    Some(next) => sleep_until(next).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
                 () = sleep => {}
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = leadership.changed() => if *leadership.borrow() != mine { return },
-                () = self.stop.cancelled() => return,
             }
         }
     }

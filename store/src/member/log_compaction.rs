@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio::time::{Instant, MissedTickBehavior};
-
 use super::shared::Shared;
 use crate::consensus::Storage;
+use crate::io::time::Instant;
 use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL, LOG_KEEP_BYTES};
 
 /// Whether to flush the state now. `unflushed` counts the entries applied since the last flush.
@@ -15,14 +14,8 @@ fn flush_is_due(unflushed: u64, unflushed_max: u64, unflushed_bytes: u64, since_
 
 impl Shared {
     pub(super) async fn run_log_compaction(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(LOG_COMPACTION_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last = Instant::now();
-        loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                () = self.stop.cancelled() => return,
-            }
+        while self.pause(LOG_COMPACTION_INTERVAL).await {
             let flushed = self.raft.snapshot_end();
             let unflushed = self.progress.borrow().next.saturating_sub(flushed);
             let unflushed_max = self.config.tuning.flush_entries;

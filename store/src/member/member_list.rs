@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
-
 use super::shared::Shared;
 use super::{MemberConfig, Peer};
 use crate::cluster::join::{ListedMember, MemberList};
 use crate::consensus::codec;
 use crate::ids::MemberId;
 use crate::io::member_list;
+use crate::io::offload::blocking;
 use crate::io::peer::Kind;
 use crate::io::peer::client::{Clients, call_url};
 use crate::limits::IS_KNOWN_TIMEOUT;
@@ -24,7 +23,7 @@ pub(super) fn peers(list: MemberList) -> BTreeMap<MemberId, Peer> {
 /// The saved members of this cluster, if there are any.
 pub(super) async fn load_peers(config: &MemberConfig) -> Option<BTreeMap<MemberId, Peer>> {
     let dir = directory(config);
-    let loaded = spawn_blocking(move || member_list::load(&dir)).await.expect("reading does not panic");
+    let loaded = blocking(move || member_list::load(&dir)).await;
     let list = loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot load the saved member list; using --initial-cluster");
         None
@@ -95,14 +94,15 @@ impl Shared {
                     keys.pin(&joined.map(|member| member.id).collect::<Vec<_>>())?;
                     member_list::save(&dir, &saved)
                 };
-                match spawn_blocking(save).await.map_err(std::io::Error::other).flatten() {
+                match blocking(save).await {
                     Ok(()) => last_saved = Some(list),
                     Err(error) => tracing::warn!(%error, "cannot save the member list"),
                 }
             }
             tokio::select! {
-                changed = table.changed() => if changed.is_err() { return },
+                biased;
                 () = self.stop.cancelled() => return,
+                changed = table.changed() => if changed.is_err() { return },
             }
         }
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
-use tokio::time::{Instant, timeout_at};
 
 use super::raft_config::{View, configuration};
 use super::shared::{Shared, until};
@@ -20,6 +19,7 @@ use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::io::clock::unix_seconds;
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::{Instant, timeout_at};
 use crate::limits::{MEMBER_SILENT, READ_INDEX_TIMEOUT};
 
 impl Shared {
@@ -74,6 +74,7 @@ impl Shared {
                 return true;
             }
             tokio::select! {
+                biased;
                 changed = timeout_at(deadline, changes.changed()) => if !matches!(changed, Ok(Ok(()))) { return false },
                 () = self.stop.cancelled() => return false,
             }

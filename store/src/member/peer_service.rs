@@ -14,9 +14,11 @@ use crate::cluster::join::MemberList;
 use crate::consensus::{codec, wire};
 use crate::ids::{LeaseId, MemberId};
 use crate::io::disk_full;
+use crate::io::offload::blocking;
 use crate::io::peer::fetch::ONLY_LEADER;
 use crate::io::peer::snapshot::Received;
 use crate::io::peer::{Answer, Deferred, Kind, LANES, Service};
+use crate::io::time::timeout;
 use crate::limits;
 use crate::metrics::PeerTraffic;
 
@@ -108,9 +110,10 @@ impl Shared {
         for lane in LANES {
             let Some(client) = self.client(member, lane) else { return };
             tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
                 // On failure, the connection is opened when the member comes back or is called.
                 _ = client.open_ahead() => {}
-                () = self.stop.cancelled() => return,
             }
         }
     }
@@ -169,7 +172,7 @@ impl Shared {
     /// The member list after a read barrier, because a joining member was added only just now.
     pub(super) async fn member_list(self: &Arc<Self>) -> MemberList {
         // Without a leader, an old list is better than none.
-        let _ = tokio::time::timeout(limits::IS_KNOWN_TIMEOUT, self.read_barrier()).await;
+        let _ = timeout(limits::IS_KNOWN_TIMEOUT, self.read_barrier()).await;
         self.local_member_list()
     }
 
@@ -194,7 +197,7 @@ impl Shared {
         if kind == Kind::FetchBegin && *body == *ONLY_LEADER && self.read_index().await.is_none() {
             return Err("not the leader".to_owned());
         }
-        let given = tokio::task::spawn_blocking(move || match kind {
+        let given = blocking(move || match kind {
             Kind::FetchBegin => self.state_copies.begin(to, &self.storage),
             Kind::FetchPart => self.state_copies.part(to, body),
             _ => {
@@ -202,17 +205,17 @@ impl Shared {
                 Ok(Bytes::new())
             }
         });
-        given.await.map_err(text)?.map_err(text)
+        given.await.map_err(text)
     }
 
     async fn receive_snapshot(&self, from: MemberId, kind: Kind, body: Bytes) -> Answer {
         let snapshots = self.snapshots.clone();
-        let received = tokio::task::spawn_blocking(move || match kind {
+        let received = blocking(move || match kind {
             Kind::SnapshotBegin => snapshots.begin(from, &body).map(|()| None),
             Kind::SnapshotChunk => snapshots.chunk(from, body).map(|()| None),
             _ => snapshots.end(from, &body).map(Some),
         });
-        let received = received.await.map_err(text)?;
+        let received = received.await;
         if received.as_ref().is_err_and(disk_full::is_full) {
             let place = disk_full::describe(&self.config.data_dir);
             tracing::warn!(%from, "{place} has no space for a snapshot; rejecting it");

@@ -7,7 +7,6 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::time::{Instant, timeout_at};
 
 use super::shared::{Leader, Shared, until};
 use crate::auth::Caller;
@@ -19,6 +18,7 @@ use crate::error::StoreError;
 use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
 use crate::io::peer::{Answer, Deferred, Kind, Lane, PeerError};
+use crate::io::time::{Instant, sleep_until, timeout_at};
 use crate::limits::PROPOSALS_MAX;
 
 enum Attempt {
@@ -75,6 +75,9 @@ impl Shared {
     /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried, because it may be wrong
     /// under a successor.
     pub(super) async fn propose_in(&self, term: Term, command: &Command) -> Reply {
+        if planted!(DeposedLeaderRevokes) {
+            return self.propose(command).await;
+        }
         let since = Stopwatch::start();
         let request = self.requests.register(&Caller::Internal, command);
         let leader = LeaderId { term: term.0, node_id: self.config.id };
@@ -105,6 +108,9 @@ impl Shared {
             match attempt {
                 Attempt::Answered(reply) => return reply,
                 Attempt::Rejected => self.wait_for_leader(Some(leader), deadline).await?,
+                Attempt::Unknown if planted!(UnknownWriteRetried) => {
+                    self.wait_for_leader(Some(leader), deadline).await?
+                }
                 Attempt::Unknown => {
                     if let Some(reply) = self.resolve(&mut request, leader.id, deadline).await {
                         return reply;
@@ -172,7 +178,7 @@ impl Shared {
                 },
                 Err(_) => Some(Err(StoreError::Stopped)),
             },
-            () = tokio::time::sleep_until(deadline) => Some(Err(StoreError::TimeoutLeaderFailure)),
+            () = sleep_until(deadline) => Some(Err(StoreError::TimeoutLeaderFailure)),
             () = self.stop.cancelled() => Some(Err(StoreError::Stopped)),
         }
     }

@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
-
 use super::Leadership;
 use super::shared::Shared;
 use crate::cluster::activity::{Activity, Contact};
@@ -14,6 +12,7 @@ use crate::cluster::raft_config::{self, Configuration, Replication, Step};
 use crate::cluster::reconfig_check::Health;
 use crate::consensus::types::{Address, LogId, Membership, MembershipChange};
 use crate::ids::MemberId;
+use crate::io::time::{sleep, timeout};
 use crate::limits::{ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL, RECONFIGURE_TIMEOUT};
 
 /// The leader's view of the cluster at one moment.
@@ -121,8 +120,9 @@ impl Shared {
             if !now.is_self {
                 *self.reconfiguration.lock() = Reconfiguration::default();
                 tokio::select! {
-                    changed = leadership.changed() => if changed.is_err() { return },
+                    biased;
                     () = self.stop.cancelled() => return,
+                    changed = leadership.changed() => if changed.is_err() { return },
                 }
                 continue;
             }
@@ -136,10 +136,11 @@ impl Shared {
                 pause = RECONFIGURE_INTERVAL;
             }
             tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
                 () = sleep(pause) => {}
                 changed = table.changed() => if changed.is_err() { return },
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = self.stop.cancelled() => return,
             }
         }
     }

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use tokio::time::{Instant, timeout_at};
 
 use super::shared::{Leader, Shared};
 use crate::consensus::types::LogId;
 use crate::error::StoreError;
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::{Instant, timeout_at};
 use crate::limits::READ_INDEX_TIMEOUT;
 
 pub(super) type Outcome = Result<(), StoreError>;
@@ -62,7 +62,12 @@ impl Shared {
                 self.metrics.server.slow_read_indexes.inc();
             }
             if let Some(index) = read_index {
-                return match timeout_at(deadline, progress.wait_for(|progress| progress.next > index)).await {
+                return match timeout_at(
+                    deadline,
+                    progress.wait_for(|progress| progress.next + u64::from(planted!(ReadBeforeApply)) > index),
+                )
+                .await
+                {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(_)) => Err(StoreError::Stopped),
                     Err(_) => Err(StoreError::Timeout),
@@ -83,6 +88,9 @@ impl Shared {
 
     /// The index up to which a member must have applied to serve the read; `None` if this member does not lead.
     pub(super) async fn read_index(&self) -> Option<u64> {
+        if planted!(ReadWithoutQuorum) {
+            return self.raft.committed();
+        }
         Some(self.raft.read_index().await?.index)
     }
 }

@@ -5,12 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::shared::Shared;
 use crate::error::StoreError;
 use crate::io::peer::Lane;
 use crate::io::peer::fetch::fetch;
+use crate::io::time::{Instant, timeout_at};
 use crate::limits::{REBUILD_PAUSE, SNAPSHOT_CALL_TIMEOUT};
 
 impl Shared {
@@ -28,8 +27,9 @@ impl Shared {
                 continue;
             }
             tokio::select! {
-                changed = version.changed() => if changed.is_err() { return },
+                biased;
                 () = self.stop.cancelled() => return,
+                changed = version.changed() => if changed.is_err() { return },
             }
         }
     }
@@ -63,6 +63,7 @@ impl Shared {
         }
         let client = self.client(leader.member, Lane::Bulk).ok_or("the leader has no address")?;
         let fetched = tokio::select! {
+            biased;
             fetched = fetch(&client, &self.checkpoints, &self.metrics.snapshots, true) => fetched,
             () = self.stop.cancelled() => return Err("stopping".to_owned()),
         };
@@ -70,7 +71,7 @@ impl Shared {
         let mut progress = self.progress.clone();
         let reached = progress.wait_for(|progress| progress.next > upto.0);
         let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT.max(Duration::from_secs(1));
-        tokio::time::timeout_at(deadline, reached)
+        timeout_at(deadline, reached)
             .await
             .map_err(|_| format!("this member has not applied entry {upto} in time"))?
             .map_err(|_| "stopping".to_owned())?;

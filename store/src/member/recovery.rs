@@ -11,15 +11,17 @@ use crate::consensus::state_machine::Mark;
 use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::io::checkpoint::Checkpoints;
-use crate::io::disk::LocalDisk;
+use crate::io::disk::disk;
 use crate::io::disk_full::exit_if_full;
 use crate::io::engine;
+use crate::io::offload::blocking;
 use crate::io::peer::Lane;
 use crate::io::peer::client::Clients;
 use crate::io::peer::fetch::fetch;
 use crate::io::random::SystemRandom;
+use crate::io::time::sleep;
 use crate::io::wal::{self, Wal, WalOptions};
-use crate::limits::{self, REBUILD_PAUSE};
+use crate::limits::REBUILD_PAUSE;
 use crate::metrics::Metrics;
 use crate::state::{OpenError, State, StateOptions};
 use crate::wal_format::segment::Owner;
@@ -44,7 +46,7 @@ pub(super) async fn recover(
             Err(_) if others.clients.removed().is_cancelled() => return Err(StartError::Removed(config.id)),
             Err(error) => {
                 tracing::warn!(error, "cannot fetch the state from any member yet, retrying");
-                tokio::time::sleep(REBUILD_PAUSE).await;
+                sleep(REBUILD_PAUSE).await;
             }
         }
     }
@@ -94,7 +96,7 @@ async fn fetch_from_any(
 
 async fn adopt(state_dir: &Path, copy: &Path) -> std::io::Result<()> {
     let (state_dir, copy) = (state_dir.to_owned(), copy.to_owned());
-    tokio::task::spawn_blocking(move || engine::adopt(&state_dir, &copy)).await.map_err(std::io::Error::other)?
+    blocking(move || engine::adopt(&state_dir, &copy)).await
 }
 
 pub(super) struct Recovered {
@@ -118,8 +120,8 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
     let options = WalOptions {
         dir: config.log_dir(),
         owner: Owner { cluster: config.cluster_id.0, member: config.id.0 },
-        segment_bytes: limits::LOG_SEGMENT_BYTES,
-        cache_bytes: limits::LOG_CACHE_BYTES,
+        segment_bytes: config.tuning.segment_bytes,
+        cache_bytes: config.tuning.log_cache_bytes,
         fsync: config.fsync,
     };
     let state_options = StateOptions {
@@ -127,6 +129,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         compaction_pace: config.maintenance.compaction_pace,
         value_cache_bytes: config.tuning.cache_bytes,
         watch_ring_bytes: config.tuning.cache_bytes,
+        write_buffer_bytes: config.tuning.write_buffer_bytes,
         ..StateOptions::default()
     };
     let wal_metrics = metrics.wal.clone();
@@ -151,7 +154,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
                 return Err(at(&state_dir, &error));
             }
         };
-        let wal = Wal::open_measured(Arc::new(LocalDisk), &SystemRandom, options.clone(), wal_metrics);
+        let wal = Wal::open_measured(disk(), &SystemRandom, options.clone(), wal_metrics);
         let wal = wal.map_err(|error| {
             if let wal::OpenError::Io(error) = &error {
                 exit_if_full(error, &options.dir, "the log");
@@ -170,6 +173,6 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
         Ok(Opened::Whole(Box::new(Recovered { wal, state, checkpoints })))
     };
-    let opened = tokio::task::spawn_blocking(open).await.expect("recovery does not panic");
+    let opened = blocking(open).await;
     opened.map_err(|(dir, reason)| StartError::Data { dir, reason })
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::sleep;
 
 use super::shared::Shared;
 use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::io::peer::{Kind, Lane};
+use crate::io::time::sleep;
 use crate::limits::{IS_KNOWN_TIMEOUT, LEAVE_PAUSE, REMOVAL_CHECK_INTERVAL};
 
 impl Shared {
@@ -25,6 +25,8 @@ impl Shared {
         while !self.has_left() && !rejected.is_cancelled() {
             self.refresh_addresses();
             tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
                 changed = table.changed() => if changed.is_err() { return },
                 changed = raft.changed() => if changed.is_err() { return },
                 () = rejected.cancelled() => {}
@@ -33,13 +35,13 @@ impl Shared {
                         self.call_all().await;
                     }
                 }
-                () = self.stop.cancelled() => return,
             }
         }
         tracing::warn!("the member has been permanently removed from the cluster");
         tokio::select! {
-            () = sleep(LEAVE_PAUSE) => {}
+            biased;
             () = self.stop.cancelled() => {}
+            () = sleep(LEAVE_PAUSE) => {}
         }
         self.removed.cancel();
     }

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Member;
 use super::shared::Shared;
+use crate::io::time::timeout;
 use crate::limits::READY_TIMEOUT;
 
 /// Cancelled when serving starts and when it ends.
@@ -23,10 +23,11 @@ pub(super) struct Serving {
 impl Shared {
     pub(super) async fn begin_serving(self: Arc<Self>) {
         tokio::select! {
+            biased;
+            () = self.stop.cancelled() => return,
             caught_up = timeout(READY_TIMEOUT, self.read_barrier()) => if !matches!(caught_up, Ok(Ok(()))) {
                 tracing::warn!("no leader confirms the commit index; serving this member's local state");
             },
-            () = self.stop.cancelled() => return,
         }
         self.serving.begun.cancel();
     }
@@ -41,6 +42,7 @@ impl Member {
     /// Also returns if the member stops before that.
     pub async fn ready(&self) {
         tokio::select! {
+            biased;
             () = self.shared.serving.begun.cancelled() => {}
             () = self.shared.serving.ended.cancelled() => {}
         }

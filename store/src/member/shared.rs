@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::authenticator::Authenticator;
 use super::leadership::Contact;
@@ -30,6 +28,8 @@ use crate::io::peer::Lane;
 use crate::io::peer::client::{Client, Clients};
 use crate::io::peer::fetch::Outgoing;
 use crate::io::peer::snapshot::Receiver;
+use crate::io::task::Tasks;
+use crate::io::time::{Instant, sleep};
 use crate::io::wal::WalReader;
 use crate::limits::LEADER_RETRY_PAUSE;
 use crate::maintenance::quota::Quota;
@@ -65,7 +65,7 @@ pub(super) struct Shared {
     /// Set when a shutdown begins; failures are expected from then on.
     pub(super) stopping: AtomicBool,
     pub(super) stop: CancellationToken,
-    pub(super) tasks: TaskTracker,
+    pub(super) tasks: Tasks,
     pub(super) quota: Quota,
     /// A NOSPACE alarm is being proposed.
     pub(super) raising_alarm: AtomicBool,
@@ -106,8 +106,9 @@ impl Shared {
     /// Sleeps; returns false as soon as the member stops.
     pub(super) async fn pause(&self, length: Duration) -> bool {
         tokio::select! {
-            () = tokio::time::sleep(length) => true,
+            biased;
             () = self.stop.cancelled() => false,
+            () = sleep(length) => true,
         }
     }
 
@@ -131,12 +132,13 @@ impl Shared {
         }
         let mut leadership = self.leadership.clone();
         tokio::select! {
+            biased;
             // Checks the current leader first, which may have changed since the attempt.
             changed = leadership.wait_for(|now| named(now) != tried) => match changed {
                 Ok(_) => Ok(()),
                 Err(_) => Err(StoreError::Stopped),
             },
-            () = tokio::time::sleep(LEADER_RETRY_PAUSE) => Ok(()),
+            () = sleep(LEADER_RETRY_PAUSE) => Ok(()),
             () = self.stop.cancelled() => Err(StoreError::Stopped),
         }
     }

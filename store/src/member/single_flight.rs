@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio_util::task::TaskTracker;
+
+use crate::io::task::Tasks;
 
 /// Coalesces calls whose result must not be older than the call.
 pub(super) struct SingleFlight<T>(Mutex<State<T>>);
@@ -23,7 +24,7 @@ impl<T> Default for SingleFlight<T> {
 
 impl<T: Clone + Send + 'static> SingleFlight<T> {
     /// The result of a run of `work` that starts after this call; `None` when the member stops.
-    pub(super) async fn run<Q, A>(self: &Arc<Self>, tasks: &TaskTracker, work: Q) -> Option<T>
+    pub(super) async fn run<Q, A>(self: &Arc<Self>, tasks: &Tasks, work: Q) -> Option<T>
     where
         Q: Fn() -> A + Send + 'static,
         A: Future<Output = T> + Send + 'static,
@@ -46,7 +47,7 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
         A: Future<Output = T> + Send + 'static,
     {
         loop {
-            let waiting = {
+            let mut waiting = {
                 let mut state = self.0.lock();
                 if state.waiting.is_empty() {
                     state.running = false;
@@ -55,6 +56,9 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
                 std::mem::take(&mut state.waiting)
             };
             let result = work().await;
+            if planted!(ReadJoinsRunningRound) {
+                waiting.append(&mut self.0.lock().waiting);
+            }
             for caller in waiting {
                 // The caller may have been cancelled.
                 let _ = caller.send(result.clone());

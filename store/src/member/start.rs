@@ -14,9 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use super::authenticator::Authenticator;
 use super::force_new_cluster::append_configuration;
@@ -41,6 +39,7 @@ use crate::ids::MemberId;
 use crate::io::clock::SystemClock;
 use crate::io::essential;
 use crate::io::network::{Listener, Network as PeerNetwork, Tcp};
+use crate::io::offload::blocking;
 use crate::io::peer::admission::Admission;
 use crate::io::peer::client::Clients;
 use crate::io::peer::dial::Dialer;
@@ -49,20 +48,30 @@ use crate::io::peer::keys::Keyring;
 use crate::io::peer::snapshot::Receiver;
 use crate::io::peer::{Identity, Kind, Lane, server};
 use crate::io::random::{Random, SystemRandom};
+use crate::io::task::Tasks;
+use crate::io::time::Instant;
 use crate::io::tls::{self, Certificates, SecureTcp};
 use crate::limits;
 use crate::metrics::Metrics;
 
-pub(super) async fn start(mut config: MemberConfig) -> Result<Arc<Shared>, StartError> {
+pub(super) async fn start(config: MemberConfig) -> Result<Arc<Shared>, StartError> {
     check(&config)?;
     let versions = open_format(&config).await?;
-    let authenticator = Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let network = peer_network(&config)?;
+    start_on(config, versions, network).await
+}
+
+pub(super) async fn start_on(
+    mut config: MemberConfig,
+    versions: Versions,
+    network: Arc<dyn PeerNetwork>,
+) -> Result<Arc<Shared>, StartError> {
+    let authenticator = Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let seeds = seeds(&config);
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
     let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
-    let (admission, stop, tasks) = (Admission::new(dialer.clone()), CancellationToken::new(), TaskTracker::new());
+    let (admission, stop, tasks) = (Admission::new(dialer.clone()), CancellationToken::new(), Tasks::default());
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
         tasks.spawn(essential::task("peer port", server::serve(listener, admission.clone(), stop.clone())));
@@ -164,8 +173,8 @@ fn check(config: &MemberConfig) -> Result<(), StartError> {
 /// Checks and records the format of the data directory, before anything else is written to it.
 async fn open_format(config: &MemberConfig) -> Result<Versions, StartError> {
     let (dir, format_max) = (config.data_dir.clone(), config.format_max);
-    let opened = tokio::task::spawn_blocking(move || kontiki_data_dir::format::open_up_to(&dir, format_max));
-    Ok(Versions { format: opened.await.expect("reading does not panic")?, format_max, ..Versions::CURRENT })
+    let opened = blocking(move || kontiki_data_dir::format::open_up_to(&dir, format_max));
+    Ok(Versions { format: opened.await?, format_max, ..Versions::CURRENT })
 }
 
 /// Plain TCP or TLS. With `--peer-auto-tls`, generates the certificate first.
@@ -192,7 +201,7 @@ async fn listen(config: &MemberConfig, network: &dyn PeerNetwork) -> Result<Vec<
 async fn keyring(config: &MemberConfig) -> Result<Arc<Keyring>, StartError> {
     let dir = config.data_dir.join("member");
     let at = dir.clone();
-    let opened = tokio::task::spawn_blocking(move || Keyring::open(&at)).await.expect("reading does not panic");
+    let opened = blocking(move || Keyring::open(&at)).await;
     opened.map(Arc::new).map_err(|error| data(&dir, &error))
 }
 

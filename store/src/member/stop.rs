@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::shared::Shared;
 use crate::consensus::Storage;
+use crate::io::offload::blocking;
 
 impl Shared {
     pub(super) async fn shutdown(self: &Arc<Self>) {
@@ -21,13 +22,12 @@ impl Shared {
         self.tasks.close();
         self.tasks.wait().await;
         let storage = self.storage.clone();
-        match tokio::task::spawn_blocking(move || Storage::flush(&storage)).await {
-            Ok(Ok(applied)) => tracing::info!(applied = %applied.index, "flushed the state"),
+        match blocking(move || Storage::flush(&storage)).await {
+            Ok(applied) => tracing::info!(applied = %applied.index, "flushed the state"),
             // Nothing is lost: the log has all entries.
-            Ok(Err(error)) => {
+            Err(error) => {
                 tracing::warn!(%error, "cannot flush the state; the next start replays more of the log")
             }
-            Err(error) => tracing::warn!(%error, "the flush was aborted"),
         }
     }
 }

@@ -1,12 +1,11 @@
 //! Leadership transfer, on request and before a shutdown.
 
-use tokio::time::{Instant, timeout, timeout_at};
-
 use super::Member;
 use super::shared::Shared;
 use crate::consensus::types::LeaderId;
 use crate::error::StoreError;
 use crate::ids::MemberId;
+use crate::io::time::{Instant, timeout, timeout_at};
 use crate::limits::TRANSFER_TIMEOUT;
 
 impl Shared {
@@ -85,7 +84,7 @@ impl Member {
         }
         let mut leadership = shared.leadership.clone();
         let moved = leadership.wait_for(|now| now.leader == Some(to));
-        match tokio::time::timeout_at(deadline, moved).await {
+        match timeout_at(deadline, moved).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StoreError::Stopped),
             Err(_) => Err(StoreError::Timeout),

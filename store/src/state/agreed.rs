@@ -4,11 +4,10 @@
 
 use kontiki_api::etcdserverpb as pb;
 use prost::Message;
-use rocksdb::WriteBatch;
 
 use super::OpenError;
 use crate::ids::MemberId;
-use crate::io::engine::{Engine, Family, Step};
+use crate::io::engine::{Batch, Engine, Family, Step};
 use crate::maintenance::alarms::{Alarm, Alarms, Cause};
 use crate::maintenance::version::Version;
 
@@ -70,22 +69,22 @@ fn decode_alarm(id: &[u8], value: &[u8]) -> Option<(Alarm, Cause)> {
     Some((Alarm { kind, member }, Cause::from_number(*cause)?))
 }
 
-pub(crate) fn put_alarm(engine: &Engine, batch: &mut WriteBatch, alarm: Alarm, cause: Cause) {
-    engine.put(batch, Family::Meta, &alarm_key(alarm), &[cause.number()]);
+pub(crate) fn put_alarm(batch: &mut Batch, alarm: Alarm, cause: Cause) {
+    batch.put(Family::Meta, &alarm_key(alarm), &[cause.number()]);
 }
 
-pub(crate) fn delete_alarm(engine: &Engine, batch: &mut WriteBatch, alarm: Alarm) {
-    engine.delete(batch, Family::Meta, &alarm_key(alarm));
+pub(crate) fn delete_alarm(batch: &mut Batch, alarm: Alarm) {
+    batch.delete(Family::Meta, &alarm_key(alarm));
 }
 
-pub(crate) fn put_cluster_version(engine: &Engine, batch: &mut WriteBatch, version: Version) {
-    engine.put(batch, Family::Meta, VERSION_KEY, version.to_string().as_bytes());
+pub(crate) fn put_cluster_version(batch: &mut Batch, version: Version) {
+    batch.put(Family::Meta, VERSION_KEY, version.to_string().as_bytes());
 }
 
-pub(crate) fn put_downgrade(engine: &Engine, batch: &mut WriteBatch, target: Option<Version>) {
+pub(crate) fn put_downgrade(batch: &mut Batch, target: Option<Version>) {
     match target {
-        Some(target) => engine.put(batch, Family::Meta, DOWNGRADE_KEY, target.to_string().as_bytes()),
-        None => engine.delete(batch, Family::Meta, DOWNGRADE_KEY),
+        Some(target) => batch.put(Family::Meta, DOWNGRADE_KEY, target.to_string().as_bytes()),
+        None => batch.delete(Family::Meta, DOWNGRADE_KEY),
     }
 }
 

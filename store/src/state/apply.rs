@@ -10,7 +10,6 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::mvccpb::KeyValue;
 use pb::request_op::Request;
 use pb::response_op::Response as InnerResponse;
-use rocksdb::WriteBatch;
 
 use super::core::Core;
 use super::{Context, auth_records};
@@ -19,7 +18,7 @@ use crate::auth::{AuthAnswer, AuthCommand, AuthError, AuthState};
 use crate::command::{Command, Reply, Response};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, LogIndex, MemberId};
-use crate::io::engine::{Engine, Family};
+use crate::io::engine::{Batch, Engine, Family};
 use crate::lease::table::LeaseChange;
 use crate::metrics::Counts;
 use crate::mvcc::compare::{self, Path};
@@ -34,7 +33,7 @@ mod agreed;
 /// Changes that were applied but not committed yet.
 #[derive(Default)]
 pub(crate) struct Stage {
-    pub(crate) batch: WriteBatch,
+    pub(crate) batch: Batch,
     pub(crate) revision: i64,
     pub(crate) floor: i64,
     /// The records in `batch`, in order, since the database cannot read them before the commit.
@@ -293,7 +292,7 @@ impl<'a> Writer<'a> {
         }
         self.core.leases.write().grant(id, request.ttl);
         let (key, value) = (request.id.to_be_bytes(), request.ttl.to_be_bytes());
-        self.engine.put(&mut self.stage.batch, Family::Leases, &key, &value);
+        self.stage.batch.put(Family::Leases, &key, &value);
         self.stage.lease_changes.push(LeaseChange::Granted { id, ttl_s: request.ttl });
         Ok(pb::LeaseGrantResponse { header: self.header(), id: request.id, ttl: request.ttl, error: String::new() })
     }
@@ -309,7 +308,7 @@ impl<'a> Writer<'a> {
             self.delete(&current.expect("an attached key is live"), bare);
         }
         self.core.leases.write().remove(id);
-        self.engine.delete(&mut self.stage.batch, Family::Leases, &request.id.to_be_bytes());
+        self.stage.batch.delete(Family::Leases, &request.id.to_be_bytes());
         self.stage.lease_changes.push(LeaseChange::Revoked { id });
         Ok(pb::LeaseRevokeResponse { header: self.header() })
     }
@@ -326,7 +325,7 @@ impl<'a> Writer<'a> {
         let (answer, mut effects) = next.apply(index, command)?;
         self.stage.token_changes.extend(effects.token.take());
         if (next.revision(), next.is_enabled()) != (current.revision(), current.is_enabled()) {
-            auth_records::put_changed(self.engine, &mut self.stage.batch, &next, &effects);
+            auth_records::put_changed(&mut self.stage.batch, &next, &effects);
             self.stage.auth = Arc::new(next);
         }
         Ok(answer)
@@ -356,7 +355,7 @@ impl<'a> Writer<'a> {
         let sub = u32::try_from(self.changes.len()).expect("fewer than 2^32 changes in a revision");
         let stamp = Stamp { main: self.stage.revision + 1, sub };
         let record = record::encode(kind, kv);
-        self.engine.put(&mut self.stage.batch, Family::Records, &stamp.to_bytes(), &record);
+        self.stage.batch.put(Family::Records, &stamp.to_bytes(), &record);
         // Continue with the record's copy: the request's bytes are slices that would keep a larger buffer alive.
         let kv = record::decode_own(record.clone());
         self.core.index.write().record(stamp, kind, &kv, record.clone());

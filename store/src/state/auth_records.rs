@@ -5,12 +5,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kontiki_api::authpb;
 use kontiki_api::authpb::permission::Type as Access;
 use prost::Message;
-use rocksdb::WriteBatch;
 
 use super::OpenError;
 use crate::auth::AuthState;
 use crate::auth::state::{Effects, Role, User};
-use crate::io::engine::{Engine, Family, Step};
+use crate::io::engine::{Batch, Engine, Family, Step};
 
 const META: &[u8] = b"m";
 const USER: u8 = b'u';
@@ -46,17 +45,17 @@ impl AuthRecords {
 
     /// # Errors
     /// When a name is not UTF-8, because the state could not be loaded again.
-    pub(crate) fn put(&self, engine: &Engine, batch: &mut WriteBatch) -> Result<(), OpenError> {
+    pub(crate) fn put(&self, batch: &mut Batch) -> Result<(), OpenError> {
         if *self == Self::default() {
             return Ok(());
         }
         for user in &self.users {
-            engine.put(batch, Family::Auth, &key(USER, &text(&user.name)?), &user.encode_to_vec());
+            batch.put(Family::Auth, &key(USER, &text(&user.name)?), &user.encode_to_vec());
         }
         for role in &self.roles {
-            engine.put(batch, Family::Auth, &key(ROLE, &text(&role.name)?), &role.encode_to_vec());
+            batch.put(Family::Auth, &key(ROLE, &text(&role.name)?), &role.encode_to_vec());
         }
-        engine.put(batch, Family::Auth, META, &encode_meta(self.enabled, self.revision.max(1)));
+        batch.put(Family::Auth, META, &encode_meta(self.enabled, self.revision.max(1)));
         Ok(())
     }
 }
@@ -75,10 +74,10 @@ pub(super) fn load(engine: &Engine) -> Result<AuthState, OpenError> {
 }
 
 /// Stores the users and roles that a command changed.
-pub(super) fn put_changed(engine: &Engine, batch: &mut WriteBatch, state: &AuthState, effects: &Effects) {
+pub(super) fn put_changed(batch: &mut Batch, state: &AuthState, effects: &Effects) {
     let mut store = |key: &[u8], value: Option<Vec<u8>>| match value {
-        Some(value) => engine.put(batch, Family::Auth, key, &value),
-        None => engine.delete(batch, Family::Auth, key),
+        Some(value) => batch.put(Family::Auth, key, &value),
+        None => batch.delete(Family::Auth, key),
     };
     for name in &effects.users {
         store(&key(USER, name), state.user(name).map(|user| encode_user(name, user)));

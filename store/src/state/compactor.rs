@@ -4,18 +4,18 @@
 //! crash, the pass starts again from the beginning. Members compact at their own pace, outside of apply. That is safe
 //! because records are deleted only after the floor that allows it was committed, and writes are flushed in order.
 
+use std::io;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
-use rocksdb::WriteBatch;
+use parking_lot::Mutex;
 
 use super::CompactionPace;
 use super::core::Core;
 use super::watermark;
 use crate::io::clock::{Clock, Stopwatch, SystemClock, unix_seconds};
-use crate::io::engine::Family;
+use crate::io::engine::{Batch, Family};
+use crate::io::worker::{Cause, Next, Signal, Worker};
 use crate::limits;
 
 pub(crate) struct Compactor {
@@ -24,8 +24,7 @@ pub(crate) struct Compactor {
     pass: Mutex<Pass>,
     /// The floor up to which physical compaction has finished.
     pruned: tokio::sync::watch::Sender<i64>,
-    signal: Mutex<Signal>,
-    signalled: Condvar,
+    signal: Arc<Signal>,
 }
 
 /// One pass over the index, for one floor.
@@ -46,20 +45,13 @@ impl Pass {
     }
 }
 
-#[derive(Default)]
-struct Signal {
-    work: bool,
-    stop: bool,
-}
-
 impl Compactor {
     pub(crate) fn new(core: Arc<Core>, pruned: i64) -> Self {
         Self {
             core,
             pass: Mutex::new(Pass::at(pruned, None)),
             pruned: tokio::sync::watch::Sender::new(pruned),
-            signal: Mutex::default(),
-            signalled: Condvar::new(),
+            signal: Arc::default(),
         }
     }
 
@@ -69,48 +61,25 @@ impl Compactor {
     }
 
     pub(crate) fn wake(&self) {
-        self.signal.lock().work = true;
-        self.signalled.notify_one();
+        self.signal.wake();
     }
 
-    pub(crate) fn stop(&self) {
-        self.signal.lock().stop = true;
-        self.signalled.notify_one();
+    pub(crate) fn start(self: Arc<Self>, pace: CompactionPace) -> io::Result<Worker> {
+        Worker::start("compactor", self.signal.clone(), move |cause| match cause {
+            Cause::Stop => Next::Exit,
+            _ if self.step() => self.rest(pace),
+            _ => Next::Wait(None),
+        })
     }
 
-    pub(crate) fn spawn(self: Arc<Self>, pace: CompactionPace) -> thread::JoinHandle<()> {
-        let run = move || {
-            while self.await_work() {
-                while !self.signal.lock().stop && self.step() {
-                    self.rest(pace);
-                }
-            }
-        };
-        let run = crate::io::essential::thread("compactor", run);
-        thread::Builder::new().name("compactor".to_owned()).spawn(run).expect("the compaction thread must start")
-    }
-
-    /// Waits for work; returns false when the compactor is stopped.
-    fn await_work(&self) -> bool {
-        let mut signal = self.signal.lock();
-        while !signal.work && !signal.stop {
-            self.signalled.wait(&mut signal);
+    /// Pauses after each batch.
+    fn rest(&self, pace: CompactionPace) -> Next {
+        let mut pass = self.pass.lock();
+        if pass.next.is_none() || pass.removed - pass.rested_at < pace.batch.max(1) {
+            return Next::Step;
         }
-        signal.work = false;
-        !signal.stop
-    }
-
-    /// Pauses after each batch, unless the compactor is stopped.
-    fn rest(&self, pace: CompactionPace) {
-        {
-            let mut pass = self.pass.lock();
-            if pass.next.is_none() || pass.removed - pass.rested_at < pace.batch.max(1) {
-                return;
-            }
-            pass.rested_at = pass.removed;
-        }
-        let mut signal = self.signal.lock();
-        self.signalled.wait_while_for(&mut signal, |signal| !signal.stop, pace.pause);
+        pass.rested_at = pass.removed;
+        Next::Wait(Some(pace.pause))
     }
 
     /// Prunes one slice; returns false when there is nothing left to do.
@@ -136,14 +105,14 @@ impl Compactor {
         }
         metrics.index_pause_ms.observe(milliseconds(watch.lap()));
         let engine = self.core.engine();
-        let mut batch = WriteBatch::default();
+        let mut batch = Batch::default();
         for past in &removed {
-            engine.delete(&mut batch, Family::Records, &past.stamp.to_bytes());
+            batch.delete(Family::Records, &past.stamp.to_bytes());
         }
         pass.removed += removed.len();
         let done = pass.next.is_none();
         if done {
-            watermark::put_pruned(&engine, &mut batch, pass.floor);
+            watermark::put_pruned(&mut batch, pass.floor);
         }
         engine.write(batch).expect("the state database must accept writes");
         metrics.pause_ms.observe(milliseconds(watch.lap()));

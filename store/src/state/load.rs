@@ -88,7 +88,7 @@ fn restore(index: &mut Index, leases: &mut LeaseTable, head: &Head) {
     if let Some(previous) = previous.filter(|previous| previous.live && previous.lease != 0) {
         leases.detach(LeaseId(previous.lease), &kv.key);
     }
-    if *kind == Kind::Put && kv.lease != 0 && leases.contains(LeaseId(kv.lease)) {
+    if *kind == Kind::Put && kv.lease != 0 && leases.contains(LeaseId(kv.lease)) && !planted!(LeaseKeysNotLoaded) {
         leases.attach(LeaseId(kv.lease), &kv.key);
     }
 }

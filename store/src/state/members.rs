@@ -84,8 +84,8 @@ impl Writer<'_> {
 
     pub(super) fn remove_member(&mut self, id: MemberId) -> Reply {
         self.core.members.write().remove(id)?;
-        self.engine.delete(&mut self.stage.batch, Family::Members, &id.0.to_be_bytes());
-        self.engine.put(&mut self.stage.batch, Family::Members, &removed_key(id), &[]);
+        self.stage.batch.delete(Family::Members, &id.0.to_be_bytes());
+        self.stage.batch.put(Family::Members, &removed_key(id), &[]);
         self.stage.members_changed = true;
         Ok(Response::MemberChanged)
     }
@@ -93,7 +93,7 @@ impl Writer<'_> {
     fn store_member(&mut self, id: MemberId) {
         let bytes = self.core.members.read().get(id).map(Message::encode_to_vec);
         let bytes = bytes.expect("the changed member is in the table");
-        self.engine.put(&mut self.stage.batch, Family::Members, &id.0.to_be_bytes(), &bytes);
+        self.stage.batch.put(Family::Members, &id.0.to_be_bytes(), &bytes);
         self.stage.members_changed = true;
     }
 }

@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rocksdb::WriteBatch;
 
 use super::load::decode_i64;
 use super::{Applied, OpenError};
 use crate::ids::LogIndex;
-use crate::io::engine::{Engine, Family};
+use crate::io::engine::{Batch, Engine, Family};
 
 const WATERMARK_KEY: &[u8] = b"mark";
 const PRUNED_KEY: &[u8] = b"compacted";
@@ -31,7 +30,7 @@ impl Watermark {
         Self { revision: 1, floor: -1, applied: Applied::default() }
     }
 
-    pub(crate) fn put(&self, engine: &Engine, batch: &mut WriteBatch) {
+    pub(crate) fn put(&self, batch: &mut Batch) {
         let Self { revision, floor, applied: Applied { index, consensus } } = self;
         let mut bytes = BytesMut::with_capacity(FIXED_BYTES + consensus.len());
         bytes.put_u8(FORMAT);
@@ -39,7 +38,7 @@ impl Watermark {
         bytes.put_i64(*floor);
         bytes.put_u64(index.0);
         bytes.put_slice(consensus);
-        engine.put(batch, Family::Meta, WATERMARK_KEY, &bytes);
+        batch.put(Family::Meta, WATERMARK_KEY, &bytes);
     }
 
     pub(crate) fn read(engine: &Engine) -> Result<Self, OpenError> {
@@ -60,8 +59,8 @@ pub(crate) fn read_applied(checkpoint_dir: &Path) -> Result<Applied, OpenError> 
 }
 
 /// Records that physical compaction has finished up to `floor`.
-pub(crate) fn put_pruned(engine: &Engine, batch: &mut WriteBatch, floor: i64) {
-    engine.put(batch, Family::Meta, PRUNED_KEY, &floor.to_be_bytes());
+pub(crate) fn put_pruned(batch: &mut Batch, floor: i64) {
+    batch.put(Family::Meta, PRUNED_KEY, &floor.to_be_bytes());
 }
 
 /// The floor up to which physical compaction has finished; -1 before the first.

@@ -43,6 +43,8 @@ pub enum Damage {
 pub struct Scan {
     /// The end of the valid frames, where the next one will be written.
     pub end: u64,
+    /// Up to here, a later frame or header shows that a sync has succeeded.
+    pub synced: u64,
     /// Unacknowledged frames after `end`. Their headers must be erased, or the frames would become valid again once the
     /// gap before them is filled.
     pub stale: Vec<u64>,
@@ -89,12 +91,15 @@ pub fn scan(
     mut replay: impl FnMut(Record, Position) -> Result<(), Damage>,
 ) -> Result<Scan, Damage> {
     let segment = header.sequence;
-    let mut end = SEGMENT_HEADER;
+    let (mut end, mut synced) = (SEGMENT_HEADER, SEGMENT_HEADER as u64);
     while synced_end.is_none_or(|synced_end| (end as u64) < synced_end) {
         let Some(frame) = Frame::parse(bytes, header.nonce, end) else { break };
         for found in frame.records() {
             let (record, offset, length) = found.ok_or(Damage::Record { segment, byte: end as u64 })?;
             replay(record, position(segment, end + offset, length))?;
+        }
+        if frame.durable.segment == segment {
+            synced = frame.durable.byte.min(end as u64);
         }
         end += frame.length;
     }
@@ -107,7 +112,7 @@ pub fn scan(
     };
     if let Some(synced_end) = synced_end {
         return match end_offset.byte == synced_end {
-            true => Ok(Scan { end: synced_end, stale: Vec::new() }),
+            true => Ok(Scan { end: synced_end, synced: synced_end, stale: Vec::new() }),
             false => Err(lost(Offset { segment, byte: synced_end })),
         };
     }
@@ -119,7 +124,7 @@ pub fn scan(
         }
         stale.push(at as u64);
     }
-    Ok(Scan { end: end_offset.byte, stale })
+    Ok(Scan { end: end_offset.byte, synced, stale })
 }
 
 /// The position of a record. Segments are numbered from 1 and at most 4 GiB long.
@@ -185,7 +190,7 @@ mod tests {
     fn a_torn_last_frame_is_cut() {
         let (mut bytes, offsets) = segment(3, synced);
         bytes[offsets[2] as usize + 40] ^= 1;
-        assert_eq!(entries(bytes), Ok((2, Scan { end: offsets[2], stale: vec![] })));
+        assert_eq!(entries(bytes), Ok((2, Scan { end: offsets[2], synced: offsets[1], stale: vec![] })));
     }
 
     #[test]
@@ -200,7 +205,7 @@ mod tests {
     fn unacknowledged_frames_after_a_gap_are_erased() {
         let (mut bytes, offsets) = segment(3, |_| Offset::default());
         bytes[offsets[0] as usize + 40] ^= 1;
-        assert_eq!(entries(bytes), Ok((0, Scan { end: offsets[0], stale: offsets[1..].to_vec() })));
+        assert_eq!(entries(bytes), Ok((0, Scan { end: offsets[0], synced: offsets[0], stale: offsets[1..].to_vec() })));
     }
 
     #[test]
@@ -208,7 +213,10 @@ mod tests {
         let (bytes, offsets) = segment(2, synced);
         let full = bytes.len() as u64 - 4096;
         let bytes = Bytes::from(bytes);
-        assert_eq!(scan(&bytes, &header(), Some(full), |_, _| Ok(())), Ok(Scan { end: full, stale: vec![] }));
+        assert_eq!(
+            scan(&bytes, &header(), Some(full), |_, _| Ok(())),
+            Ok(Scan { end: full, synced: full, stale: vec![] })
+        );
         let cut = bytes.slice(..offsets[1] as usize);
         let lost = Damage::Lost { segment: 1, byte: offsets[1], durable_segment: 1, durable_byte: full };
         assert_eq!(scan(&cut, &header(), Some(full), |_, _| Ok(())), Err(lost));

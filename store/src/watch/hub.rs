@@ -171,7 +171,7 @@ impl Hub {
         self.replay_cache.forget();
         let mut inner = self.inner.lock();
         self.newest.store(revision, Ordering::SeqCst);
-        let synced_before = inner.ring.revision() + 1;
+        let synced_before = 1 + if planted!(WatchSkipsSnapshot) { revision } else { inner.ring.revision() };
         inner.ring.reset(revision);
         for group in inner.groups.values_mut() {
             group.matched.clear();
@@ -196,7 +196,8 @@ impl Hub {
     ) -> (Registration, i64, i64) {
         let mut inner = self.inner.lock();
         let revision = inner.ring.revision();
-        let start = if start == 0 { revision + 1 } else { start };
+        let start =
+            if start == 0 || (start > revision && planted!(FutureWatchGetsOldEvents)) { revision + 1 } else { start };
         let group = inner.group(interval, start);
         inner.next_id += 1;
         let id = inner.next_id;

@@ -119,7 +119,7 @@ pub(crate) fn slice(hub: &Hub, interval: &Interval, (from, newest): (i64, i64)) 
     };
     // Compaction may have removed records during the read, but none from `from` on if the floor is not above it.
     let floor = core.index.read().floor();
-    if from < floor {
+    if from < floor && !planted!(ReplayIgnoresCompaction) {
         return Err(Compacted(floor));
     }
     let seen = chunk.blocks.partition_point(|block| block.revision < from);

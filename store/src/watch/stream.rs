@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::mvccpb::Event;
-use tokio::time::{Interval as Ticks, MissedTickBehavior};
 
 use super::hub::{Hub, Lookup, Signal, Slot};
 use super::outgoing::{Outgoing, SharedEvents};
@@ -22,6 +21,7 @@ use super::replay;
 use super::response;
 use super::watcher::{Filter, Replaying, Watcher};
 use crate::io::clock::Stopwatch;
+use crate::io::time::Ticks;
 use crate::limits;
 use crate::metrics::Carries;
 use crate::mvcc::cost::{Budget, Heavy};
@@ -163,6 +163,9 @@ impl WatchStream {
     /// revision.
     pub fn progress(&mut self) {
         let revision = self.hub.revision();
+        if planted!(ProgressAheadOfEvents) {
+            return self.replies.push_back(response::progress(revision, response::NO_WATCH_ID));
+        }
         let synced = self.watchers.values().all(|watcher| !watcher.replaying.get() && watcher.start <= revision);
         if synced && !self.watchers.is_empty() {
             self.progress_requests += 1;
@@ -195,7 +198,7 @@ impl WatchStream {
                 Some(ticks) => tokio::select! {
                     biased;
                     () = self.signal.notify.notified() => {}
-                    _ = ticks.tick() => self.tick(),
+                    () = ticks.tick() => self.tick(),
                 },
                 None => self.signal.notify.notified().await,
             }
@@ -320,7 +323,6 @@ impl WatchStream {
         Ok((watch_id, interval))
     }
 
-    #[allow(clippy::disallowed_methods, reason = "only schedules progress notifications")]
     fn add(&mut self, watch_id: i64, interval: Interval, request: &pb::WatchCreateRequest) {
         let slot = Arc::new(Slot {
             watch_id,
@@ -335,10 +337,7 @@ impl WatchStream {
             slot.enqueue();
         }
         if request.progress_notify && self.ticks.is_none() {
-            let period = self.options.progress_interval;
-            let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            self.ticks = Some(ticks);
+            self.ticks = Some(Ticks::new(self.options.progress_interval));
         }
         let watcher = Watcher {
             registration,

@@ -19,6 +19,7 @@ use super::handshake::{Caller, Refusal};
 use super::keys::{KeyStatus, Keyring, PublicKey};
 use super::{ANY_MEMBER, Identity, Service};
 use crate::cluster::versions::Versions;
+use crate::io::time::timeout;
 use crate::limits::{PEER_HANDSHAKES_MAX, PEER_KEY_LOOKUP_TIMEOUT, PEER_KEY_LOOKUPS_MAX};
 
 /// Admission to the peer port. Presents this member's key from the start, but admits callers only once
@@ -119,6 +120,6 @@ impl Admission {
             }
             None
         };
-        matches!(tokio::time::timeout(PEER_KEY_LOOKUP_TIMEOUT, lookup).await, Ok(Some(())))
+        matches!(timeout(PEER_KEY_LOOKUP_TIMEOUT, lookup).await, Ok(Some(())))
     }
 }

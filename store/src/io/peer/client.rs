@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{Call, Connection};
@@ -18,6 +17,8 @@ use super::{ANY_MEMBER, Identity, Kind, Lane, PeerError};
 use crate::cluster::versions::Versions;
 use crate::consensus::types::Address;
 use crate::ids::MemberId;
+use crate::io::task::spawn;
+use crate::io::time::{self, Instant, timeout_at};
 use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE};
 use crate::metrics::{PeerMetrics, PeerTraffic};
 
@@ -157,7 +158,7 @@ impl Clients {
     /// Whether nothing listens at `address` any more: the process has died, it is not just slow.
     pub async fn is_gone(&self, address: &Address) -> bool {
         for url in &address.peer_urls {
-            let connected = tokio::time::timeout(PEER_CONNECT_TIMEOUT, self.dialer.network().connect(url)).await;
+            let connected = time::timeout(PEER_CONNECT_TIMEOUT, self.dialer.network().connect(url)).await;
             match connected {
                 // `NotFound` is a deleted unix socket.
                 Ok(Err(error))
@@ -205,10 +206,10 @@ impl Client {
     /// See [`PeerError`]. A timeout is `Lost` once the call has been sent.
     pub async fn call(self: &Arc<Self>, kind: Kind, body: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
         let deadline = Instant::now() + timeout;
-        let connected = tokio::time::timeout_at(deadline, self.connect()).await;
+        let connected = timeout_at(deadline, self.connect()).await;
         let connection = connected.map_err(|_| PeerError::NotSent("connecting timed out".to_owned()))??;
         let call = connection.call(kind, body).inspect_err(|_| self.traffic.sent_failures.inc())?;
-        match tokio::time::timeout_at(deadline, call).await {
+        match timeout_at(deadline, call).await {
             Ok(answer) => answer,
             Err(_) => Err(PeerError::Lost(format!("no response within {} ms", timeout.as_millis()))),
         }
@@ -244,7 +245,7 @@ impl Client {
         }
         // In its own task: a heartbeat times out after some milliseconds, which must not abort the attempt.
         let this = self.clone();
-        let connecting = tokio::spawn(async move { this.reconnect().await });
+        let connecting = spawn(async move { this.reconnect().await });
         connecting.await.unwrap_or_else(|error| Err(PeerError::NotSent(error.to_string())))
     }
 
@@ -296,7 +297,7 @@ impl Client {
         let mut failure = io::Error::other("the member has no peer address");
         for url in urls {
             let attempt = self.dialer.connect(&url, (self.me, self.member, self.lane));
-            match tokio::time::timeout(PEER_CONNECT_TIMEOUT, attempt).await {
+            match time::timeout(PEER_CONNECT_TIMEOUT, attempt).await {
                 Ok(Ok((stream, versions))) => return Ok(Connection::start(stream, versions, self.traffic.clone())),
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = io::ErrorKind::TimedOut.into(),
@@ -334,10 +335,10 @@ pub(crate) async fn call_url_with(
     };
     let deadline = Instant::now() + timeout;
     let not_sent = |error: &dyn std::fmt::Display| PeerError::NotSent(error.to_string());
-    let connection = tokio::time::timeout_at(deadline, connect).await.map_err(|error| not_sent(&error))?;
+    let connection = timeout_at(deadline, connect).await.map_err(|error| not_sent(&error))?;
     let connection = connection.map_err(|error| not_sent(&error))?;
     let call = connection.call(kind, body)?;
-    tokio::time::timeout_at(deadline, call).await.map_err(|_| PeerError::Lost("no response in time".to_owned()))?
+    timeout_at(deadline, call).await.map_err(|_| PeerError::Lost("no response in time".to_owned()))?
 }
 
 /// A connection that sends calls in the order in which they are made.

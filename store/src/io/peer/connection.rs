@@ -16,6 +16,7 @@ use super::frame::{Frame, FrameReader, write_frames};
 use super::{Kind, PeerError};
 use crate::cluster::versions::Versions;
 use crate::io::network::Stream;
+use crate::io::task::spawn;
 use crate::limits::PEER_CALLS_WAITING;
 use crate::metrics::PeerTraffic;
 
@@ -49,14 +50,14 @@ impl Connection {
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (read, write) = tokio::io::split(stream);
         let from_writer = waiting.clone();
-        let writer = tokio::spawn(async move {
+        let writer = spawn(async move {
             if let Err(error) = write_frames(write, queue).await {
                 close(&from_writer, &error.to_string());
             }
         });
         let from_reader = waiting.clone();
         let received = traffic.received_bytes.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let reason = receive(FrameReader::new(read), &from_reader, &received).await;
             close(&from_reader, &reason);
             writer.abort();

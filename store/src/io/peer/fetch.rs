@@ -4,7 +4,6 @@
 //! Raft runs. The sender keeps one checkpoint per receiver until the transfer ends or has been idle for a while.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +19,8 @@ use crate::consensus::{Storage, codec};
 use crate::ids::{LogIndex, MemberId};
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::clock::{Clock, SystemClock};
+use crate::io::disk::disk;
+use crate::io::offload::blocking;
 use crate::limits::{FETCH_IDLE, SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES};
 use crate::metrics::SnapshotMetrics;
 
@@ -94,7 +95,7 @@ impl Outgoing {
         let left =
             part.size.checked_sub(offset).ok_or_else(|| io::Error::other("offset beyond the end of the file"))?;
         let length = left.min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
-        read_chunk(&File::open(dir.path().join(&part.path))?, number, offset, length)
+        read_chunk(&*disk().open(&dir.path().join(&part.path))?, number, offset, length)
     }
 
     pub fn end(&self, member: MemberId) {
@@ -146,8 +147,4 @@ pub async fn fetch(
     // Optional: the sender deletes an idle checkpoint anyway.
     let _ = peer.call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT).await;
     Ok((dir, applied))
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }

@@ -6,15 +6,15 @@
 //! is rejected, while the member itself may call from any address.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
-use kontiki_data_dir::durable;
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 use crate::ids::MemberId;
+use crate::io::disk::disk;
 
 pub(super) const KEY: usize = 32;
 pub(super) const SIGNATURE: usize = 64;
@@ -55,19 +55,19 @@ impl Keyring {
     /// # Errors
     /// When the disk fails or this member's key is corrupt. A new one would be rejected by its peers.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        durable::create_dir(dir)?;
+        disk().create_dir(dir)?;
         let path = dir.join(OWN);
-        let seed = match fs::read_to_string(&path) {
+        let seed = match disk().read_text(&path) {
             Ok(text) => parse(text.trim())
                 .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{} is corrupt", path.display())))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let seed = random()?;
-                durable::write(&dir.join(OWN), format!("{}\n", hex(&seed)).as_bytes())?;
+                disk().replace(&dir.join(OWN), format!("{}\n", hex(&seed)).as_bytes())?;
                 seed
             }
             Err(error) => return Err(error),
         };
-        let known = match fs::read_to_string(dir.join(KNOWN)) {
+        let known = match disk().read_text(&dir.join(KNOWN)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read?.lines().filter_map(known).collect(),
         };
@@ -123,7 +123,7 @@ impl Keyring {
             let pinned = known.iter().filter(|(_, known)| known.is_pinned);
             pinned.map(|(id, known)| format!("{id} {}\n", hex(&known.key))).collect::<String>()
         };
-        self.dir.as_ref().map_or(Ok(()), |dir| durable::write(&dir.join(KNOWN), text.as_bytes()))
+        self.dir.as_ref().map_or(Ok(()), |dir| disk().replace(&dir.join(KNOWN), text.as_bytes()))
     }
 }
 
@@ -167,6 +167,7 @@ fn known(line: &str) -> Option<(MemberId, Known)> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

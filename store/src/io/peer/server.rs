@@ -18,6 +18,8 @@ use super::connection::{DONE, REFUSED};
 use super::frame::{Frame, FrameReader, write_frames};
 use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
 use crate::io::network::{Listener, Stream};
+use crate::io::task::spawn;
+use crate::io::time::{sleep, timeout};
 use crate::limits::{PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_CONNECT_TIMEOUT};
 use crate::metrics::PeerTraffic;
 
@@ -26,8 +28,9 @@ pub async fn serve(listener: Box<dyn Listener>, admission: Arc<Admission>, stop:
     let is_certified = listener.is_certified();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            biased;
             () = stop.cancelled() => return,
+            accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, from)) => {
@@ -36,17 +39,18 @@ pub async fn serve(listener: Box<dyn Listener>, admission: Arc<Admission>, stop:
                     continue;
                 };
                 let (admission, stop) = (admission.clone(), stop.clone());
-                tokio::spawn(async move {
+                spawn(async move {
                     tokio::select! {
-                        () = receive(stream, &from, &admission, slot, is_certified) => {}
+                        biased;
                         () = stop.cancelled() => {}
+                        () = receive(stream, &from, &admission, slot, is_certified) => {}
                     }
                 });
             }
             Err(error) => {
                 // Usually out of file descriptors: retrying immediately would spin.
                 tracing::warn!(%error, "cannot accept a peer connection");
-                tokio::time::sleep(PEER_ACCEPT_PAUSE).await;
+                sleep(PEER_ACCEPT_PAUSE).await;
             }
         }
     }
@@ -73,7 +77,7 @@ async fn receive(
                 .map(Protocol::Peer),
         }
     };
-    let caller = match tokio::time::timeout(PEER_CONNECT_TIMEOUT, introduction).await {
+    let caller = match timeout(PEER_CONNECT_TIMEOUT, introduction).await {
         Ok(Ok(Protocol::Peer(caller))) => caller,
         Ok(Ok(Protocol::Http(opening))) => {
             if let Some(endpoint) = admission.endpoint() {

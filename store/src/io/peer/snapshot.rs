@@ -4,9 +4,7 @@
 //! deleted and restarts from the beginning.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +19,8 @@ use crate::consensus::types::{SnapshotMeta, SnapshotResponse, Vote};
 use crate::ids::MemberId;
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::clock::Stopwatch;
+use crate::io::disk::{File, Node, disk};
+use crate::io::offload::blocking;
 use crate::limits::{SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES};
 use crate::metrics::SnapshotMetrics;
 
@@ -70,12 +70,12 @@ pub async fn send(
     let manifest = codec::encode(&Manifest { parts: parts.clone() });
     peer.call(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_CALL_TIMEOUT).await?;
     for (number, part) in parts.into_iter().enumerate() {
-        let file = Arc::new(File::open(dir.join(&part.path))?);
+        let file = disk().open(&dir.join(&part.path))?;
         let mut offset = 0;
         while offset < part.size {
             let length = (part.size - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
             let from = file.clone();
-            let chunk = blocking(move || read_chunk(&from, number as u32, offset, length)).await?;
+            let chunk = blocking(move || read_chunk(&*from, number as u32, offset, length)).await?;
             peer.call(Kind::SnapshotChunk, chunk, SNAPSHOT_CALL_TIMEOUT).await?;
             offset += length as u64;
         }
@@ -86,17 +86,13 @@ pub async fn send(
     Ok(codec::decode(&answer)?)
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
-}
-
 pub(super) const CHUNK_HEADER: usize = 16;
 
 /// `file u32 | crc u32 | offset u64 | bytes`
-pub(super) fn read_chunk(file: &File, number: u32, offset: u64, length: usize) -> io::Result<Bytes> {
+pub(super) fn read_chunk(file: &dyn File, number: u32, offset: u64, length: usize) -> io::Result<Bytes> {
     let mut chunk = BytesMut::with_capacity(CHUNK_HEADER + length);
     chunk.resize(CHUNK_HEADER + length, 0);
-    file.read_exact_at(&mut chunk[CHUNK_HEADER..], offset)?;
+    file.read_at(&mut chunk[CHUNK_HEADER..], offset)?;
     let crc = crc32c::crc32c(&chunk[CHUNK_HEADER..]);
     let mut header = &mut chunk[..CHUNK_HEADER];
     header.put_u32_le(number);
@@ -109,16 +105,14 @@ pub(super) fn list(root: &Path) -> io::Result<Vec<Part>> {
     let mut parts = Vec::new();
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
-        for entry in std::fs::read_dir(dir)? {
-            let entry = entry?;
-            let path = entry.path();
-            let metadata = entry.metadata()?;
-            if metadata.is_dir() {
-                dirs.push(path);
-            } else {
-                let name = path.strip_prefix(root).map_err(io::Error::other)?;
-                let name = name.to_str().ok_or_else(|| io::Error::other("a file name is not valid UTF-8"))?;
-                parts.push(Part { path: name.to_owned(), size: metadata.len() });
+        for name in disk().list(&dir)? {
+            let path = dir.join(name);
+            match disk().stat(&path)? {
+                Node::Dir => dirs.push(path),
+                Node::File { size } => {
+                    let name = path.strip_prefix(root).map_err(io::Error::other)?;
+                    parts.push(Part { path: name.to_string_lossy().into_owned(), size });
+                }
             }
         }
     }
@@ -129,7 +123,7 @@ pub(super) fn list(root: &Path) -> io::Result<Vec<Part>> {
 /// A checkpoint being received.
 pub(super) struct Incoming {
     dir: CheckpointDir,
-    files: Vec<(Part, File)>,
+    files: Vec<(Part, Arc<dyn File>)>,
     received: u64,
     since: Stopwatch,
     metrics: SnapshotMetrics,
@@ -139,14 +133,14 @@ impl Incoming {
     /// Creates the files.
     pub(super) fn begin(dir: CheckpointDir, parts: Vec<Part>, metrics: SnapshotMetrics) -> io::Result<Self> {
         let since = Stopwatch::start();
-        std::fs::create_dir_all(dir.path())?;
+        disk().create_dir(dir.path())?;
         let mut files = Vec::with_capacity(parts.len());
         for part in parts {
             let path = within(dir.path(), &part.path)?;
             if let Some(parent) = path.parent() {
-                std::fs::create_dir_all(parent)?;
+                disk().create_dir(parent)?;
             }
-            let file = File::options().write(true).create_new(true).open(path)?;
+            let file = disk().create(&path, part.size)?;
             files.push((part, file));
         }
         Ok(Self { dir, files, received: 0, since, metrics })
@@ -165,7 +159,7 @@ impl Incoming {
         if offset + body.len() as u64 > part.size {
             return Err(invalid("chunk beyond the end of its file"));
         }
-        file.write_all_at(&body, offset)?;
+        file.write_at(&body, offset)?;
         self.received += body.len() as u64;
         Ok(())
     }
@@ -179,11 +173,13 @@ impl Incoming {
         let syncing = Stopwatch::start();
         let mut dirs = std::collections::BTreeSet::from([self.dir.path().to_owned()]);
         for (part, file) in &self.files {
-            file.sync_all()?;
+            if !planted!(SnapshotNotSynced) {
+                file.sync()?;
+            }
             dirs.extend(within(self.dir.path(), &part.path)?.parent().map(Path::to_owned));
         }
         for dir in dirs {
-            File::open(dir)?.sync_all()?;
+            disk().sync_dir(&dir)?;
         }
         self.metrics.received_fsync_s.observe(syncing.elapsed().as_secs_f64());
         self.metrics.received_s.observe(self.since.elapsed().as_secs_f64());
@@ -259,6 +255,8 @@ fn invalid(what: &'static str) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
     use crate::consensus::types::Vote;
 

@@ -18,6 +18,7 @@ use tokio::io::AsyncReadExt;
 use super::Service;
 use super::handshake::OPENING;
 use crate::io::network::Stream;
+use crate::io::time::timeout;
 use crate::limits::PEER_PAGES_TIME;
 
 /// Whether the first bytes are those of an HTTP/1 GET, or of HTTP/2, which clients may negotiate over TLS.
@@ -40,7 +41,7 @@ pub(super) async fn serve(
         async move { Ok::<_, Infallible>(answer) }
     });
     let builder = auto::Builder::new(TokioExecutor::new());
-    match tokio::time::timeout(PEER_PAGES_TIME, builder.serve_connection(stream, answer)).await {
+    match timeout(PEER_PAGES_TIME, builder.serve_connection(stream, answer)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(from, error, "HTTP connection to the peer port failed"),
         Err(_) => tracing::debug!(from, "HTTP connection to the peer port timed out"),

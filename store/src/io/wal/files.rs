@@ -6,16 +6,16 @@
 //! slower. Segments are removed strictly oldest first, each removal durable before the next, so the remaining ones are
 //! always consecutive.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc;
-use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
 use super::super::disk::{Disk, File};
+use super::super::worker::{Cause, Next, Signal, Worker};
 
 /// The first segment is smaller, because startup waits until it is filled.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
@@ -78,13 +78,14 @@ struct Pool {
     spares: Mutex<Vec<PathBuf>>,
     preparing: AtomicBool,
     names: AtomicU64,
+    chores: Mutex<VecDeque<Chore>>,
 }
 
 /// Provides files for new segments and recycles old ones.
 pub(super) struct Files {
     pool: Arc<Pool>,
-    chores: Option<mpsc::Sender<Chore>>,
-    thread: Option<JoinHandle<()>>,
+    signal: Arc<Signal>,
+    _worker: Worker,
 }
 
 impl Files {
@@ -101,19 +102,11 @@ impl Files {
             spares: Mutex::new(spares),
             preparing: AtomicBool::new(false),
             names: AtomicU64::new(0),
+            chores: Mutex::default(),
         });
-        let (chores, work) = mpsc::channel();
-        let worker = pool.clone();
-        let run = crate::io::essential::thread("wal-files", move || {
-            for chore in work {
-                if let Err(error) = worker.run(chore) {
-                    // Not fatal: the log creates its next segment itself, or keeps an old one longer.
-                    tracing::warn!(%error, "cannot prepare or remove a log segment");
-                }
-            }
-        });
-        let thread = std::thread::Builder::new().name("wal-files".into()).spawn(run)?;
-        Ok(Self { pool, chores: Some(chores), thread: Some(thread) })
+        let (signal, worked) = (Arc::<Signal>::default(), pool.clone());
+        let worker = Worker::start("wal-files", signal.clone(), move |cause| worked.step(cause))?;
+        Ok(Self { pool, signal, _worker: worker })
     }
 
     /// A file of at least `size` bytes under a temporary name, which [`Files::publish`] changes to the final one.
@@ -147,7 +140,7 @@ impl Files {
     /// Durably renames a file to its segment's name. Its header must already be durable.
     pub(super) fn publish(&self, taken: &Path, sequence: u64) -> io::Result<()> {
         self.pool.disk.rename(taken, &segment_path(&self.pool.dir, sequence))?;
-        self.pool.disk.sync_dir(&self.pool.dir)
+        if planted!(SegmentNameNotSynced) { Ok(()) } else { self.pool.disk.sync_dir(&self.pool.dir) }
     }
 
     /// Starts preparing a spare unless one is ready.
@@ -164,17 +157,8 @@ impl Files {
     }
 
     fn send(&self, chore: Chore) {
-        let chores = self.chores.as_ref().expect("taken only on drop");
-        chores.send(chore).expect("the thread outlives the sender");
-    }
-}
-
-impl Drop for Files {
-    fn drop(&mut self) {
-        self.chores.take();
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
+        self.pool.chores.lock().push_back(chore);
+        self.signal.wake();
     }
 }
 
@@ -194,6 +178,17 @@ fn fill(file: &dyn File, size: u64) -> io::Result<()> {
 }
 
 impl Pool {
+    fn step(&self, cause: Cause) -> Next {
+        let Some(chore) = self.chores.lock().pop_front() else {
+            return if cause == Cause::Stop { Next::Exit } else { Next::Wait(None) };
+        };
+        if let Err(error) = self.run(chore) {
+            // Not fatal: the log creates its next segment itself, or keeps an old one longer.
+            tracing::warn!(%error, "cannot prepare or remove a log segment");
+        }
+        Next::Step
+    }
+
     fn run(&self, chore: Chore) -> io::Result<()> {
         match chore {
             Chore::Prepare => {

@@ -9,14 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use super::super::disk::{Disk, File};
 use super::super::random::Random;
 use super::files::{Files, SEGMENT, list, segment_path};
 use super::tail::Tail;
 use super::writer::{Active, Closed, Writer};
-use super::{OpenError, Queue, Shared, Wal, WalOptions};
+use super::{OpenError, Shared, Wal, WalOptions};
 use crate::metrics::WalMetrics;
 use crate::wal_format::Record;
 use crate::wal_format::recovery::{Damage, Scan, check_header, check_version, scan};
@@ -27,7 +27,7 @@ use crate::wal_format::segment::{Owner, SEGMENT_HEADER, SegmentHeader};
 /// # Errors
 /// When the directory cannot be read, or a newer release has written to it.
 pub fn owner(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Owner>> {
-    if !dir.exists() {
+    if disk.stat(dir).is_err() {
         return Ok(None);
     }
     // Read-only, because another process may be using the log; that is detected when it is opened.
@@ -75,6 +75,9 @@ pub(super) fn open(
         match synced_end {
             Some(_) => closed.push_back(Closed { sequence: segment.header.sequence, last_index }),
             None => {
+                if options.fsync {
+                    rewrite_tail(segment, &found)?;
+                }
                 erase(segment, &found)?;
                 active = Some(Active {
                     file: segment.file.clone(),
@@ -92,13 +95,13 @@ pub(super) fn open(
         segments.iter().map(|segment| (segment.header.sequence as u32, segment.file.clone())).collect();
     let shared = Arc::new(Shared {
         tail: Mutex::new(tail),
-        queue: Mutex::new(Queue::default()),
-        wake: Condvar::new(),
+        queue: Mutex::default(),
+        signal: Arc::default(),
         segments: Mutex::new(live),
         metrics,
     });
-    let thread = Writer::start(shared.clone(), options, files, active, closed, random.next_u64())?;
-    Ok(Wal { shared, thread: Some(thread) })
+    let writer = Writer::start(shared.clone(), options, files, active, closed, random.next_u64())?;
+    Ok(Wal { shared, _writer: writer })
 }
 
 /// Reads the headers of all segments, which must be consecutive.
@@ -134,6 +137,15 @@ fn replay(segment: &Loaded, synced_end: Option<u64>, tail: &mut Tail) -> Result<
         tail.replay(record, position)
     })?;
     Ok((found, last_index))
+}
+
+/// Writes the frames again whose sync may have failed. Linux then keeps their pages readable but marks them as clean, so
+/// that no later sync would write them.
+fn rewrite_tail(segment: &Loaded, found: &Scan) -> io::Result<()> {
+    let mut frames = vec![0; (found.end - found.synced) as usize];
+    segment.file.read_at(&mut frames, found.synced)?;
+    segment.file.write_at(&frames, found.synced)?;
+    segment.file.sync()
 }
 
 /// Erases stale frames after the end, so that they cannot become valid later.

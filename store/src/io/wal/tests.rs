@@ -148,6 +148,21 @@ fn the_commit_index_is_written_with_the_next_frame_or_when_idle() {
 }
 
 #[test]
+fn a_frame_whose_sync_failed_is_durable_once_it_has_been_recovered() {
+    let disk = SimulatedDisk::default();
+    let wal = open(&disk);
+    append(&wal, 0, 50);
+    disk.lie();
+    append(&wal, 1, 50);
+    drop(wal);
+    disk.set(|faults| (faults.lies, faults.fails_next_sync) = (false, true));
+    assert!(open_with(&disk, options(64 << 10)).is_err());
+    let wal = open(&disk);
+    append(&wal, 2, 50);
+    assert_eq!(indices(&open(&disk.crash(0))), [0, 1, 2]);
+}
+
+#[test]
 fn damage_to_synced_frames_is_reported() {
     let disk = SimulatedDisk::default();
     let wal = open(&disk);

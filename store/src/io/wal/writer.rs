@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::MutexGuard;
 
 use super::super::clock::Stopwatch;
 use super::super::disk::File;
 use super::super::disk_full::exit_if_full;
+use super::super::worker::{Cause, Next, Worker};
 use super::files::Files;
 use super::{Done, Job, Shared, WalOptions};
 use crate::limits::{LOG_FRAME_BYTES_MAX, LOG_MARK_PAUSE, LOG_MARK_PAUSE_MAX};
@@ -56,6 +56,8 @@ pub(super) struct Writer {
     pending: Carried,
     /// The last commit index written.
     marked: Option<EntryId>,
+    /// Idle time after which the commit index is written.
+    pause: Duration,
     /// The synced end of the active segment.
     synced: u64,
     /// State of the nonce generator, seeded randomly.
@@ -74,7 +76,7 @@ impl Writer {
         active: Option<Active>,
         closed: VecDeque<Closed>,
         nonce_seed: u64,
-    ) -> io::Result<JoinHandle<()>> {
+    ) -> io::Result<Worker> {
         let (written, marked) = {
             let tail = shared.tail.lock();
             (Carried { vote: tail.vote(), purged: tail.purged() }, tail.committed())
@@ -95,6 +97,7 @@ impl Writer {
             }
         };
         shared.segments.lock().insert(active.sequence as u32, active.file.clone());
+        let signal = shared.signal.clone();
         let mut writer = Self {
             shared,
             options,
@@ -106,43 +109,51 @@ impl Writer {
             pending: written.clone(),
             written,
             marked,
+            pause: LOG_MARK_PAUSE,
             nonces,
             builder: FrameBuilder::default(),
             placed: Vec::new(),
             done: Vec::new(),
         };
-        std::thread::Builder::new().name("wal".into()).spawn(crate::io::essential::thread("wal", move || writer.run()))
+        Worker::start("wal", signal, move |cause| writer.step(cause))
     }
 
-    fn run(&mut self) {
-        loop {
-            let (jobs, stop) = self.wait();
+    /// Reports what the last step has synced, and writes what was queued meanwhile.
+    fn step(&mut self, cause: Cause) -> Next {
+        self.report();
+        let jobs = std::mem::take(&mut *self.shared.queue.lock());
+        if !jobs.is_empty() {
             for job in jobs {
                 self.add(job);
             }
+            if planted!(AcknowledgeBeforeSync) {
+                self.report();
+            }
             self.commit();
-            if stop {
+            self.pause = LOG_MARK_PAUSE;
+            return Next::Step;
+        }
+        // Entries are committed only after their frame was written, so if no other frame follows for a while, the
+        // commit index is written in a frame of its own.
+        match cause {
+            Cause::Work => {}
+            Cause::Timeout => {
                 self.mark();
-                return;
+                self.pause = (2 * self.pause).min(LOG_MARK_PAUSE_MAX);
+            }
+            Cause::Stop => {
+                self.mark();
+                return Next::Exit;
             }
         }
+        Next::Wait((!self.is_marked()).then_some(self.pause))
     }
 
-    /// Waits for jobs; also returns whether to stop afterwards. Entries are committed only after their frame was
-    /// written, so if no other frame follows for a while, the commit index is written in a frame of its own.
-    fn wait(&mut self) -> (Vec<Job>, bool) {
-        let shared = self.shared.clone();
-        let mut pause = LOG_MARK_PAUSE;
-        let mut queue = shared.queue.lock();
-        while queue.jobs.is_empty() && !queue.stop {
-            if self.is_marked() {
-                shared.wake.wait(&mut queue);
-            } else if shared.wake.wait_for(&mut queue, pause).timed_out() {
-                MutexGuard::unlocked(&mut queue, || self.mark());
-                pause = (2 * pause).min(LOG_MARK_PAUSE_MAX);
-            }
+    /// Newest first: Raft tracks only the highest completed index, so each later, older report is a cheap no-op.
+    fn report(&mut self) {
+        while let Some(done) = self.done.pop() {
+            done();
         }
-        (std::mem::take(&mut queue.jobs), queue.stop)
     }
 
     /// Whether the files record that the whole log is committed.
@@ -186,6 +197,7 @@ impl Writer {
                 self.pending.vote = vote;
                 self.done.push(done);
             }
+            Job::Truncate { .. } if planted!(TruncationNotLogged) => {}
             Job::Truncate { from } => {
                 self.builder.push(&Record::Truncate { from });
             }
@@ -196,19 +208,15 @@ impl Writer {
         }
     }
 
-    /// Writes and syncs the frame, then reports completion.
+    /// Writes and syncs the frame.
     fn commit(&mut self) {
         if !self.builder.is_empty() {
             self.add_commit();
-            self.write(self.options.fsync);
+            self.write(self.options.fsync && !planted!(LogNotSynced));
             self.retire();
             if self.active.end > self.active.size / 2 {
                 self.files.prepare();
             }
-        }
-        // Newest first: Raft tracks only the highest completed index, so each later, older report is a cheap no-op.
-        while let Some(done) = self.done.pop() {
-            done();
         }
     }
 

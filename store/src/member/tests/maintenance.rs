@@ -217,8 +217,8 @@ fn overwrite(engine: &Engine, revision: i64, key: &str, value: &str) {
     let mut kv = record::decode_own(before);
     assert_eq!(kv.key, key);
     kv.value = Bytes::from(value.to_owned());
-    let mut batch = rocksdb::WriteBatch::default();
-    engine.put(&mut batch, Family::Records, &stamp, &record::encode(Kind::Put, &kv));
+    let mut batch = engine::Batch::default();
+    batch.put(Family::Records, &stamp, &record::encode(Kind::Put, &kv));
     engine.write(batch).unwrap();
 }
 

@@ -58,7 +58,7 @@ impl Writer<'_> {
         // Only valid versions are proposed.
         if let Some(version) = Version::parse(&body.version) {
             self.core.agreed.write().cluster_version = Some(version);
-            agreed::put_cluster_version(self.engine, &mut self.stage.batch, version);
+            agreed::put_cluster_version(&mut self.stage.batch, version);
             self.stage.agreed = true;
         }
         Response::Agreed
@@ -67,7 +67,7 @@ impl Writer<'_> {
     pub(super) fn set_downgrade(&mut self, info: &pb::DowngradeInfo) -> Response {
         let target = Version::parse(&info.target_version).filter(|_| info.enabled);
         self.core.agreed.write().downgrade = target;
-        agreed::put_downgrade(self.engine, &mut self.stage.batch, target);
+        agreed::put_downgrade(&mut self.stage.batch, target);
         self.stage.agreed = true;
         Response::Agreed
     }
@@ -77,7 +77,7 @@ impl Writer<'_> {
         if state.alarms.cause(alarm).is_none() {
             state.alarms.raise(alarm, cause);
             self.core.alarm_flags.follow(&state.alarms);
-            agreed::put_alarm(self.engine, &mut self.stage.batch, alarm, cause);
+            agreed::put_alarm(&mut self.stage.batch, alarm, cause);
             self.stage.agreed = true;
         }
     }
@@ -86,7 +86,7 @@ impl Writer<'_> {
         let mut state = self.core.agreed.write();
         if state.alarms.lower(alarm) {
             self.core.alarm_flags.follow(&state.alarms);
-            agreed::delete_alarm(self.engine, &mut self.stage.batch, alarm);
+            agreed::delete_alarm(&mut self.stage.batch, alarm);
             self.stage.agreed = true;
         }
     }

@@ -1,0 +1,101 @@
+//! One contract for RocksDB and for the simulator's database.
+
+use super::memory::Memory;
+use super::*;
+
+const OPTIONS: EngineOptions = EngineOptions { block_cache_bytes: 1 << 20, write_buffer_bytes: 1 << 20 };
+
+type Open = fn(&Path) -> io::Result<Engine>;
+
+fn for_both(test: impl Fn(Open, &Path)) {
+    let memory: Open = |path| Ok(Engine::new(Memory::open(path, OPTIONS)?, path));
+    let rocks: Open = |path| Engine::open(path, OPTIONS);
+    for open in [rocks, memory] {
+        test(open, tempfile::tempdir().unwrap().path());
+    }
+}
+
+/// Puts `key` into two families.
+fn put(engine: &Engine, key: &str) {
+    let mut batch = Batch::default();
+    batch.put(Family::Records, key.as_bytes(), b"record");
+    batch.put(Family::Meta, key.as_bytes(), b"");
+    engine.write(batch).unwrap();
+}
+
+fn keys(engine: &Engine, family: Family, from: &str) -> io::Result<String> {
+    let mut keys = String::new();
+    engine.scan(family, from.as_bytes(), &mut |key, _| {
+        keys.push_str(str::from_utf8(key).unwrap());
+        io::Result::Ok(Step::Next)
+    })?;
+    Ok(keys)
+}
+
+fn files(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path())
+}
+
+#[test]
+fn writes_are_visible_in_key_order_and_the_last_one_wins() {
+    for_both(|open, dir| {
+        let engine = open(dir).unwrap();
+        ["c", "a", "b"].into_iter().for_each(|key| put(&engine, key));
+        let mut batch = Batch::default();
+        batch.put(Family::Records, b"b", b"changed");
+        batch.delete(Family::Records, b"b");
+        batch.put(Family::Records, b"c", b"changed");
+        engine.write(batch).unwrap();
+        assert_eq!(keys(&engine, Family::Records, "").unwrap(), "ac");
+        assert_eq!(keys(&engine, Family::Meta, "b").unwrap(), "bc");
+        assert_eq!(engine.get(Family::Records, b"c").unwrap().unwrap(), "changed");
+        assert_eq!(engine.get(Family::Leases, b"c").unwrap(), None);
+    });
+}
+
+#[test]
+fn a_crash_loses_what_was_not_flushed_and_closing_does_not() {
+    for_both(|open, dir| {
+        let (live, crashed) = (dir.join("live"), dir.join("crashed"));
+        let engine = open(&live).unwrap();
+        put(&engine, "a");
+        engine.flush().unwrap();
+        put(&engine, "b");
+        std::fs::create_dir(&crashed).unwrap();
+        for file in files(&live) {
+            // RocksDB removes obsolete files in the background.
+            let _ = std::fs::copy(&file, crashed.join(file.file_name().unwrap()));
+        }
+        drop(engine);
+        for (dir, expected) in [(crashed, "a"), (live, "ab")] {
+            let engine = open(&dir).unwrap();
+            assert_eq!([Family::Records, Family::Meta].map(|family| keys(&engine, family, "").unwrap()), [expected; 2]);
+        }
+    });
+}
+
+#[test]
+fn a_checkpoint_has_all_earlier_writes_and_no_later_one() {
+    for_both(|open, dir| {
+        let engine = open(&dir.join("live")).unwrap();
+        put(&engine, "a");
+        engine.checkpoint(&dir.join("copy")).unwrap();
+        put(&engine, "b");
+        assert!(engine.checkpoint(&dir.join("copy")).is_err());
+        assert_eq!(keys(&open(&dir.join("copy")).unwrap(), Family::Records, "").unwrap(), "a");
+    });
+}
+
+#[test]
+fn a_damaged_table_is_reported_as_invalid_data() {
+    for_both(|open, dir| {
+        put(&open(dir).unwrap(), "a");
+        for table in files(dir).filter(|file| file.extension().is_some_and(|extension| extension == "sst")) {
+            let mut bytes = std::fs::read(&table).unwrap();
+            bytes[3] ^= 1;
+            std::fs::write(table, bytes).unwrap();
+        }
+        let read = open(dir).and_then(|engine| keys(&engine, Family::Records, ""));
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
+    });
+}

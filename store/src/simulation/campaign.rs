@@ -1,0 +1,90 @@
+//! Runs many seeds: fixed ones as tests, and others for `cargo xtask simulate`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::plan::Plan;
+use super::planted::BUGS;
+use super::{Bug, Run, simulate};
+
+/// The arguments of `cargo xtask simulate`.
+const ARGUMENTS: &str = "KONTIKI_SIMULATE";
+const FIXED_SEEDS: std::ops::Range<u64> = 0..2;
+const PLANTED_TIME: Duration = Duration::from_secs(60);
+
+#[test]
+fn the_store_keeps_its_promises() {
+    let arguments = std::env::var(ARGUMENTS).unwrap_or_default();
+    match *Vec::from_iter(arguments.split_whitespace()) {
+        [] => explore(FIXED_SEEDS, Duration::MAX),
+        ["--seed", seed] => {
+            let seed = seed.parse().unwrap();
+            let run = simulate(Plan::draw(seed), None);
+            assert!(run.failure.is_none(), "{}", report(seed, &run));
+            println!("{}", report(seed, &run));
+        }
+        ["--minutes", minutes] => {
+            let first = u64::from(rand::random::<u32>());
+            explore(first.., Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0));
+        }
+        ["--planted"] => {
+            let missed = Vec::from_iter(BUGS.iter().filter(|bug| !is_found(**bug)));
+            assert!(missed.is_empty(), "not found: {missed:?}");
+        }
+        _ => panic!("{ARGUMENTS} holds unknown arguments: {arguments}"),
+    }
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    let [first, again, other] = [100, 100, 101].map(|seed| simulate(short(seed), None));
+    assert!(first.history.operations.len() > 10);
+    assert!(first.timeline == again.timeline && first.history == again.history);
+    assert!(first.history != other.history);
+}
+
+/// These show in most runs. `cargo xtask simulate --planted` searches for all.
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [Bug::StaleRead, Bug::ProgressAheadOfEvents] {
+        assert!((0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()), "{bug:?}");
+    }
+}
+
+/// A debug build is slower than real time.
+fn short(seed: u64) -> Plan {
+    let (length, calm) = (Duration::from_secs(2), Duration::from_millis(700));
+    Plan { length, calm, members: 3, changes_members: false, damages_files: false, ..Plan::draw(seed) }
+}
+
+fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
+    let (started, mut simulated, mut runs) = (Instant::now(), Duration::ZERO, 0);
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for seed in seeds.take_while(|_| started.elapsed() < limit) {
+        let run = simulate(Plan::draw(seed), None);
+        assert!(run.failure.is_none(), "{}", report(seed, &run));
+        (simulated, runs) = (simulated + run.simulated, runs + 1);
+        run.timeline.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
+    }
+    counts.iter().for_each(|(what, count)| println!("{count:9} {what}"));
+    let pace = simulated.div_duration_f64(started.elapsed());
+    println!("{runs} seeds passed: {simulated:.0?} simulated, {pace:.0} times as fast as real time");
+}
+
+fn is_found(bug: Bug) -> bool {
+    let started = Instant::now();
+    for seed in (0..).take_while(|_| started.elapsed() < PLANTED_TIME) {
+        if let Some(failure) = simulate(Plan::draw(seed), Some(bug)).failure {
+            println!("{bug:?}: seed {seed}, after {:.1?}: {}", started.elapsed(), failure.lines().next().unwrap());
+            return true;
+        }
+    }
+    println!("{bug:?}: not found");
+    false
+}
+
+fn report(seed: u64, run: &Run) -> String {
+    let verdict = run.failure.as_deref().unwrap_or("all promises are kept");
+    let timeline = run.timeline.lines.join("\n");
+    format!("{:?}\n{timeline}\nseed {seed}: {verdict}\nreplay it with `cargo xtask simulate --seed {seed}`", run.plan)
+}

@@ -1,0 +1,132 @@
+//! Clients that call the members' gRPC services and record what they see. They reach a partitioned member too.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kontiki_history::{Delivery, History, Operation, Outcome, Request, Revision, Watch, Workload};
+
+use super::cluster::{Cluster, Machine, POLL};
+use super::executor::{below, between, draw, millis, now, one_in};
+use super::task::spawn_local;
+use super::time::{sleep, timeout};
+use super::timeline::count;
+
+const WATCHERS: usize = 3;
+
+pub(super) type Record = Rc<RefCell<History>>;
+
+pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
+    for client in 0..cluster.plan.clients {
+        spawn_local(send_requests(cluster.clone(), record.clone(), client));
+    }
+    for client in 0..WATCHERS {
+        spawn_local(keep_watching(cluster.clone(), record.clone(), client));
+    }
+}
+
+async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
+    let plan = &cluster.plan;
+    let (mut workload, mut machine) = (Workload::new(client, plan.keys, draw()), cluster.any());
+    loop {
+        // Bursts, so that requests meet in the same batch and race each other.
+        let pause = if one_in(2) { Duration::from_micros(300) } else { plan.think_time };
+        sleep(between(Duration::from_micros(10), pause)).await;
+        let request = workload.next_request();
+        if matches!(request, Request::Grant { .. }) && !plan.has_leases() {
+            continue;
+        }
+        let outcome = send(&machine, &record, client, &request).await;
+        if let Some(outcome) = &outcome {
+            workload.observe(&request, outcome);
+        }
+        if !matches!(outcome, Some(Outcome::Done(_))) || one_in(4) {
+            machine = cluster.any();
+        }
+    }
+}
+
+/// `None` if the member refuses connections.
+async fn send(machine: &Machine, record: &Record, client: usize, request: &Request) -> Option<Outcome> {
+    let mut call = machine.call(|serving| serving.client.send(request))?;
+    // Recorded before the answer, because the run may end first.
+    let unknown = Outcome::Unknown("no answer".to_owned());
+    let (invoked, index) = (now(), record.borrow().operations.len());
+    let (request, outcome) = (request.clone(), unknown.clone());
+    let operation = Operation { client, member: machine.number, invoked, completed: invoked, request, outcome };
+    record.borrow_mut().operations.push(operation);
+    let outcome = timeout(millis(200, 8000), &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
+    // A member notices only sometimes that its client has left.
+    if one_in(2) {
+        call.abort();
+    }
+    count(if outcome.is_unknown() { "unknown outcomes" } else { "known outcomes" });
+    let operation = &mut record.borrow_mut().operations[index];
+    (operation.completed, operation.outcome) = (now(), outcome.clone());
+    Some(outcome)
+}
+
+async fn keep_watching(cluster: Rc<Cluster>, record: Record, client: usize) {
+    let mut from: Revision = 2;
+    loop {
+        sleep(millis(1, 500)).await;
+        // Now and then from far behind.
+        let start = if one_in(8) { (from - below(200) as Revision).max(2) } else { from };
+        let (machine, is_slow) = (cluster.any(), one_in(3));
+        let Some((index, mut watching)) = watch(&machine, &record, client, start, is_slow) else { continue };
+        let _ = timeout(millis(100, 10_000), &mut watching).await;
+        watching.abort();
+        from = record.borrow().watches[index].resume_from();
+    }
+}
+
+/// Returns the watch's index in the history, and its task.
+fn watch(
+    machine: &Machine,
+    record: &Record,
+    client: usize,
+    from: Revision,
+    is_slow: bool,
+) -> Option<(usize, super::task::JoinHandle<()>)> {
+    let (index, shared) = (record.borrow().watches.len(), record.clone());
+    let watching = machine.call(|serving| async move {
+        let Ok(mut watching) = serving.client.watch(from).await else { return };
+        while let Some(delivery) = watching.next().await {
+            if let Delivery::Compacted(_) = delivery {
+                count("watch cut off by a compaction");
+            }
+            shared.borrow_mut().watches[index].deliveries.push((now(), delivery));
+            if is_slow {
+                sleep(millis(1, 2000)).await;
+            }
+            if one_in(10) {
+                watching.request_progress();
+            }
+        }
+    })?;
+    record.borrow_mut().watches.push(Watch { client, member: machine.number, from, deliveries: Vec::new() });
+    Some((index, watching))
+}
+
+/// Returns once every member has taken a write, answered a linearizable read, and delivered that write to a watch.
+pub(super) async fn read_all_members(cluster: &Cluster, record: &Record) {
+    let client = cluster.plan.clients;
+    let mut workload = Workload::new(client, cluster.plan.keys, draw());
+    let mut puts =
+        std::iter::repeat_with(|| workload.next_request()).filter(|next| matches!(next, Request::Put { .. }));
+    for machine in cluster.machines() {
+        while serves(&machine, record, client, &puts.next().unwrap()).await.is_none() {
+            sleep(5 * POLL).await;
+        }
+    }
+}
+
+async fn serves(machine: &Machine, record: &Record, client: usize, put: &Request) -> Option<()> {
+    let written = send(machine, record, client, put).await?.revision()?;
+    send(machine, record, client, &Request::List).await?.revision()?;
+    let replica = machine.call(|serving| serving.client.replica(machine.number))?.await.ok()?.ok()?;
+    record.borrow_mut().replicas.push(replica);
+    let (index, _) = watch(machine, record, client, written, false)?;
+    sleep(5 * POLL).await;
+    (record.borrow().watches[index].resume_from() > written).then_some(())
+}

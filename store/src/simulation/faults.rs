@@ -1,0 +1,166 @@
+//! The faults of machines and of the network. They start at random times, and so overlap; each one ends by itself.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::cluster::{Cluster, Machine};
+use super::executor::{below, between, millis, now, one_in};
+use super::network::Link;
+use super::task::spawn_local;
+use super::time::{reach, sleep, timeout};
+use super::timeline::{count, note};
+use crate::io::disk::simulated::Tripwire;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Kill,
+    /// Kills the member again soon after it has started.
+    CrashLoop,
+    Restart,
+    PowerLoss,
+    /// A power loss right after one of the next disk operations.
+    CrashAtStep,
+    /// A power loss on all machines.
+    Blackout,
+    FailedSync,
+    FullDisk,
+    SlowDisk,
+    Isolation,
+    OneWayPartition,
+    /// Between two machines only.
+    BrokenLink,
+    Delay,
+    Reset,
+    Pause,
+    /// A pause that the member's clock does not count.
+    Suspend,
+    ClockJump,
+    LeaderTransfer,
+}
+
+pub(super) const FAULTS: [Fault; 18] = {
+    use Fault::*;
+    [
+        Kill,
+        CrashLoop,
+        Restart,
+        PowerLoss,
+        CrashAtStep,
+        Blackout,
+        FailedSync,
+        FullDisk,
+        SlowDisk,
+        Isolation,
+        OneWayPartition,
+        BrokenLink,
+        Delay,
+        Reset,
+        Pause,
+        Suspend,
+        ClockJump,
+        LeaderTransfer,
+    ]
+};
+
+/// Returns when the last fault has ended.
+pub(super) async fn inject(cluster: &Rc<Cluster>) {
+    let (plan, mut running) = (&cluster.plan, Vec::new());
+    while now() < plan.length {
+        sleep(between(Duration::ZERO, plan.calm)).await;
+        let fault = plan.faults[below(plan.faults.len() as u64) as usize];
+        let target = cluster.leader().filter(|_| one_in(2)).unwrap_or_else(|| cluster.any());
+        let length = if one_in(3) { millis(1000, 6000) } else { millis(10, 1000) };
+        note(format_args!("{fault:?} of m{} for {length:.0?}", target.number));
+        count(&format!("{fault:?}"));
+        running.push(spawn_local(strike(cluster.clone(), fault, target, length)));
+    }
+    for fault in running {
+        fault.await.unwrap();
+    }
+}
+
+async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length: Duration) {
+    let (switch, process, disk) = (&cluster.switch, machine.process(), &machine.disk);
+    let links = machine.links();
+    match fault {
+        Fault::Kill => machine.hold(sleep(length)).await,
+        Fault::CrashLoop => {
+            for _ in 0..3 {
+                machine.process().kill();
+                sleep(millis(50, 1000)).await;
+            }
+        }
+        Fault::Restart => {
+            if let Some(stopping) = machine.call(async |serving| serving.member.shutdown().await) {
+                // Another fault may kill it first.
+                let _ = stopping.await;
+                machine.hold(sleep(length)).await;
+            }
+        }
+        Fault::PowerLoss => lose_power(&cluster, &machine, length).await,
+        Fault::CrashAtStep => {
+            let (done, tripped) = oneshot::channel();
+            disk.set(|faults| faults.tripwire = Some(Tripwire { skipped: below(8), only_names: one_in(2), done }));
+            if let Ok(Ok(step)) = timeout(Duration::from_secs(3), tripped).await {
+                reach(step).await;
+                lose_power(&cluster, &machine, length).await;
+            }
+        }
+        Fault::Blackout => {
+            let machines = cluster.machines();
+            let outages = machines.iter().map(|machine| lose_power(&cluster, machine, between(length / 4, length)));
+            futures::future::join_all(outages).await;
+        }
+        Fault::FailedSync => during(length, |is_on| disk.set(|faults| faults.fails_next_sync = is_on)).await,
+        Fault::FullDisk => during(length, |is_on| disk.set(|faults| faults.is_full = is_on)).await,
+        Fault::SlowDisk => {
+            let (slow, usual) = (millis(10, 500), cluster.plan.sync_time);
+            during(length, |is_on| disk.set(|faults| faults.sync_time = if is_on { slow } else { usual })).await;
+        }
+        Fault::Isolation => switch.block(&links.concat(), length).await,
+        Fault::OneWayPartition => switch.block(&links[below(2) as usize], length).await,
+        Fault::BrokenLink => switch.block(&both_ways(&machine, &cluster.any()), length).await,
+        Fault::Delay => {
+            let (links, delay) = (&links[below(2) as usize], millis(5, 400));
+            during(length, |is_on| switch.delay(links, if is_on { delay } else { Duration::ZERO })).await;
+        }
+        Fault::Reset => switch.reset(&if one_in(2) { links.concat() } else { both_ways(&machine, &cluster.any()) }),
+        Fault::Pause => during(length, |is_on| if is_on { process.pause() } else { process.resume() }).await,
+        // Two at once would set the clock back.
+        Fault::Suspend if process.is_paused() => {}
+        Fault::Suspend => {
+            let clock = process.clock();
+            during(length, |is_on| if is_on { process.pause() } else { process.resume() }).await;
+            process.set_clock(clock);
+        }
+        Fault::ClockJump => process.set_clock(process.clock() + length * 10),
+        Fault::LeaderTransfer => drop(machine.call(async |serving| serving.member.transfer_leadership(None).await)),
+    }
+}
+
+async fn during(length: Duration, switch: impl Fn(bool)) {
+    switch(true);
+    sleep(length).await;
+    switch(false);
+}
+
+fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
+    vec![(one.number, other.number), (other.number, one.number)]
+}
+
+/// The other machines notice nothing until it is back and resets their connections.
+async fn lose_power(cluster: &Cluster, machine: &Machine, length: Duration) {
+    let links = machine.links().concat();
+    let outage = async {
+        let unsynced = machine.disk.lose_power();
+        note(format_args!("m{} loses power with {unsynced} unsynced writes", machine.number));
+        if unsynced > 0 {
+            count("power lost with unsynced writes");
+        }
+        cluster.switch.reset(&links);
+        cluster.switch.block(&links, length).await;
+    };
+    machine.hold(outage).await;
+}

@@ -1,0 +1,238 @@
+//! TCP between simulated machines. Bytes are delayed, held back by partitions and cut off by resets, never reordered.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+
+use super::executor::{between, now, wake_at};
+use super::time::sleep;
+use crate::config::url::Address;
+use crate::io::network::{Listener, Network, Stream};
+
+const RETRANSMIT: Duration = Duration::from_millis(50);
+
+/// From one machine to another.
+pub(super) type Link = (usize, usize);
+
+#[derive(Clone, Default)]
+pub(super) struct Switch(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    latency: Duration,
+    /// The faults that block each link.
+    blocks: BTreeMap<Link, u32>,
+    delays: BTreeMap<Link, Duration>,
+    listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
+    pipes: Vec<Weak<Mutex<Pipe>>>,
+}
+
+/// One direction of a connection.
+#[derive(Default)]
+struct Pipe {
+    link: Link,
+    /// With the time of arrival. An empty one is the end of the stream.
+    segments: VecDeque<(Duration, Bytes)>,
+    is_reset: bool,
+    reader: Option<Waker>,
+}
+
+impl Pipe {
+    fn wake(&mut self) {
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+pub(super) fn address(machine: usize) -> SocketAddr {
+    (Ipv4Addr::new(192, 0, 2, machine as u8), 2380).into()
+}
+
+pub(super) fn url(machine: usize) -> String {
+    format!("http://{}", address(machine))
+}
+
+impl Switch {
+    pub(super) fn new(latency: Duration) -> Self {
+        Self(Arc::new(Mutex::new(State { latency, ..State::default() })))
+    }
+
+    pub(super) fn port(&self, machine: usize) -> Arc<dyn Network> {
+        Arc::new(Port { switch: self.clone(), machine })
+    }
+
+    /// Blocks the links for a while.
+    pub(super) async fn block(&self, links: &[Link], length: Duration) {
+        links.iter().for_each(|link| *self.0.lock().blocks.entry(*link).or_default() += 1);
+        sleep(length).await;
+        links.iter().for_each(|link| *self.0.lock().blocks.entry(*link).or_default() -= 1);
+        self.pipes(links, Pipe::wake);
+    }
+
+    pub(super) fn delay(&self, links: &[Link], delay: Duration) {
+        self.0.lock().delays.extend(links.iter().map(|link| (*link, delay)));
+    }
+
+    /// Breaks the connections, and drops what is on its way.
+    pub(super) fn reset(&self, links: &[Link]) {
+        self.pipes(links, |pipe| {
+            pipe.is_reset = true;
+            pipe.wake();
+        });
+    }
+
+    fn pipes(&self, links: &[Link], change: impl Fn(&mut Pipe)) {
+        let mut state = self.0.lock();
+        state.pipes.retain(|pipe| pipe.strong_count() > 0);
+        for pipe in state.pipes.iter().filter_map(Weak::upgrade) {
+            let mut pipe = pipe.lock();
+            if links.contains(&pipe.link) {
+                change(&mut pipe);
+            }
+        }
+    }
+
+    fn is_blocked(&self, link: Link) -> bool {
+        self.0.lock().blocks.get(&link).is_some_and(|faults| *faults > 0)
+    }
+
+    fn travel_time(&self, link: Link) -> Duration {
+        let state = self.0.lock();
+        let mean = state.latency + state.delays.get(&link).copied().unwrap_or_default();
+        between(mean / 2, mean * 3 / 2)
+    }
+
+    async fn cross(&self, link: Link) {
+        sleep(self.travel_time(link)).await;
+        while self.is_blocked(link) {
+            sleep(RETRANSMIT).await;
+        }
+    }
+
+    fn pair(&self, (from, to): Link) -> (Socket, Socket) {
+        let [out, back] = [(from, to), (to, from)].map(|link| Arc::new(Mutex::new(Pipe { link, ..Pipe::default() })));
+        self.0.lock().pipes.extend([&out, &back].map(Arc::downgrade));
+        let near = Socket { switch: self.clone(), outgoing: out.clone(), incoming: back.clone() };
+        (near, Socket { switch: self.clone(), outgoing: back, incoming: out })
+    }
+}
+
+struct Port {
+    switch: Switch,
+    machine: usize,
+}
+
+#[async_trait]
+impl Network for Port {
+    async fn connect(&self, to: &str) -> io::Result<Box<dyn Stream>> {
+        let to = (0..=u8::MAX.into()).find(|machine| url(*machine) == to).expect("the URL of a machine");
+        self.switch.cross((self.machine, to)).await;
+        let listener = self.switch.0.lock().listeners.get(&to).cloned();
+        let (near, far) = self.switch.pair((self.machine, to));
+        let is_accepted = listener.is_some_and(|listener| listener.send(far).is_ok());
+        self.switch.cross((to, self.machine)).await;
+        if is_accepted { Ok(Box::new(near)) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+    }
+
+    async fn listen(&self, _address: &Address) -> io::Result<Box<dyn Listener>> {
+        let (sender, backlog) = mpsc::unbounded_channel();
+        self.switch.0.lock().listeners.insert(self.machine, sender);
+        Ok(Box::new(Backlog(self.machine, backlog.into())))
+    }
+}
+
+struct Backlog(usize, tokio::sync::Mutex<mpsc::UnboundedReceiver<Socket>>);
+
+#[async_trait]
+impl Listener for Backlog {
+    async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
+        let socket = self.1.lock().await.recv().await.ok_or(io::ErrorKind::AddrInUse)?;
+        let (from, _) = socket.incoming.lock().link;
+        Ok((Box::new(socket), address(from).to_string()))
+    }
+
+    fn address(&self) -> io::Result<Address> {
+        Ok(Address::Tcp(address(self.0)))
+    }
+}
+
+struct Socket {
+    switch: Switch,
+    outgoing: Arc<Mutex<Pipe>>,
+    incoming: Arc<Mutex<Pipe>>,
+}
+
+impl Socket {
+    fn send(&self, bytes: Bytes) -> io::Result<()> {
+        let mut pipe = self.outgoing.lock();
+        if pipe.is_reset {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        let arrival = now() + self.switch.travel_time(pipe.link);
+        pipe.segments.push_back((arrival, bytes));
+        if let Some(reader) = pipe.reader.take() {
+            wake_at(arrival, reader);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        // After a reset, the other end knows already.
+        let _ = self.send(Bytes::new());
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut pipe = self.incoming.lock();
+        let is_open = !self.switch.is_blocked(pipe.link);
+        if is_open && pipe.is_reset {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
+        match pipe.segments.front_mut().filter(|_| is_open) {
+            Some((arrival, _)) if *arrival > now() => drop(wake_at(*arrival, context.waker().clone())),
+            Some((_, bytes)) => {
+                let length = bytes.len().min(buffer.remaining());
+                buffer.put_slice(&bytes[..length]);
+                bytes.advance(length);
+                if length > 0 && bytes.is_empty() {
+                    pipe.segments.pop_front();
+                }
+                return Poll::Ready(Ok(()));
+            }
+            None => pipe.reader = Some(context.waker().clone()),
+        }
+        Poll::Pending
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(if bytes.is_empty() {
+            Ok(0)
+        } else {
+            self.send(Bytes::copy_from_slice(bytes)).map(|()| bytes.len())
+        })
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.send(Bytes::new()))
+    }
+}

@@ -1,0 +1,127 @@
+//! Changes the membership and damages files while the faults go on, one thing at a time, as a careful person would.
+//!
+//! A second change or a second damaged disk could cost the quorum for good, which no store survives.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use kontiki_api::etcdserverpb as pb;
+
+use super::cluster::{Cluster, Machine, POLL};
+use super::executor::{below, millis, now, one_in};
+use super::network::url;
+use super::time::{sleep, timeout};
+use super::timeline::{count, note};
+use crate::error::StoreError;
+use crate::ids::MemberId;
+use crate::member::Member;
+
+const PATIENCE: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(cluster: Rc<Cluster>) {
+    let plan = &cluster.plan;
+    // A founder that has never started cannot be told from one that has lost its disk.
+    until(&cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
+    while now() < plan.length && (plan.changes_members || plan.damages_files) {
+        sleep(millis(500, 4000)).await;
+        let (size, machine) = (cluster.machines().len(), cluster.any());
+        if plan.damages_files && (!plan.changes_members || one_in(2)) {
+            if one_in(2) { damage_state(&machine).await } else { damage_log(&cluster, &machine).await }
+        } else if size == 3 || (size == 4 && one_in(2)) {
+            add(&cluster).await;
+        } else {
+            remove(&cluster, &machine).await;
+        }
+    }
+}
+
+/// Tries `request` on any member until it returns something.
+async fn until<T: 'static, F>(cluster: &Cluster, request: impl Fn(Member) -> F) -> T
+where
+    F: Future<Output = Option<T>> + 'static,
+{
+    loop {
+        if let Some(call) = cluster.any().call(|serving| request(serving.member))
+            && let Ok(Ok(Some(answer))) = timeout(PATIENCE, call).await
+        {
+            return answer;
+        }
+        sleep(5 * POLL).await;
+    }
+}
+
+async fn listed(member: &Member) -> Option<Vec<pb::Member>> {
+    member.read_barrier().await.ok().map(|()| member.members())
+}
+
+async fn find(member: &Member, machine: usize) -> Option<pb::Member> {
+    listed(member).await?.into_iter().find(|one| one.peer_ur_ls == [url(machine)])
+}
+
+async fn add(cluster: &Rc<Cluster>) {
+    let (number, is_learner) = (cluster.next_number(), one_in(2));
+    note(format_args!("adding m{number}{}", if is_learner { " as a learner" } else { "" }));
+    let added = until(cluster, move |member| async move {
+        // An earlier attempt may have succeeded.
+        let _ = member.add_member(&[url(number)], is_learner).await;
+        find(&member, number).await
+    });
+    let id = MemberId(added.await.id);
+    let all: Vec<usize> = cluster.machines().iter().map(|machine| machine.number).chain([number]).collect();
+    cluster.add_machine(&all, true);
+    until(cluster, move |member| async move {
+        let found = find(&member, number).await?;
+        if found.is_learner {
+            let _ = member.promote_member(id).await;
+        }
+        (!found.is_learner && !found.name.is_empty() && member.voters().contains(&id)).then_some(())
+    })
+    .await;
+    count("member added");
+}
+
+async fn remove(cluster: &Cluster, machine: &Machine) {
+    let number = machine.number;
+    note(format_args!("removing m{number}"));
+    let id = MemberId(until(cluster, move |member| async move { find(&member, number).await }).await.id);
+    until(cluster, move |member| async move {
+        let removed = member.remove_member(id).await;
+        (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound)) && !member.voters().contains(&id)).then_some(())
+    })
+    .await;
+    machine.is_retired.set(true);
+    machine.process().kill();
+    count("member removed");
+}
+
+/// Flips a bit near the start of each file whose name ends with `suffix`, while the member is down.
+async fn damage(machine: &Machine, suffix: &str) {
+    let flip = async {
+        machine.disk.lose_power();
+        let is_wanted = |path: &std::path::PathBuf| path.to_str().unwrap().ends_with(suffix);
+        for path in machine.disk.paths().into_iter().filter(is_wanted) {
+            note(format_args!("damaging {} of m{}", path.display(), machine.number));
+            machine.disk.flip(&path, below(4) as usize);
+        }
+        machine.is_damaged.set(true);
+    };
+    machine.hold(flip).await;
+}
+
+/// The member must fetch another one's state.
+async fn damage_state(machine: &Machine) {
+    damage(machine, ".sst").await;
+    while machine.call(async |_| ()).is_none() {
+        sleep(POLL).await;
+    }
+    machine.is_damaged.set(false);
+    count("state damaged");
+}
+
+/// The member must refuse to start, and is replaced.
+async fn damage_log(cluster: &Rc<Cluster>, machine: &Machine) {
+    damage(machine, ".wal").await;
+    remove(cluster, machine).await;
+    add(cluster).await;
+    count("log damaged");
+}

@@ -1,0 +1,72 @@
+//! What a seed decides before its run starts. Limits are tiny, so that purges and snapshots happen all the time.
+
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::faults::{FAULTS, Fault};
+use crate::member::Tuning;
+
+/// After the last fault, every member must serve again within this time.
+pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) seed: u64,
+    /// How long faults are injected.
+    pub(super) length: Duration,
+    pub(super) members: usize,
+    pub(super) clients: usize,
+    pub(super) keys: u16,
+    /// The longest pause of a client between two requests.
+    pub(super) think_time: Duration,
+    pub(super) latency: Duration,
+    pub(super) sync_time: Duration,
+    /// Only some, because a few kinds that repeat reach deeper than all at once (swarm testing).
+    pub(super) faults: Vec<Fault>,
+    /// The longest time between the starts of two faults.
+    pub(super) calm: Duration,
+    pub(super) changes_members: bool,
+    pub(super) damages_files: bool,
+    pub(super) tuning: Tuning,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let kinds = random.random_range(2..=8);
+        let faults = FAULTS.choose_multiple(&mut random, kinds).copied().collect();
+        let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
+        Self {
+            seed,
+            length: Duration::from_secs(20),
+            members: any(&[3, 3, 3, 4, 5]) as usize,
+            clients: any(&[3, 5, 8]) as usize,
+            keys: any(&[3, 6, 24]) as u16,
+            think_time: Duration::from_millis(any(&[40, 100, 250])),
+            latency: Duration::from_micros(any(&[50, 500, 3000])),
+            sync_time: Duration::from_micros(any(&[100, 2000, 8000])),
+            faults,
+            calm: Duration::from_millis(any(&[700, 1500, 3000])),
+            changes_members: any(&[0, 0, 1]) == 1,
+            damages_files: any(&[0, 0, 0, 1]) == 1,
+            tuning: Tuning {
+                log_dir: None,
+                pre_vote: any(&[0, 1, 1, 1]) == 1,
+                flush_entries: any(&[1, 50, 400]),
+                keep_entries: any(&[0, 5, 50, 1000]),
+                cache_bytes: any(&[0, 2 << 10, 1 << 20]) as usize,
+                segment_bytes: any(&[6 << 10, 16 << 10, 64 << 10]),
+                log_cache_bytes: any(&[0, 1 << 10, 1 << 20]) as usize,
+                write_buffer_bytes: any(&[4 << 10, 1 << 20]) as usize,
+            },
+        }
+    }
+
+    /// A clock that jumps ahead ends leases early, in any store.
+    pub(super) fn has_leases(&self) -> bool {
+        !self.faults.contains(&Fault::ClockJump)
+    }
+}

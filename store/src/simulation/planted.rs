@@ -1,0 +1,55 @@
+//! Bugs that a run can switch on, one at a time, to show that the simulator finds such bugs. `planted!` marks them.
+
+use std::cell::Cell;
+
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+}
+
+macro_rules! bugs {
+    ($($bug:ident,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Bug {
+            $($bug,)*
+        }
+
+        pub(super) const BUGS: &[Bug] = &[$(Bug::$bug,)*];
+    };
+}
+
+bugs! {
+    PurgeAfterReplay,
+    AcknowledgeBeforeSync,
+    LogNotSynced,
+    SegmentNameNotSynced,
+    TruncationNotLogged,
+    VoteForgotten,
+    SnapshotNotSynced,
+    WatermarkApart,
+    LeaseKeysNotLoaded,
+    RetryWithoutBackoff,
+    StaleRead,
+    ReadWithoutQuorum,
+    ReadBeforeApply,
+    ReadJoinsRunningRound,
+    UnknownWriteRetried,
+    SnapshotKeepsProposals,
+    ProgressAheadOfEvents,
+    WatchSkipsSnapshot,
+    FutureWatchGetsOldEvents,
+    ReplayIgnoresCompaction,
+    RenewalWithoutQuorum,
+    DeposedLeaderRevokes,
+    NewLeaderShortensLeases,
+}
+
+pub(crate) fn is_planted(bug: Bug) -> bool {
+    PLANTED.get() == Some(bug)
+}
+
+pub(super) fn with<T>(bug: Option<Bug>, run: impl FnOnce() -> T) -> T {
+    PLANTED.set(bug);
+    let output = run();
+    PLANTED.set(None);
+    output
+}

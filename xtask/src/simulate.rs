@@ -1,0 +1,22 @@
+//! `cargo xtask simulate` runs the store in its simulator, which is part of the store's unit tests.
+
+use crate::process::{Failure, cargo, run, step};
+use crate::setup;
+
+const TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
+
+pub fn command(rest: &[String]) -> Result<(), Failure> {
+    let arguments = match *Vec::from_iter(rest.iter().map(String::as_str)) {
+        [] => "--minutes 1".to_owned(),
+        ["--seed", seed] if seed.parse::<u64>().is_ok() => rest.join(" "),
+        ["--minutes", minutes] if minutes.parse::<u32>().is_ok_and(|minutes| minutes > 0) => rest.join(" "),
+        ["--planted"] => rest.join(" "),
+        _ => return Err(Failure::new("usage: cargo xtask simulate [--seed NUMBER | --minutes NUMBER | --planted]")),
+    };
+    setup::ensure(setup::BUILD)?;
+    step("building the store with optimisation");
+    // With `kontiki`, which has no library, the dependencies get the features of a release and share its build.
+    let mut test = cargo("test");
+    test.args(["--release", "--package=kontiki", "--package=kontiki-store", "--lib"]);
+    run(test.args(["--", "--exact", TEST, "--nocapture"]).env("KONTIKI_SIMULATE", arguments))
+}
