@@ -217,7 +217,6 @@ impl Session {
         loop {
             let accepts = !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
             tokio::select! {
-                // Requests cannot starve responses: `accepts` ends when their replies pile up.
                 biased;
                 status = &mut self.ended => return Err(status),
                 request = self.requests.message(), if accepts => match request? {

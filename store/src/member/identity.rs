@@ -1,7 +1,7 @@
 //! Determines this member's id, cluster and peers: from its data, else from the cluster that it joins, else from the
 //! flags.
 
-use super::member_list::{load_peers, peers};
+use super::member_list::{load_peers, peers, save_peers};
 use super::{MemberConfig, StartError};
 use crate::cluster::join::{Addresses, JoinError, MemberList, find, host_names};
 use crate::consensus::codec;
@@ -51,6 +51,10 @@ pub(super) async fn identify(config: &mut MemberConfig, dialer: &Dialer) -> Resu
         .await
         .map_err(|error| StartError::Config(format!("joining cluster {}: {error}", list.cluster)))?;
     config.cluster_id = list.cluster;
+    if !planted!(JoinerForgetsMembers) {
+        // Before the log exists: a restart with a log does not ask again, and could not verify the leader without it.
+        save_peers(config, list.clone()).await?;
+    }
     config.peers = peers(list);
     tracing::info!(member_id = %config.id, cluster_id = %config.cluster_id, "joining an existing cluster");
     Ok(StartMode::Join)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::shared::Shared;
-use super::{MemberConfig, Peer};
+use super::{MemberConfig, Peer, StartError};
 use crate::cluster::join::{ListedMember, MemberList};
 use crate::consensus::codec;
 use crate::ids::MemberId;
@@ -29,6 +29,14 @@ pub(super) async fn load_peers(config: &MemberConfig) -> Option<BTreeMap<MemberI
         None
     });
     list.filter(|list| list.cluster == config.cluster_id).map(peers)
+}
+
+pub(super) async fn save_peers(config: &MemberConfig, list: MemberList) -> Result<(), StartError> {
+    let dir = directory(config);
+    blocking(move || {
+        member_list::save(&dir, &list).map_err(|error| StartError::Data { dir, reason: error.to_string() })
+    })
+    .await
 }
 
 /// Fetches the members of this cluster from `urls`, concurrently, because some may be long dead.

@@ -9,7 +9,7 @@ use super::{Bug, Run, simulate};
 
 /// The arguments of `cargo xtask simulate`.
 const ARGUMENTS: &str = "KONTIKI_SIMULATE";
-const FIXED_SEEDS: std::ops::Range<u64> = 0..2;
+const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
 const PLANTED_TIME: Duration = Duration::from_secs(60);
 
 #[test]

@@ -28,6 +28,7 @@ bugs! {
     WatermarkApart,
     LeaseKeysNotLoaded,
     RetryWithoutBackoff,
+    JoinerForgetsMembers,
     StaleRead,
     ReadWithoutQuorum,
     ReadBeforeApply,
