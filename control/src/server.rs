@@ -23,7 +23,7 @@ use crate::apiserver::etcd::Storage;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
-use crate::apiserver::{authorizers, bootstrap, definitions, revocation};
+use crate::apiserver::{authorizers, bootstrap, compaction, definitions, revocation};
 use crate::auth::authentication::provider::Provider;
 use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
 use crate::auth::authentication::webhook::TokenWebhook;
@@ -209,6 +209,7 @@ impl ControlPlane {
         let objects =
             bootstrap::maintain_cluster_objects(registration.clone(), pki.ca_pem().to_owned(), shutdown.clone());
         tasks.spawn_essential("cluster objects", objects);
+        tasks.spawn_essential("compaction", compaction::run(storage.clone(), leadership.clone(), shutdown.clone()));
         let member = config.member.as_ref().map(|member| member.id());
         let leading =
             run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
@@ -315,7 +316,7 @@ fn certificate_names(config: &ControlConfig, advertised: &[SocketAddr]) -> (Vec<
     (hostnames, addresses)
 }
 
-/// Runs controllers, scheduler and compaction while this server leads.
+/// Runs controllers and scheduler while this server leads.
 async fn run_while_leading(
     config: ControlConfig,
     pki: Arc<ClusterPki>,
@@ -345,7 +346,6 @@ async fn run_while_leading(
                         crate::controllers::lead(&clients, &controllers, &pulse, &term).await;
                     }
                 },
-                bootstrap::compact_history(&storage, &term),
                 revocation::collect(&storage, &term),
             );
         };

@@ -30,7 +30,6 @@ use super::etcd::Storage;
 use crate::auth::authentication::user::APISERVER;
 use crate::auth::authorization::defaults;
 use crate::controllers::volumes::LOCAL_PROVISIONER;
-use crate::limits;
 use crate::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
 pub(crate) use addresses::{Registration, SERVERS};
 
@@ -83,23 +82,6 @@ pub(crate) async fn maintain_cluster_objects(own: Registration, authority: Strin
         own.keep().await;
     };
     shutdown.run_until_cancelled(work).await;
-}
-
-/// Compacts history older than the interval, while this server leads.
-pub(crate) async fn compact_history(storage: &Storage, term: &CancellationToken) {
-    let mut before = None;
-    loop {
-        if let Ok(revision) = storage.revision().await
-            && let Some(before) = before.replace(revision)
-            && let Err(failure) = storage.compact(before).await
-        {
-            tracing::debug!(%failure, "cannot compact the store");
-        }
-        tokio::select! {
-            () = term.cancelled() => return,
-            () = tokio::time::sleep(limits::COMPACTION_INTERVAL) => {}
-        }
-    }
 }
 
 /// Its writes bypass authorization, so it needs no group.

@@ -9,6 +9,7 @@ pub mod audit;
 pub(crate) mod authorizers;
 pub(crate) mod bootstrap;
 mod bound_pods;
+pub(crate) mod compaction;
 mod conversion;
 pub(crate) mod definitions;
 pub mod etcd;
