@@ -22,6 +22,10 @@ pub const STORE_PAGE: i64 = 1000;
 pub const HISTORY_CHANGES_MAX: usize = 8192;
 /// Total size of these changes.
 pub const HISTORY_BYTES_MAX: usize = 16 << 20;
+/// Older changes are dropped. Otherwise every resource that changes at all would fill its history in the end.
+pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(300);
+/// Changes that are kept at any age, so that watches of a quiet resource resume without a list.
+pub const HISTORY_CHANGES_MIN: usize = 100;
 /// Slots for the revisions of recent writes. Objects that share one are read from the store more often.
 pub const RECENT_WRITES: usize = 4096;
 /// Initial room for an encoded object. A larger one is copied as it grows.

@@ -194,7 +194,7 @@ impl WatchCache {
             for event in std::mem::take(&mut pending) {
                 changes.extend(self.change(&prefix, event).await?);
             }
-            self.apply(changes, complete_to);
+            self.apply(changes, complete_to, Instant::now());
         }
     }
 

@@ -127,7 +127,8 @@ pub(crate) mod testing {
         fn write(&self, key: &str, object: Option<&Value>) {
             let revision = self.revision() + 1;
             let current = object.map(|object| Arc::new(Entry::new(&self.kind, object, revision)));
-            self.apply(vec![(key.to_owned(), Some(Change { revision, current, previous: None }))], revision);
+            let change = Change { revision, current, previous: None };
+            self.apply(vec![(key.to_owned(), Some(change))], revision, std::time::Instant::now());
         }
     }
 }

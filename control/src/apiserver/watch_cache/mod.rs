@@ -84,7 +84,8 @@ struct State {
     /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it has one: a DELETED event
     /// would make the garbage collector delete the dependents.
     unreadable: BTreeSet<String>,
-    history: VecDeque<Arc<Change>>,
+    /// Each with the time of its arrival.
+    history: VecDeque<(Instant, Change)>,
     history_bytes: usize,
     /// Position of `history[0]` in the sequence of all changes.
     first_position: u64,
@@ -97,6 +98,21 @@ struct State {
 }
 
 impl State {
+    fn trim_history(&mut self, now: Instant) {
+        while let Some((arrived, oldest)) = self.history.front() {
+            let length = self.history.len();
+            let is_full = length > limits::HISTORY_CHANGES_MAX || self.history_bytes > limits::HISTORY_BYTES_MAX;
+            let is_stale = length > limits::HISTORY_CHANGES_MIN && now - *arrived > limits::HISTORY_AGE_MAX;
+            if !is_full && !is_stale {
+                break;
+            }
+            self.history_bytes -= change_size(oldest);
+            self.first_position += 1;
+            self.complete_after = oldest.revision;
+            self.history.pop_front();
+        }
+    }
+
     /// Moves an object in [`Self::by_node`] from where it was before a change to where it is afterwards.
     fn index(&mut self, key: &str, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         let [from, to] = [before, after].map(|entry| entry?.field(NODE_NAME).filter(|node| !node.is_empty()));
@@ -319,7 +335,7 @@ impl WatchCache {
     }
 
     /// Applies the changes of complete revisions, in order. `None` is the write of an unreadable object.
-    fn apply(&self, changes: Vec<(String, Option<Change>)>, complete_to: i64) {
+    fn apply(&self, changes: Vec<(String, Option<Change>)>, complete_to: i64, now: Instant) {
         let mut state = self.state.write();
         let subscribers = self.subscribers.lock();
         for (key, change) in changes {
@@ -343,14 +359,9 @@ impl WatchCache {
             }
             subscribers.announce(&key, &change, state.first_position + state.history.len() as u64);
             state.history_bytes += change_size(&change);
-            state.history.push_back(Arc::new(change));
+            state.history.push_back((now, change));
         }
-        while state.history.len() > limits::HISTORY_CHANGES_MAX || state.history_bytes > limits::HISTORY_BYTES_MAX {
-            let Some(oldest) = state.history.pop_front() else { break };
-            state.history_bytes -= change_size(&oldest);
-            state.first_position += 1;
-            state.complete_after = oldest.revision;
-        }
+        state.trim_history(now);
         // Under the lock, so that readers never see objects newer than the revision.
         self.reached.send_if_modified(|reached| {
             let newer = complete_to > *reached;

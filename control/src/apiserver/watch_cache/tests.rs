@@ -15,7 +15,7 @@ fn write(cache: &WatchCache, key: &str, node: Option<&str>) {
     let (revision, (namespace, name)) = (cache.revision() + 1, key.split_once('/').unwrap());
     let pod = |node| json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"nodeName": node}});
     let current = node.map(|node| Arc::new(Entry::new(cache.kind(), &pod(node), revision)));
-    cache.apply(vec![(key.to_owned(), Some(Change { revision, current, previous: None }))], revision);
+    cache.apply(vec![(key.to_owned(), Some(Change { revision, current, previous: None }))], revision, Instant::now());
 }
 
 fn watch(cache: &Arc<WatchCache>, namespace: Option<&str>, fields: &str) -> (Watcher, Vec<String>) {
@@ -74,6 +74,19 @@ fn only_a_watcher_that_has_missed_one_of_its_own_changes_expires() {
     assert!(waiting.as_mut().now_or_never().is_none());
     cache.replace(Items::new(), BTreeSet::new(), cache.revision(), (Instant::now(), 0));
     assert_eq!(waiting.now_or_never().unwrap().unwrap_err().code, 410);
+}
+
+#[test]
+fn old_changes_are_dropped_except_for_the_last_hundred() {
+    let (cache, start) = (cache(), Instant::now());
+    let resumes = |revision| {
+        Watcher::after(cache.clone(), None, LabelSelector::default(), FieldSelector::default(), revision).is_ok()
+    };
+    (0..150).for_each(|_| write(&cache, "a/p", Some("n")));
+    cache.apply(Vec::new(), 150, start + limits::HISTORY_AGE_MAX);
+    assert!(resumes(0));
+    cache.apply(Vec::new(), 150, Instant::now() + 2 * limits::HISTORY_AGE_MAX);
+    assert!(!resumes(49) && resumes(50));
 }
 
 #[test]

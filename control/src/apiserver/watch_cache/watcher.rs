@@ -72,7 +72,7 @@ impl Watcher {
         if revision < state.complete_after {
             return Err(too_old(revision, state.complete_after));
         }
-        let skip = state.history.partition_point(|change| change.revision <= revision);
+        let skip = state.history.partition_point(|(_, change)| change.revision <= revision);
         let unread = (skip < state.history.len()).then_some(state.first_position + skip as u64);
         let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
         Ok(Self::subscribe(&cache, &state, &filter, revision, unread))
@@ -131,7 +131,7 @@ impl Watcher {
         let skip = usize::try_from(position - state.first_position).expect("the history fits in memory");
         let filter = Filter { namespace: self.namespace.as_deref(), labels: &self.labels, fields: &self.fields };
         let mut events = Vec::new();
-        for change in state.history.range(skip..).take(CHANGES_PER_TURN) {
+        for (_, change) in state.history.range(skip..).take(CHANGES_PER_TURN) {
             position += 1;
             self.revision = self.revision.max(change.revision);
             // A watcher that moved here from a server further ahead has already seen the first changes.
