@@ -45,6 +45,8 @@ pub const POD_QUEUE_LEN: usize = 64;
 pub const EVENT_QUEUE_LEN: usize = 1024;
 /// Event series whose repeats are counted. When full, the oldest is forgotten.
 pub const EVENT_SERIES_MAX: usize = 4096;
+/// A repeat after a longer pause is a new Event. The longest back-off is shorter.
+pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 
 /// A server that sends no response headers within this time is skipped for the next one.
 pub const API_RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);

@@ -43,6 +43,7 @@ pub struct Series {
     known: HashMap<Identity, Written>,
     order: VecDeque<Identity>,
     sequence: u64,
+    next_sweep: Timestamp,
 }
 
 /// Uid, namespace, name and field path of the object; component, reason and message.
@@ -73,10 +74,12 @@ impl Series {
     /// more than `age_max` after the previous one is a new Event.
     #[must_use]
     pub fn new(host: Option<String>, size_max: usize, age_max: Option<Duration>) -> Self {
-        Self { host, size_max, age_max, known: HashMap::new(), order: VecDeque::new(), sequence: 0 }
+        let (known, order) = Default::default();
+        Self { host, size_max, age_max, known, order, sequence: 0, next_sweep: Timestamp::MIN }
     }
 
     pub fn next_write(&mut self, record: &EventRecord, now: Timestamp) -> Write {
+        self.sweep(now);
         let identity = record.identity();
         if let Some(written) = self.known.get_mut(&identity)
             && self.age_max.is_none_or(|age_max| written.last + age_max >= now)
@@ -102,7 +105,19 @@ impl Series {
 
     /// For an Event object that does not exist: the next repetition creates a new one.
     pub fn forget(&mut self, name: &str) {
-        self.known.retain(|_, written| written.name != name);
+        self.retain(|written| written.name != name);
+    }
+
+    /// Frees what can no longer be repeated. Most of it is about objects that are long gone.
+    fn sweep(&mut self, now: Timestamp) {
+        if let Some(age_max) = self.age_max.filter(|_| now >= self.next_sweep) {
+            self.next_sweep = now + age_max / 10;
+            self.retain(|written| written.last + age_max >= now);
+        }
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(&Written) -> bool) {
+        self.known.retain(|_, written| is_kept(written));
         self.order.retain(|identity| self.known.contains_key(identity));
     }
 
@@ -167,6 +182,14 @@ mod tests {
         series.forget(&name);
         assert!(matches!(series.next_write(&record("x"), at(101)), Write::Create { .. }));
         assert!(matches!(series.next_write(&record("x"), at(702)), Write::Create { .. }));
+    }
+
+    #[test]
+    fn events_that_are_too_old_to_repeat_are_freed() {
+        let mut series = series();
+        series.next_write(&record("x"), at(100));
+        series.next_write(&record("y"), at(701));
+        assert_eq!((series.known.len(), series.order.len()), (1, 1));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use kube::{Api, Client};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::limits::{EVENT_DELAY, EVENT_QUEUE_LEN, EVENT_SERIES_MAX};
+use crate::limits::{EVENT_DELAY, EVENT_QUEUE_LEN, EVENT_SERIES_AGE, EVENT_SERIES_MAX};
 use crate::pod::machine::Note;
 
 const COMPONENT: &str = "kubelet";
@@ -34,7 +34,7 @@ struct Entry {
 pub(crate) fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Output = ()>) {
     let (queue, mut notes) = mpsc::channel::<Entry>(EVENT_QUEUE_LEN);
     let task = async move {
-        let mut series = Series::new(Some(node_name), EVENT_SERIES_MAX, None);
+        let mut series = Series::new(Some(node_name), EVENT_SERIES_MAX, Some(EVENT_SERIES_AGE));
         while let Some(entry) = notes.recv().await {
             tokio::time::sleep_until(entry.due).await;
             if let Err(error) = write(&client, &mut series, &entry.record, entry.at).await {
