@@ -38,6 +38,8 @@ pub struct Faults {
     pub sync_time: Duration,
     pub is_full: bool,
     pub fails_next_sync: bool,
+    /// One rename, removal or sync of a directory fails, after so many others.
+    pub fails_name_after: Option<u32>,
     /// Syncs report success and do nothing.
     pub lies: bool,
     pub tripwire: Option<Tripwire>,
@@ -85,6 +87,16 @@ impl Device {
         self.journal.cached.apply(&operation);
         self.journal.pending.push((self.busy_until, operation));
         self.journal.settle(now());
+    }
+
+    fn run_on_names(&mut self, operation: Operation) -> io::Result<()> {
+        let left = self.faults.fails_name_after;
+        self.faults.fails_name_after = left.and_then(|left| left.checked_sub(1));
+        if left == Some(0) {
+            return self.fail(io::ErrorKind::Other);
+        }
+        self.run(operation);
+        Ok(())
     }
 
     fn fail<T>(&mut self, kind: io::ErrorKind) -> io::Result<T> {
@@ -221,7 +233,7 @@ impl Disk for SimulatedDisk {
         if device.find(path).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        if device.faults.is_full {
+        if device.faults.is_full && size > 0 {
             return device.fail(io::ErrorKind::StorageFull);
         }
         let inode = device.journal.cached.files.len();
@@ -234,8 +246,7 @@ impl Disk for SimulatedDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut device = self.device()?;
         device.find(from)?;
-        device.run(Operation::Rename { from: from.to_owned(), to: to.to_owned() });
-        Ok(())
+        device.run_on_names(Operation::Rename { from: from.to_owned(), to: to.to_owned() })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -244,8 +255,7 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.device()?.run(Operation::SyncDir { dir: dir.to_owned() });
-        Ok(())
+        self.device()?.run_on_names(Operation::SyncDir { dir: dir.to_owned() })
     }
 
     fn stat(&self, path: &Path) -> io::Result<Node> {
@@ -272,7 +282,7 @@ impl Disk for SimulatedDisk {
     fn remove_tree(&self, dir: &Path) -> io::Result<()> {
         let mut device = self.device()?;
         if device.find(dir).is_ok() {
-            device.run(Operation::Remove { tree: dir.to_owned() });
+            device.run_on_names(Operation::Remove { tree: dir.to_owned() })?;
         }
         Ok(())
     }

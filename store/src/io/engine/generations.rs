@@ -67,6 +67,8 @@ pub fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
     match disk().create(&dir.join(DAMAGED), reason.len() as u64) {
         Ok(marker) => marker.write_at(reason.as_bytes(), 0).and_then(|()| marker.sync())?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        // An empty file needs no block.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => drop(disk().create(&dir.join(DAMAGED), 0)?),
         Err(error) => return Err(error),
     }
     disk().sync_dir(dir)

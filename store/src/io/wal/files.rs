@@ -79,6 +79,8 @@ struct Pool {
     preparing: AtomicBool,
     names: AtomicU64,
     chores: Mutex<VecDeque<Chore>>,
+    /// Segments whose removal has failed or waits for an older one's, oldest first.
+    overdue: Mutex<VecDeque<PathBuf>>,
 }
 
 /// Provides files for new segments and recycles old ones.
@@ -103,6 +105,7 @@ impl Files {
             preparing: AtomicBool::new(false),
             names: AtomicU64::new(0),
             chores: Mutex::default(),
+            overdue: Mutex::default(),
         });
         let (signal, worked) = (Arc::<Signal>::default(), pool.clone());
         let worker = Worker::start("wal-files", signal.clone(), move |cause| worked.step(cause))?;
@@ -196,8 +199,25 @@ impl Pool {
                 self.preparing.store(false, Ordering::Relaxed);
                 made
             }
-            Chore::Retire { path, file } => self.retire(&path, file),
+            Chore::Retire { path, file } => {
+                let retired = self.remove_overdue().and_then(|()| self.retire(&path, file));
+                retired.inspect_err(|_| self.overdue.lock().push_back(path))
+            }
         }
+    }
+
+    /// Skipping one would leave a gap, which recovery takes for lost data.
+    fn remove_overdue(&self) -> io::Result<()> {
+        let mut overdue = self.overdue.lock();
+        while let Some(path) = overdue.front() {
+            match self.disk.remove(path) {
+                // `NotFound`: only the sync of the directory had failed.
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => self.disk.sync_dir(&self.dir)?,
+            }
+            overdue.pop_front();
+        }
+        Ok(())
     }
 
     fn prepare(&self) -> io::Result<()> {

@@ -60,6 +60,10 @@ pub(super) fn open(
 ) -> Result<Wal, OpenError> {
     disk.create_dir(&options.dir)?;
     let listing = list(&*disk, &options.dir)?;
+    if options.fsync {
+        // The last process may have died between naming a segment and syncing that name.
+        disk.sync_dir(&options.dir)?;
+    }
     let files = Files::start(disk.clone(), options.dir.clone(), options.segment_bytes, listing.spares)?;
     let segments = load_headers(&*disk, &options, &listing.segments)?;
     let (purged, vote) = match segments.first() {

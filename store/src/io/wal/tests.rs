@@ -6,6 +6,7 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 
+use super::super::disk::Disk;
 use super::super::disk::simulated::SimulatedDisk;
 use super::super::random::SeededRandom;
 use super::{OpenError, Wal, WalOptions};
@@ -223,6 +224,38 @@ fn purged_segments_are_reused() {
     assert_eq!(indices(&wal), (91..=101).collect::<Vec<_>>());
     assert_eq!(wal.reader().bounds(), (Some(id(90)), Some(id(101))));
     assert_eq!(wal.reader().vote(), Bytes::from_static(b"kept"), "segment headers repeat the vote");
+}
+
+#[test]
+fn a_failed_removal_leaves_no_gap_between_segments() {
+    let small = options(8 << 10);
+    for skipped in 0..8 {
+        let disk = SimulatedDisk::default();
+        let wal = open_with(&disk, small.clone()).expect("a valid log");
+        for index in 0..8 {
+            append(&wal, index, 5000);
+        }
+        drop(wal);
+        let wal = open_with(&disk, small.clone()).expect("a valid log");
+        disk.set(|faults| faults.fails_name_after = Some(skipped));
+        wal.purge(id(6));
+        drop(wal);
+        assert_eq!(disk.errors(), 1);
+        let reopened = open_with(&disk.crash(0), small.clone()).unwrap_or_else(|error| panic!("{skipped}: {error}"));
+        assert_eq!(indices(&reopened), [7]);
+    }
+}
+
+#[test]
+fn a_segment_whose_name_was_not_synced_is_durable_once_it_has_been_recovered() {
+    let disk = SimulatedDisk::default();
+    disk.create_dir(Path::new("/log")).expect("an empty disk");
+    disk.lie();
+    drop(open(&disk));
+    disk.set(|faults| faults.lies = false);
+    let wal = open(&disk);
+    append(&wal, 0, 50);
+    assert_eq!(indices(&open(&disk.crash(0))), [0]);
 }
 
 #[test]
