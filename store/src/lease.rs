@@ -6,4 +6,4 @@
 mod lessor;
 pub mod table;
 
-pub use lessor::Lessor;
+pub use lessor::{Lessor, Renewal};

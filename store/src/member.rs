@@ -119,6 +119,8 @@ pub struct Tuning {
     pub flush_entries: u64,
     /// Entries kept in the log after a flush.
     pub keep_entries: u64,
+    /// The most that they may take.
+    pub keep_bytes: u64,
     /// For recent values, and again for recent events. Older ones are read from disk.
     pub cache_bytes: usize,
     pub segment_bytes: u64,
@@ -135,6 +137,7 @@ impl Default for Tuning {
             pre_vote: true,
             flush_entries: limits::FLUSH_ENTRIES,
             keep_entries: limits::LOG_KEEP_ENTRIES,
+            keep_bytes: limits::LOG_KEEP_BYTES,
             cache_bytes: limits::CACHE_BYTES,
             segment_bytes: limits::LOG_SEGMENT_BYTES,
             log_cache_bytes: limits::LOG_CACHE_BYTES,

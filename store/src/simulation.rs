@@ -7,6 +7,18 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+/// An enum, and a list of its variants.
+macro_rules! listed {
+    ($visibility:vis enum $name:ident in $list:ident { $($(#[$doc:meta])* $variant:ident,)* }) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        $visibility enum $name {
+            $($(#[$doc])* $variant,)*
+        }
+
+        pub(super) const $list: &[$name] = &[$($name::$variant,)*];
+    };
+}
+
 mod campaign;
 mod clients;
 mod cluster;
@@ -22,9 +34,14 @@ mod timeline;
 
 use self::cluster::Cluster;
 pub(crate) use self::executor::{below, between, disk, draw, exit_if_running, is_running, now, one_in};
+pub(crate) use self::network::signature;
 use self::plan::Plan;
 pub(crate) use self::planted::{Bug, is_planted};
 use self::timeline::Timeline;
+
+/// As in the program. Runs are slower with glibc's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// What one seed led to.
 struct Run {

@@ -22,6 +22,15 @@ struct Timed {
     expiring: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Renewal {
+    Renewed {
+        ttl_s: i64,
+    },
+    /// Too late, but the lease is not gone: if its revoke is never committed, the next leader restarts it.
+    Expiring,
+}
+
 impl Lessor {
     /// Becomes the primary lessor: every lease restarts at its full TTL, plus `extend` for the time without a leader.
     pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = (LeaseId, i64)>, extend: Duration) {
@@ -46,15 +55,15 @@ impl Lessor {
         self.remove(id);
     }
 
-    /// Restarts the lease and returns its TTL; `None` if it is unknown or has expired, even if it is not revoked yet.
-    pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<i64> {
+    /// Restarts the lease; `None` if it is unknown.
+    pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<Renewal> {
         let lease = *self.leases.get(&id)?;
         if lease.expiring || lease.deadline <= now {
-            return None;
+            return Some(Renewal::Expiring);
         }
         self.remove(id);
         self.insert(id, lease.ttl_s, now + ttl(lease.ttl_s));
-        Some(lease.ttl_s)
+        Some(Renewal::Renewed { ttl_s: lease.ttl_s })
     }
 
     /// Remaining and granted TTL, in whole seconds.
@@ -137,19 +146,21 @@ mod tests {
     #[test]
     fn renewal_restarts_the_ttl() {
         let mut lessor = leading(&[(A, 10)]);
-        assert_eq!(lessor.renew(A, s(108)), Some(10));
+        assert_eq!(lessor.renew(A, s(108)), Some(Renewal::Renewed { ttl_s: 10 }));
         assert!(lessor.expired(s(117)).is_empty());
         assert_eq!(lessor.remaining(A, s(112)), Some((6, 10)));
         assert_eq!(lessor.renew(B, s(108)), None);
     }
 
     #[test]
-    fn an_expired_lease_cannot_be_renewed_before_its_revoke() {
+    fn an_expired_lease_is_neither_renewed_nor_unknown_before_its_revoke() {
         let mut lessor = leading(&[(A, 10)]);
-        assert_eq!(lessor.renew(A, s(110)), None, "expired, but not taken yet");
+        assert_eq!(lessor.renew(A, s(110)), Some(Renewal::Expiring), "expired, but not taken yet");
         lessor.expired(s(110));
-        assert_eq!(lessor.renew(A, s(111)), None);
+        assert_eq!(lessor.renew(A, s(111)), Some(Renewal::Expiring));
         assert_eq!(lessor.remaining(A, s(111)), Some((0, 10)));
+        lessor.revoked(A);
+        assert_eq!(lessor.renew(A, s(111)), None);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::io::clock::Clock;
 use crate::io::offload::{discard, offload_if};
 use crate::io::peer::{Kind, Lane};
 use crate::io::time::{Instant, sleep_until, timeout};
-use crate::lease::Lessor;
+use crate::lease::{Lessor, Renewal};
 use crate::limits::READ_INDEX_TIMEOUT;
 use crate::state::{LeaseChange, LeaseChanges, Reader};
 
@@ -74,11 +74,16 @@ impl Leases {
     }
 
     fn renew(&self, term: Term, lease: LeaseId) -> Lease<i64> {
-        let renewed = self.with_lessor(term, |lessor, now| lessor.renew(lease, now));
-        if let Lease::Found(_) = renewed {
-            self.renewed.inc();
+        match self.with_lessor(term, |lessor, now| lessor.renew(lease, now)) {
+            Lease::Found(Renewal::Renewed { ttl_s }) => {
+                self.renewed.inc();
+                Lease::Found(ttl_s)
+            }
+            Lease::Found(Renewal::Expiring) if planted!(ExpiryReportedEarly) => Lease::Missing,
+            // The caller asks again, until the revoke is applied or another member leads. etcd waits likewise.
+            Lease::Found(Renewal::Expiring) | Lease::NotPrimary => Lease::NotPrimary,
+            Lease::Missing => Lease::Missing,
         }
-        renewed
     }
 
     fn remaining(&self, term: Term, lease: LeaseId) -> Lease<TimeToLive> {

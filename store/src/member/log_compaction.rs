@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::shared::Shared;
 use crate::consensus::Storage;
 use crate::io::time::Instant;
-use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL, LOG_KEEP_BYTES};
+use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL};
 
 /// Whether to flush the state now. `unflushed` counts the entries applied since the last flush.
 fn flush_is_due(unflushed: u64, unflushed_max: u64, unflushed_bytes: u64, since_last: std::time::Duration) -> bool {
@@ -29,7 +29,7 @@ impl Shared {
 
     /// Truncates the log by size, if that limit is reached before the entry count.
     async fn truncate_by_size(&self, flushed: u64) {
-        match self.log.last_beyond(LOG_KEEP_BYTES) {
+        match self.log.last_beyond(self.config.tuning.keep_bytes) {
             Ok(Some(last)) if last < flushed && self.log.bounds().0.is_none_or(|purged| purged.index < last) => {
                 self.raft.purge_log(last).await;
             }

@@ -4,7 +4,7 @@
 //! are plain atomics in an array. Labels are built only when the metrics are scraped.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use kontiki_api::DESCRIPTORS;
@@ -39,6 +39,13 @@ const CODES: [(Code, &str); 17] = [
     (Code::DataLoss, "DataLoss"),
     (Code::Unauthenticated, "Unauthenticated"),
 ];
+
+/// The service, name and kind of each method. Decoded once, because a simulation starts thousands of members.
+static DECLARED: LazyLock<Vec<(String, String, &str)>> = LazyLock::new(|| {
+    let pool = DescriptorPool::decode(DESCRIPTORS).expect("the built-in descriptors are valid");
+    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    methods.map(|one| (one.parent_service().full_name().to_owned(), one.name().to_owned(), kind(&one))).collect()
+});
 
 /// Services that are not in this repository's `.proto` files.
 const OTHERS: [(&str, &str, &str); 2] =
@@ -148,17 +155,15 @@ impl RpcMetrics {
     }
 
     pub(super) fn new(registry: &Registry) -> Arc<Self> {
-        let pool = DescriptorPool::decode(DESCRIPTORS).expect("the built-in descriptors are valid");
-        let named = |service: &str, method: &str, kind| Method {
+        let named = |service: &str, method: &str, kind: &'static str| Method {
             path: format!("/{service}/{method}"),
             kind,
             timed: timed(registry, service, method),
             ..Method::default()
         };
-        let mut methods: Vec<Method> = pool
-            .services()
-            .flat_map(|service| service.methods().collect::<Vec<_>>())
-            .map(|method| named(method.parent_service().full_name(), method.name(), kind(&method)))
+        let mut methods: Vec<Method> = DECLARED
+            .iter()
+            .map(|(service, method, kind)| named(service, method, kind))
             .chain(OTHERS.map(|(service, method, kind)| named(service, method, kind)))
             .collect();
         methods.sort_by(|a, b| a.path.cmp(&b.path));

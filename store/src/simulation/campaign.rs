@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::faults::FAULTS;
 use super::plan::Plan;
 use super::planted::BUGS;
 use super::{Bug, Run, simulate};
@@ -11,6 +12,25 @@ use super::{Bug, Run, simulate};
 const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
 const PLANTED_TIME: Duration = Duration::from_secs(60);
+
+/// A campaign of this many seeds fails unless it has reached every fault and every one of [`RARE_PATHS`].
+const SEEDS_FOR_COVERAGE: u32 = 200;
+/// Counters of the simulator, and messages of the members.
+const RARE_PATHS: &[&str] = &[
+    "applied snapshot",
+    "cannot prepare or remove a log segment",
+    "fetched the state from another member",
+    "finished scheduled compaction",
+    "joining an existing cluster",
+    "log damaged",
+    "member removed",
+    "power lost with unsynced writes",
+    "removed unsynced frames from the end of the log",
+    "state damaged",
+    "transferred leadership",
+    "unknown outcomes",
+    "watch cut off by a compaction",
+];
 
 #[test]
 fn the_store_keeps_its_promises() {
@@ -53,8 +73,8 @@ fn planted_bugs_are_found() {
 
 /// A debug build is slower than real time.
 fn short(seed: u64) -> Plan {
-    let (length, calm) = (Duration::from_secs(2), Duration::from_millis(700));
-    Plan { length, calm, members: 3, changes_members: false, damages_files: false, ..Plan::draw(seed) }
+    let [length, calm, think_time] = [2000, 700, 100].map(Duration::from_millis);
+    Plan { length, calm, think_time, members: 3, changes_members: false, damages_files: false, ..Plan::draw(seed) }
 }
 
 fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
@@ -67,6 +87,10 @@ fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
         run.timeline.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
     counts.iter().for_each(|(what, count)| println!("{count:9} {what}"));
+    let faults = FAULTS.iter().map(|fault| format!("{fault:?}"));
+    let expected = faults.chain(RARE_PATHS.iter().map(|path| (*path).to_owned()));
+    let missed = Vec::from_iter(expected.filter(|what| !counts.contains_key(what)));
+    assert!(missed.is_empty() || runs < SEEDS_FOR_COVERAGE, "{runs} seeds never reached {missed:?}");
     let pace = simulated.div_duration_f64(started.elapsed());
     println!("{runs} seeds passed: {simulated:.0?} simulated, {pace:.0} times as fast as real time");
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kontiki_history::{Delivery, History, Operation, Outcome, Request, Revision, Watch, Workload};
+use kontiki_history::{Delivery, History, Operation, Outcome, Request, Response, Revision, Watch, Workload};
 
 use super::cluster::{Cluster, Machine, POLL};
 use super::executor::{below, between, draw, millis, now, one_in};
@@ -13,12 +13,17 @@ use super::time::{sleep, timeout};
 use super::timeline::count;
 
 const WATCHERS: usize = 3;
+/// Longer than a member works on a request.
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) type Record = Rc<RefCell<History>>;
 
 pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
     for client in 0..cluster.plan.clients {
         spawn_local(send_requests(cluster.clone(), record.clone(), client));
+    }
+    if cluster.plan.has_leases() {
+        spawn_local(hold_leases(cluster.clone(), record.clone()));
     }
     for client in 0..WATCHERS {
         spawn_local(keep_watching(cluster.clone(), record.clone(), client));
@@ -31,12 +36,12 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
     loop {
         // Bursts, so that requests meet in the same batch and race each other.
         let pause = if one_in(2) { Duration::from_micros(300) } else { plan.think_time };
-        sleep(between(Duration::from_micros(10), pause)).await;
+        let _ = timeout(between(Duration::from_micros(10), pause), cluster.rush.notified()).await;
         let request = workload.next_request();
         if matches!(request, Request::Grant { .. }) && !plan.has_leases() {
             continue;
         }
-        let outcome = send(&machine, &record, client, &request).await;
+        let outcome = send_impatiently(&machine, &record, client, &request).await;
         if let Some(outcome) = &outcome {
             workload.observe(&request, outcome);
         }
@@ -44,6 +49,32 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
             machine = cluster.any();
         }
     }
+}
+
+/// Keeps one lease alive for as long as it can, and stays with a member while that answers, as etcd's clients do.
+async fn hold_leases(cluster: Rc<Cluster>, record: Record) {
+    let (client, mut machine) = (cluster.plan.clients + 1, cluster.any());
+    // A workload's lease ids are far larger.
+    for lease in 1.. {
+        let mut request = Request::Grant { lease, ttl_s: 2 };
+        loop {
+            sleep(millis(100, 600)).await;
+            match send_impatiently(&machine, &record, client, &request).await {
+                Some(Outcome::Done(Response::NoSuchLease)) => break,
+                Some(Outcome::Done(_)) => {}
+                _ => machine = cluster.any(),
+            }
+            request = Request::KeepAlive { lease };
+        }
+    }
+}
+
+/// A slow request goes on without its client. Otherwise all clients would soon wait for a member that is cut off, and the
+/// others would never get ahead of it.
+async fn send_impatiently(machine: &Rc<Machine>, record: &Record, client: usize, request: &Request) -> Option<Outcome> {
+    let (machine, record, request) = (machine.clone(), record.clone(), request.clone());
+    let sending = spawn_local(async move { send(&machine, &record, client, &request).await });
+    timeout(millis(100, 500), sending).await.ok()?.unwrap()
 }
 
 /// `None` if the member refuses connections.
@@ -55,7 +86,8 @@ async fn send(machine: &Machine, record: &Record, client: usize, request: &Reque
     let (request, outcome) = (request.clone(), unknown.clone());
     let operation = Operation { client, member: machine.number, invoked, completed: invoked, request, outcome };
     record.borrow_mut().operations.push(operation);
-    let outcome = timeout(millis(200, 8000), &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
+    let patience = if one_in(2) { millis(200, 8000) } else { PATIENCE_MAX };
+    let outcome = timeout(patience, &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
     // A member notices only sometimes that its client has left.
     if one_in(2) {
         call.abort();

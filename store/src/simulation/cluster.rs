@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kontiki_history::Client;
+use tokio::sync::Notify;
 use tonic::service::Routes;
 
 use super::executor::{Process, below, current, millis};
@@ -27,6 +28,8 @@ pub(super) const POLL: Duration = Duration::from_millis(20);
 pub(super) struct Cluster {
     pub(super) plan: Plan,
     pub(super) switch: Switch,
+    /// Ends the clients' pauses, so that a fault meets requests in flight.
+    pub(super) rush: Notify,
     machines: RefCell<Vec<Rc<Machine>>>,
 }
 
@@ -50,7 +53,8 @@ pub(super) struct Serving {
 impl Cluster {
     pub(super) fn start(plan: Plan) -> Rc<Self> {
         let founders: Vec<usize> = (1..=plan.members).collect();
-        let cluster = Rc::new(Self { switch: Switch::new(plan.latency), plan, machines: RefCell::default() });
+        let switch = Switch::new(plan.latency);
+        let cluster = Rc::new(Self { switch, plan, rush: Notify::new(), machines: RefCell::default() });
         for _ in &founders {
             cluster.add_machine(&founders, false);
         }
@@ -71,6 +75,7 @@ impl Cluster {
             |number: &usize| (id(*number), Peer { name: format!("m{number}"), peer_urls: vec![network::url(*number)] });
         let mut config = MemberConfig {
             peer_listen: vec![Address::Tcp(network::address(number))],
+            timing: self.plan.timing,
             tuning: self.plan.tuning.clone(),
             existing,
             ..MemberConfig::new(id(number), ClusterId(1), "/data".into(), BTreeMap::from_iter(listed.iter().map(peer)))

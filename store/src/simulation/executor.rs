@@ -239,6 +239,11 @@ pub(crate) fn is_running() -> bool {
     EXECUTOR.try_with(|executor| executor.borrow().is_some()).unwrap_or(false)
 }
 
+/// Whether a member's code is running, rather than the simulator's own.
+pub(super) fn is_in_member() -> bool {
+    is_running() && !current().name.is_empty()
+}
+
 pub(super) fn current() -> Rc<Process> {
     executor().current.borrow().clone()
 }

@@ -13,62 +13,46 @@ use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
 use crate::io::disk::simulated::Tripwire;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    Kill,
-    /// Kills the member again soon after it has started.
-    CrashLoop,
-    Restart,
-    PowerLoss,
-    /// A power loss right after one of the next disk operations.
-    CrashAtStep,
-    /// A power loss on all machines.
-    Blackout,
-    FailedSync,
-    FullDisk,
-    SlowDisk,
-    Isolation,
-    OneWayPartition,
-    /// Between two machines only.
-    BrokenLink,
-    Delay,
-    Reset,
-    Pause,
-    /// A pause that the member's clock does not count.
-    Suspend,
-    ClockJump,
-    LeaderTransfer,
-}
+/// How long a fault waits for the disk operation that it aims at.
+const STEP_WAIT: Duration = Duration::from_secs(3);
 
-pub(super) const FAULTS: [Fault; 18] = {
-    use Fault::*;
-    [
+listed! {
+    pub(super) enum Fault in FAULTS {
         Kill,
+        /// Kills the member again soon after it has started.
         CrashLoop,
         Restart,
         PowerLoss,
+        /// A power loss right after one of the next disk operations.
         CrashAtStep,
+        /// A power loss on all machines.
         Blackout,
         FailedSync,
+        /// Of a rename, a removal, or the sync of a directory.
+        FailedRename,
         FullDisk,
         SlowDisk,
         Isolation,
         OneWayPartition,
+        /// Between two machines only.
         BrokenLink,
         Delay,
         Reset,
         Pause,
+        /// A pause that the member's clock does not count.
         Suspend,
         ClockJump,
         LeaderTransfer,
-    ]
-};
+    }
+}
 
 /// Returns when the last fault has ended.
 pub(super) async fn inject(cluster: &Rc<Cluster>) {
     let (plan, mut running) = (&cluster.plan, Vec::new());
     while now() < plan.length {
         sleep(between(Duration::ZERO, plan.calm)).await;
+        cluster.rush.notify_waiters();
+        sleep(between(Duration::ZERO, 4 * plan.latency + 2 * plan.sync_time)).await;
         let fault = plan.faults[below(plan.faults.len() as u64) as usize];
         let target = cluster.leader().filter(|_| one_in(2)).unwrap_or_else(|| cluster.any());
         let length = if one_in(3) { millis(1000, 6000) } else { millis(10, 1000) };
@@ -103,7 +87,7 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::CrashAtStep => {
             let (done, tripped) = oneshot::channel();
             disk.set(|faults| faults.tripwire = Some(Tripwire { skipped: below(8), only_names: one_in(2), done }));
-            if let Ok(Ok(step)) = timeout(Duration::from_secs(3), tripped).await {
+            if let Ok(Ok(step)) = timeout(STEP_WAIT, tripped).await {
                 reach(step).await;
                 lose_power(&cluster, &machine, length).await;
             }
@@ -114,6 +98,10 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
             futures::future::join_all(outages).await;
         }
         Fault::FailedSync => during(length, |is_on| disk.set(|faults| faults.fails_next_sync = is_on)).await,
+        Fault::FailedRename => {
+            let skipped = below(4) as u32;
+            during(STEP_WAIT, |is_on| disk.set(|faults| faults.fails_name_after = is_on.then_some(skipped))).await;
+        }
         Fault::FullDisk => during(length, |is_on| disk.set(|faults| faults.is_full = is_on)).await,
         Fault::SlowDisk => {
             let (slow, usual) = (millis(10, 500), cluster.plan.sync_time);

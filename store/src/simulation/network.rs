@@ -63,6 +63,12 @@ pub(super) fn url(machine: usize) -> String {
     format!("http://{}", address(machine))
 }
 
+/// Stands in for Ed25519, which would take a quarter of the time of a run. Nobody forges here.
+pub(crate) fn signature<const LENGTH: usize>(key: &[u8], message: &[u8]) -> [u8; LENGTH] {
+    let checksum = crc32c::crc32c(message).to_le_bytes();
+    std::array::from_fn(|at| key[at % key.len()] ^ checksum[at % checksum.len()])
+}
+
 impl Switch {
     pub(super) fn new(latency: Duration) -> Self {
         Self(Arc::new(Mutex::new(State { latency, ..State::default() })))

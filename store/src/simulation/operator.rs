@@ -8,7 +8,7 @@ use std::time::Duration;
 use kontiki_api::etcdserverpb as pb;
 
 use super::cluster::{Cluster, Machine, POLL};
-use super::executor::{below, millis, now, one_in};
+use super::executor::{below, between, millis, now, one_in};
 use super::network::url;
 use super::time::{sleep, timeout};
 use super::timeline::{count, note};
@@ -23,7 +23,7 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
     // A founder that has never started cannot be told from one that has lost its disk.
     until(&cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
     while now() < plan.length && (plan.changes_members || plan.damages_files) {
-        sleep(millis(500, 4000)).await;
+        sleep(between(plan.calm, 4 * plan.calm)).await;
         let (size, machine) = (cluster.machines().len(), cluster.any());
         if plan.damages_files && (!plan.changes_members || one_in(2)) {
             if one_in(2) { damage_state(&machine).await } else { damage_log(&cluster, &machine).await }
@@ -68,7 +68,13 @@ async fn add(cluster: &Rc<Cluster>) {
     });
     let id = MemberId(added.await.id);
     let all: Vec<usize> = cluster.machines().iter().map(|machine| machine.number).chain([number]).collect();
-    cluster.add_machine(&all, true);
+    let machine = cluster.add_machine(&all, true);
+    // A join is too short for other faults to hit it often.
+    if one_in(2) {
+        sleep(millis(1, 200)).await;
+        note(format_args!("killing m{number} while it joins"));
+        machine.process().kill();
+    }
     until(cluster, move |member| async move {
         let found = find(&member, number).await?;
         if found.is_learner {

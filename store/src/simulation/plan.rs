@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::faults::{FAULTS, Fault};
-use crate::member::Tuning;
+use crate::member::{Timing, Tuning};
 
 /// After the last fault, every member must serve again within this time.
 pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
@@ -30,6 +30,7 @@ pub(super) struct Plan {
     pub(super) calm: Duration,
     pub(super) changes_members: bool,
     pub(super) damages_files: bool,
+    pub(super) timing: Timing,
     pub(super) tuning: Tuning,
 }
 
@@ -39,26 +40,30 @@ impl Plan {
         let kinds = random.random_range(2..=8);
         let faults = FAULTS.choose_multiple(&mut random, kinds).copied().collect();
         let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
+        // Faults pile up in a short run. In a long one with as many, the cluster settles and its slow timers fire.
+        let tempo = any(&[1, 1, 2, 4, 12]);
         Self {
             seed,
-            length: Duration::from_secs(20),
+            length: Duration::from_secs(12 * tempo),
             members: any(&[3, 3, 3, 4, 5]) as usize,
-            clients: any(&[3, 5, 8]) as usize,
+            clients: any(&[2, 3, 5]) as usize,
             keys: any(&[3, 6, 24]) as u16,
-            think_time: Duration::from_millis(any(&[40, 100, 250])),
+            think_time: Duration::from_millis(any(&[100, 400, 1000]) * tempo),
             latency: Duration::from_micros(any(&[50, 500, 3000])),
             sync_time: Duration::from_micros(any(&[100, 2000, 8000])),
             faults,
-            calm: Duration::from_millis(any(&[700, 1500, 3000])),
+            calm: Duration::from_millis(900 * tempo),
             changes_members: any(&[0, 0, 1]) == 1,
             damages_files: any(&[0, 0, 0, 1]) == 1,
+            timing: slowed(any(&[1, 1, 3]) as u32),
             tuning: Tuning {
                 log_dir: None,
                 pre_vote: any(&[0, 1, 1, 1]) == 1,
-                flush_entries: any(&[1, 50, 400]),
-                keep_entries: any(&[0, 5, 50, 1000]),
+                flush_entries: any(&[1, 20, 200]),
+                keep_entries: any(&[0, 2, 20, 1000]),
+                keep_bytes: any(&[0, 16 << 10, 1 << 30]),
                 cache_bytes: any(&[0, 2 << 10, 1 << 20]) as usize,
-                segment_bytes: any(&[6 << 10, 16 << 10, 64 << 10]),
+                segment_bytes: any(&[6 << 10, 6 << 10, 16 << 10]),
                 log_cache_bytes: any(&[0, 1 << 10, 1 << 20]) as usize,
                 write_buffer_bytes: any(&[4 << 10, 1 << 20]) as usize,
             },
@@ -69,4 +74,11 @@ impl Plan {
     pub(super) fn has_leases(&self) -> bool {
         !self.faults.contains(&Fault::ClockJump)
     }
+}
+
+/// As with larger `--heartbeat-interval` and `--election-timeout`.
+fn slowed(factor: u32) -> Timing {
+    let Timing { heartbeat, election_min, election_max, request } = Timing::default();
+    let [heartbeat, election_min, election_max] = [heartbeat, election_min, election_max].map(|time| time * factor);
+    Timing { heartbeat, election_min, election_max, request }
 }

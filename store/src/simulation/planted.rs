@@ -6,42 +6,34 @@ thread_local! {
     static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-macro_rules! bugs {
-    ($($bug:ident,)*) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Bug {
-            $($bug,)*
-        }
-
-        pub(super) const BUGS: &[Bug] = &[$(Bug::$bug,)*];
-    };
-}
-
-bugs! {
-    PurgeAfterReplay,
-    AcknowledgeBeforeSync,
-    LogNotSynced,
-    SegmentNameNotSynced,
-    TruncationNotLogged,
-    VoteForgotten,
-    SnapshotNotSynced,
-    WatermarkApart,
-    LeaseKeysNotLoaded,
-    RetryWithoutBackoff,
-    JoinerForgetsMembers,
-    StaleRead,
-    ReadWithoutQuorum,
-    ReadBeforeApply,
-    ReadJoinsRunningRound,
-    UnknownWriteRetried,
-    SnapshotKeepsProposals,
-    ProgressAheadOfEvents,
-    WatchSkipsSnapshot,
-    FutureWatchGetsOldEvents,
-    ReplayIgnoresCompaction,
-    RenewalWithoutQuorum,
-    DeposedLeaderRevokes,
-    NewLeaderShortensLeases,
+listed! {
+    pub(crate) enum Bug in BUGS {
+        PurgeAfterReplay,
+        AcknowledgeBeforeSync,
+        LogNotSynced,
+        SegmentNameNotSynced,
+        TruncationNotLogged,
+        VoteForgotten,
+        SnapshotNotSynced,
+        WatermarkApart,
+        LeaseKeysNotLoaded,
+        RetryWithoutBackoff,
+        JoinerForgetsMembers,
+        StaleRead,
+        ReadWithoutQuorum,
+        ReadBeforeApply,
+        ReadJoinsRunningRound,
+        UnknownWriteRetried,
+        SnapshotKeepsProposals,
+        ProgressAheadOfEvents,
+        WatchSkipsSnapshot,
+        FutureWatchGetsOldEvents,
+        ReplayIgnoresCompaction,
+        RenewalWithoutQuorum,
+        DeposedLeaderRevokes,
+        NewLeaderShortensLeases,
+        ExpiryReportedEarly,
+    }
 }
 
 pub(crate) fn is_planted(bug: Bug) -> bool {

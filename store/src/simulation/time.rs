@@ -3,7 +3,7 @@
 use std::ops::{Add, Sub};
 use std::pin::Pin;
 use std::sync::LazyLock;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use futures::future::Either;
@@ -72,7 +72,7 @@ pub(crate) type Sleep = Either<tokio::time::Sleep, Alarm>;
 /// Waits for a time on the clock of its process.
 pub struct Alarm {
     deadline: Instant,
-    timer: Option<Timer>,
+    timer: Option<(Timer, Waker)>,
 }
 
 impl Future for Alarm {
@@ -80,17 +80,24 @@ impl Future for Alarm {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let left = self.deadline - Instant::now();
-        let timer = (!left.is_zero()).then(|| executor::wake_at(now() + left, context.waker().clone()));
-        if let Some(earlier) = std::mem::replace(&mut self.timer, timer) {
-            executor::cancel(earlier);
+        if left.is_zero() {
+            return Poll::Ready(());
         }
-        if timer.is_some() { Poll::Pending } else { Poll::Ready(()) }
+        let (time, waker) = (now() + left, context.waker());
+        let is_set = self.timer.as_ref().is_some_and(|((set, _), woken)| *set == time && woken.will_wake(waker));
+        if !is_set {
+            let timer = executor::wake_at(time, waker.clone());
+            if let Some((earlier, _)) = self.timer.replace((timer, waker.clone())) {
+                executor::cancel(earlier);
+            }
+        }
+        Poll::Pending
     }
 }
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        if let Some(timer) = self.timer {
+        if let Some((timer, _)) = self.timer {
             executor::cancel(timer);
         }
     }

@@ -6,14 +6,14 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display, Write};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Once};
 
 use tracing::field::Field;
 use tracing::{Dispatch, Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
-use super::executor::{current, is_running, now};
+use super::executor::{current, is_in_member, is_running, now};
 
 thread_local! {
     static TIMELINE: RefCell<Timeline> = RefCell::default();
@@ -56,6 +56,12 @@ fn dispatch() -> Dispatch {
 pub(super) fn record<T>(run: impl FnOnce() -> T) -> (T, Timeline) {
     // With a single subscriber, `tracing` disables a log line for good if another test's thread reaches it first.
     static BOTH: LazyLock<[Dispatch; 2]> = LazyLock::new(|| [dispatch(), dispatch()]);
+    static PANICS: Once = Once::new();
+    PANICS.call_once(|| {
+        // A member may panic because its disk has failed. The executor decides whether that fails the run.
+        let elsewhere = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| if is_in_member() { note(panic) } else { elsewhere(panic) }));
+    });
     (tracing::dispatcher::with_default(&BOTH[0], run), TIMELINE.take())
 }
 

@@ -87,6 +87,10 @@ impl Keyring {
     }
 
     pub(super) fn sign(&self, message: &[u8]) -> [u8; SIGNATURE] {
+        #[cfg(test)]
+        if crate::simulation::is_running() {
+            return crate::simulation::signature(&self.public(), message);
+        }
         self.own.sign(message).as_ref().try_into().expect("an Ed25519 signature has 64 bytes")
     }
 
@@ -128,6 +132,10 @@ impl Keyring {
 }
 
 pub(super) fn is_signed(key: &PublicKey, message: &[u8], signature: &[u8; SIGNATURE]) -> bool {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        return *signature == crate::simulation::signature(key, message);
+    }
     UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
 }
 

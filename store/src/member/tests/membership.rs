@@ -413,6 +413,24 @@ fn force_new_cluster_turns_one_of_three_members_into_a_cluster() {
     });
 }
 
+/// A restart with a log does not ask for the members again, and would reject the leader's key without their ids.
+#[test]
+fn a_joiner_saves_the_members_before_it_creates_its_log() {
+    run(async {
+        let mut cluster = Cluster::lax(1).await;
+        let url = new_url();
+        let id = cluster.add(&url, true).await;
+        let obstacle = cluster.dir.path().join("a-file");
+        std::fs::write(&obstacle, "").unwrap();
+        let tuning = Tuning { log_dir: Some(obstacle.join("log")), ..Tuning::default() };
+        let joining = MemberConfig { tuning, ..cluster.joining(&url) };
+        assert!(within(Member::start(joining.clone())).await.is_err());
+        let saved = member_list::load(&joining.data_dir.join("member")).unwrap().unwrap();
+        assert_eq!(Vec::from_iter(saved.members.iter().map(|member| member.id)), [MemberId(1), id]);
+        cluster.stop_all().await;
+    });
+}
+
 /// Marks a member's state as damaged and starts the member.
 async fn start_damaged(config: MemberConfig) -> Member {
     engine::mark_damaged(&config.data_dir.join("member/state"), "a checksum was wrong").unwrap();
