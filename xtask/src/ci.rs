@@ -10,7 +10,7 @@ use crate::{setup, suites};
 const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 2] = ["tests/conformance", "tests/containerd"];
+const PYTHON_SCRIPTS: [&str; 3] = ["tests/conformance", "tests/containerd", "tests/soak"];
 const SHELL_SCRIPTS: [&str; 1] = ["xtask/src/vm/systemd.sh"];
 
 pub fn run_all() -> Result<(), Failure> {
@@ -34,6 +34,10 @@ fn lint_scripts() -> Result<(), Failure> {
     timed(
         "Python lints",
         ruff.current_dir(workspace()).args(["-m", "ruff", "check", "--no-cache"]).args(PYTHON_SCRIPTS),
+    )?;
+    timed(
+        "the soak's verdict",
+        Command::new("python3").current_dir(workspace()).args(["-B", "-m", "doctest", "tests/soak/trend.py"]),
     )?;
     setup::ensure(setup::SHELL_LINTS)?;
     timed(

@@ -27,6 +27,7 @@ mod s3;
 mod schema_table;
 mod setup;
 mod simulate;
+mod soak;
 mod suites;
 mod test;
 mod tiers;
@@ -53,6 +54,8 @@ cargo xtask <command>
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs
+  soak     churn pods and custom resources under faults for 30 minutes, or for --minutes M, and check that no resource
+           grows; with --program, against that program
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
         "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),
         "simulate" => simulate::command(&rest),
+        "soak" => soak::command(&rest),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),

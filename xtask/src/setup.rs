@@ -42,6 +42,8 @@ pub const CONTAINERD: Needs =
 pub const S3: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, &[IP]], pinned: &[DEBIAN_13] };
 /// Needed for `conformance`.
 pub const CONFORMANCE: Needs = Needs { packages: &[COMPILERS, &[IP, MKE2FS, VENV]], pinned: &[] };
+/// Needed for `soak`.
+pub const SOAK: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, NFT, VENV]], pinned: &[DEBIAN_13] };
 /// Needed for all tests but those in the virtual machine.
 pub const ALL: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS, PROTOC, &[VENV]], pinned: TESTS.pinned };
 
@@ -78,7 +80,7 @@ const TEST_TOOLS: &[Need] = &[
     Need { what: "kill and ps", package: "procps", sign: Sign::Program("ps") },
     Need { what: "curl", package: "curl", sign: Sign::Program("curl") },
     IP,
-    Need { what: "nft (drops packets between machines)", package: "nftables", sign: Sign::File("/usr/sbin/nft") },
+    NFT,
     Need {
         what: "iptables (Docker's and ufw's rules)",
         package: "iptables",
@@ -106,6 +108,8 @@ const BUSYBOX: Need = Need {
     package: "busybox-static",
     sign: Sign::Check(|| fs::read("/bin/busybox").is_ok_and(|program| is_static(&program))),
 };
+const NFT: Need =
+    Need { what: "nft (drops packets between machines)", package: "nftables", sign: Sign::File("/usr/sbin/nft") };
 const IP: Need =
     Need { what: "ip (separate networks for tests and machines)", package: "iproute2", sign: Sign::Program("ip") };
 const RUNC: Need = Need { what: "runc", package: "runc", sign: Sign::Program("runc") };

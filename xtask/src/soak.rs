@@ -1,0 +1,25 @@
+//! `cargo xtask soak` churns a cluster under faults for half an hour, and fails if its use of any resource grows.
+//!
+//! The work is done in `tests/soak`, which also reads the arguments.
+
+use std::process::Command;
+
+use crate::process::{Failure, cargo, path_with_tools, run, step, target_dir, workspace};
+use crate::setup;
+
+pub fn command(rest: &[String]) -> Result<(), Failure> {
+    if !setup::is_root() {
+        return Err(Failure::new("soak needs root"));
+    }
+    setup::ensure(setup::SOAK)?;
+    let target = target_dir()?;
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "python3", "-B"]).arg(workspace().join("tests/soak/run.py"));
+    command.arg("--out").arg(target.join("soak"));
+    if !rest.iter().any(|argument| argument.starts_with("--program") || argument == "--help") {
+        step("building a release");
+        run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
+        command.arg("--program").arg(target.join("release/kontiki"));
+    }
+    run(command.args(rest).env("PATH", path_with_tools()))
+}
