@@ -17,8 +17,8 @@ use kontiki_store::bolt::status::{self, Status};
 use kontiki_store::bolt::{Db, trailer};
 use kontiki_store::config::identity;
 use kontiki_store::config::url::Url;
-use kontiki_store::io::restore::{Restore, Restored, restore};
 use kontiki_store::member::Peer;
+use kontiki_store::restore::{Restore, Restored, restore};
 
 use crate::etcd::{Access, Connection};
 use crate::net;

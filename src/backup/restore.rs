@@ -14,7 +14,7 @@ use kontiki_store::bolt::{Db, Source, trailer};
 use kontiki_store::config::identity;
 use kontiki_store::config::url::Url;
 use kontiki_store::io::engine;
-use kontiki_store::io::restore::{Restore, restore_from};
+use kontiki_store::restore::{Restore, restore_from};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 

@@ -39,8 +39,10 @@ pub mod maintenance;
 pub mod member;
 pub mod metrics;
 pub mod mvcc;
+pub mod restore;
 #[cfg(test)]
 mod simulation;
 pub mod state;
+mod version;
 pub mod wal_format;
 pub mod watch;

@@ -15,13 +15,13 @@ use prost::Message;
 use super::schema::{self, Pair, StoredLease};
 use super::writer::{Layout, Writer};
 use crate::consensus::state_machine::Mark;
-use crate::edge::STORAGE_VERSION;
 use crate::io::engine::{Engine, Family, Step};
 use crate::mvcc::record::{self, Kind, Stamp};
 use crate::state::auth_records::AuthRecords;
 use crate::state::load::decode_i64;
 use crate::state::watermark::{self, Watermark};
 use crate::state::{Applied, OpenError};
+use crate::version::STORAGE_VERSION;
 
 /// A checkpoint to export.
 pub struct Export {

@@ -5,8 +5,8 @@ use serde_json::{Map, Value, json};
 use super::duration::format;
 use super::settings::{AutoCompaction, ClusterState, StoreSettings};
 use super::url::strings;
-use crate::edge::ETCD_VERSION;
 use crate::member::MemberConfig;
+use crate::version::ETCD_VERSION;
 
 /// etcd's quota if none is set.
 const QUOTA_DEFAULT_BYTES: i64 = 2 << 30;

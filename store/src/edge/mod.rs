@@ -26,7 +26,6 @@ mod surface;
 #[cfg(test)]
 mod tests;
 mod vars;
-mod version;
 mod watch;
 
 use std::sync::Arc;
@@ -57,7 +56,7 @@ use crate::member::Member;
 pub use self::access::embedded;
 pub use self::http::HttpConfig;
 pub use self::surface::Surface;
-pub use version::{ETCD_VERSION, STORAGE_VERSION, version_json};
+pub use crate::version::{ETCD_VERSION, STORAGE_VERSION, version_json};
 
 /// Settings of the client API.
 #[derive(Clone, Debug)]

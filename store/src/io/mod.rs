@@ -19,7 +19,6 @@ pub(crate) mod offload;
 pub mod peer;
 pub mod process;
 pub mod random;
-pub mod restore;
 pub mod serve;
 pub(crate) mod task;
 pub(crate) mod time;

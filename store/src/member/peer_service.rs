@@ -147,7 +147,7 @@ impl Shared {
             Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => self.send_state(from, kind, body).await,
             Kind::Moved => self.handle_move(from, &body),
             Kind::HashKv => self.handle_hash_kv(body).await,
-            Kind::Version => Ok(Bytes::from_static(crate::edge::ETCD_VERSION.as_bytes())),
+            Kind::Version => Ok(Bytes::from_static(crate::version::ETCD_VERSION.as_bytes())),
         }
     }
 

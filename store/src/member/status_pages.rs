@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::shared::Shared;
 use super::{Member, OVERVIEW_PATH};
-use crate::edge::version_json;
+use crate::version::version_json;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 

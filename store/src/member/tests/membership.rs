@@ -520,7 +520,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
         );
         // This request is shorter than a handshake.
         let answer = http_to_peer_port(&cluster, member, "GET /version HTTP/1.0\r\n\r\n").await;
-        assert!(answer.ends_with(&crate::edge::version_json(cluster.any().cluster_version())), "{answer}");
+        assert!(answer.ends_with(&crate::version::version_json(cluster.any().cluster_version())), "{answer}");
         let answer = http_to_peer_port(&cluster, member, "GET /raft HTTP/1.0\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.0 404 Not Found\r\n"), "{answer}");
         assert_eq!(http_to_peer_port(&cluster, member, "POST /members HTTP/1.0\r\n\r\n").await, "");

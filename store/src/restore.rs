@@ -9,6 +9,8 @@
 //! equal those of the cluster that the snapshot was taken from, whose members would mistake this one for a member that
 //! has lost its log.
 
+#![allow(clippy::disallowed_methods, reason = "writes a data directory")]
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -21,11 +23,6 @@ use kontiki_data_dir::format::{self, FormatError};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-use super::disk::LocalDisk;
-use super::engine::{self, Engine, EngineOptions};
-use super::member_list;
-use super::random::SystemRandom;
-use super::wal::{Wal, WalOptions};
 use crate::bolt::import::{self, Changes, ImportError, Imported};
 use crate::bolt::trailer::{self, TrailerError};
 use crate::bolt::{BoltError, Db, Source};
@@ -35,6 +32,11 @@ use crate::consensus::codec;
 use crate::consensus::state_machine::Mark;
 use crate::consensus::types::{Address, Membership, StoredMembership, Vote, log_id};
 use crate::ids::MemberId;
+use crate::io::disk::LocalDisk;
+use crate::io::engine::{self, Engine, EngineOptions};
+use crate::io::member_list;
+use crate::io::random::SystemRandom;
+use crate::io::wal::{Wal, WalOptions};
 use crate::limits;
 use crate::member::Peer;
 use crate::wal_format::EntryId;
