@@ -79,7 +79,6 @@ impl Leases {
                 self.renewed.inc();
                 Lease::Found(ttl_s)
             }
-            Lease::Found(Renewal::Expiring) if planted!(ExpiryReportedEarly) => Lease::Missing,
             // The caller asks again, until the revoke is applied or another member leads. etcd waits likewise.
             Lease::Found(Renewal::Expiring) | Lease::NotPrimary => Lease::NotPrimary,
             Lease::Missing => Lease::Missing,
@@ -151,9 +150,6 @@ impl Shared {
     /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must not renew a lease
     /// that its successor may have revoked.
     pub(super) async fn handle_lease_call(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Bytes {
-        if planted!(RenewalWithoutQuorum) {
-            return encode_ttl(self.leases.renew(self.leadership.borrow().term, lease));
-        }
         let Some(proof) = self.prove_leadership().await else { return encode_times(Lease::NotPrimary) };
         let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
@@ -293,5 +289,29 @@ fn decode(mut bytes: Bytes) -> Lease<TimeToLive> {
             Lease::Found(TimeToLive { remaining_s: bytes.get_i64_le(), granted_s: bytes.get_i64_le() })
         }
         _ => Lease::NotPrimary,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::io::clock::SystemClock;
+    use crate::state::{State, StateOptions};
+
+    #[test]
+    fn an_expired_lease_is_missing_only_once_it_has_been_revoked() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = State::open(dir.path(), StateOptions::default()).unwrap();
+        let renewed = IntCounter::new("renewed", "Renewals.").unwrap();
+        let leases = Leases::new(state.reader(), Arc::new(SystemClock::default()), renewed);
+        let (term, lease) = (Term(1), LeaseId(7));
+        leases.timed.lock().primary = Some(term);
+        assert_eq!(leases.renew(term, lease), Lease::Missing);
+        leases.timed.lock().lessor.granted(lease, 0, Duration::ZERO);
+        assert_eq!(leases.renew(term, lease), Lease::NotPrimary);
+        leases.timed.lock().lessor.revoked(lease);
+        assert_eq!(leases.renew(term, lease), Lease::Missing);
     }
 }

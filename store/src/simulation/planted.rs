@@ -29,10 +29,8 @@ listed! {
         WatchSkipsSnapshot,
         FutureWatchGetsOldEvents,
         ReplayIgnoresCompaction,
-        RenewalWithoutQuorum,
         DeposedLeaderRevokes,
         NewLeaderShortensLeases,
-        ExpiryReportedEarly,
     }
 }
 
