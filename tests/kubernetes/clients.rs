@@ -27,7 +27,10 @@ mod go {
         let mut command = Command::new(clients().join(program));
         command.current_dir(dev.dir.path()).env("HOME", dev.dir.path()).env("KUBECONFIG", dev.kubeconfig());
         let output = succeed(command.args(arguments));
-        assert_eq!(text(&output.stderr), "", "{program} {arguments:?}");
+        let errors = text(&output.stderr);
+        // Helm 4 cancels its own watch, and client-go complains if it was just reading an event.
+        let is_quiet = errors.lines().all(|line| line.contains("from the watch stream: context canceled"));
+        assert!(is_quiet, "{program} {arguments:?}: {errors}");
         text(&output.stdout)
     }
 
