@@ -233,7 +233,8 @@ fn a_failed_removal_leaves_no_gap_between_segments() {
         let disk = SimulatedDisk::default();
         let wal = open_with(&disk, small.clone()).expect("a valid log");
         for index in 0..8 {
-            append(&wal, index, 5000);
+            // One to a segment, with room left for the purge: a failed rotation would abort.
+            append(&wal, index, 3000);
         }
         drop(wal);
         let wal = open_with(&disk, small.clone()).expect("a valid log");
