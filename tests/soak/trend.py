@@ -10,8 +10,7 @@ Sample = dict[tuple[str, str], int]
 # How far a floor may rise: by this much, or by this share.
 ALLOWANCE = {
     "memory kB": (1024, 0.05),
-    # Less than one a minute. The database opens and closes files.
-    "descriptors": (8, 0),
+    "descriptors": (3, 0),
     # Pools of threads grow and shrink with the load.
     "threads": (3, 0),
     # One segment.
