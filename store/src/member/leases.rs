@@ -42,6 +42,7 @@ pub(super) struct Leases {
 /// Result of an operation on a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lease<T> {
+    /// Or the lease is expiring. Either way, the caller asks again.
     NotPrimary,
     Missing,
     Found(T),
@@ -79,6 +80,7 @@ impl Leases {
                 self.renewed.inc();
                 Lease::Found(ttl_s)
             }
+            Lease::Found(Renewal::Expiring) if planted!(ExpiryReportedEarly) => Lease::Missing,
             // The caller asks again, until the revoke is applied or another member leads. etcd waits likewise.
             Lease::Found(Renewal::Expiring) | Lease::NotPrimary => Lease::NotPrimary,
             Lease::Missing => Lease::Missing,
@@ -150,6 +152,9 @@ impl Shared {
     /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must not renew a lease
     /// that its successor may have revoked.
     pub(super) async fn handle_lease_call(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Bytes {
+        if planted!(RenewalWithoutQuorum) {
+            return encode_ttl(self.leases.renew(self.leadership.borrow().term, lease));
+        }
         let Some(proof) = self.prove_leadership().await else { return encode_times(Lease::NotPrimary) };
         let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);

@@ -12,6 +12,7 @@ listed! {
         AcknowledgeBeforeSync,
         LogNotSynced,
         SegmentNameNotSynced,
+        SegmentLeftBehind,
         TruncationNotLogged,
         VoteForgotten,
         SnapshotNotSynced,
@@ -29,6 +30,8 @@ listed! {
         WatchSkipsSnapshot,
         FutureWatchGetsOldEvents,
         ReplayIgnoresCompaction,
+        RenewalWithoutQuorum,
+        ExpiryReportedEarly,
         DeposedLeaderRevokes,
         NewLeaderShortensLeases,
     }

@@ -201,6 +201,9 @@ impl Pool {
             }
             Chore::Retire { path, file } => {
                 let retired = self.remove_overdue().and_then(|()| self.retire(&path, file));
+                if planted!(SegmentLeftBehind) {
+                    return retired;
+                }
                 retired.inspect_err(|_| self.overdue.lock().push_back(path))
             }
         }
