@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kontiki_history::{Delivery, History, Operation, Outcome, Request, Response, Revision, Watch, Workload};
+use kontiki_history::{Delivery, History, LeaseId, Operation, Outcome, Request, Response, Revision, Watch, Workload};
 
 use super::cluster::{Cluster, Machine, POLL};
 use super::executor::{below, between, draw, millis, now, one_in};
@@ -45,26 +45,59 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
         if let Some(outcome) = &outcome {
             workload.observe(&request, outcome);
         }
+        if matches!((&request, &outcome), (Request::Put { .. }, Some(Outcome::Done(_)))) {
+            cluster.written.notify_waiters();
+        }
         if !matches!(outcome, Some(Outcome::Done(_))) || one_in(4) {
             machine = cluster.any();
         }
     }
 }
 
-/// Keeps one lease alive for as long as it can, and stays with a member while that answers, as etcd's clients do.
+/// How a client treats its lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holder {
+    /// Stays with a member while that answers, as etcd's clients do.
+    Roaming,
+    /// Knows only the member that led at first, and so may be answered by a deposed leader.
+    Loyal,
+    /// Renews at the instant of expiry, while the revoke is in flight.
+    Late,
+}
+
 async fn hold_leases(cluster: Rc<Cluster>, record: Record) {
-    let (client, mut machine) = (cluster.plan.clients + 1, cluster.any());
     // A workload's lease ids are far larger.
     for lease in 1.. {
-        let mut request = Request::Grant { lease, ttl_s: 2 };
-        loop {
-            sleep(millis(100, 600)).await;
-            match send_impatiently(&machine, &record, client, &request).await {
-                Some(Outcome::Done(Response::NoSuchLease)) => break,
-                Some(Outcome::Done(_)) => {}
-                _ => machine = cluster.any(),
+        let holder = [Holder::Roaming, Holder::Loyal, Holder::Late][below(3) as usize];
+        hold_lease(&cluster, &record, lease, holder).await;
+    }
+}
+
+/// Returns when it has heard twice that the lease is gone: the second answer shows whether it has stayed so.
+async fn hold_lease(cluster: &Cluster, record: &Record, lease: LeaseId, holder: Holder) {
+    let (client, ttl_s) = (cluster.plan.clients + 1, 2);
+    let mut machine = cluster.leader().filter(|_| holder != Holder::Roaming).unwrap_or_else(|| cluster.any());
+    let (mut request, mut is_gone) = (Request::Grant { lease, ttl_s }, false);
+    while !machine.is_retired.get() {
+        let mut pause = millis(100, 600);
+        match send_impatiently(&machine, record, client, &request).await {
+            Some(Outcome::Done(Response::NoSuchLease)) if is_gone => return,
+            Some(Outcome::Done(Response::NoSuchLease)) => {
+                is_gone = true;
+                cluster.lease_gone.notify_waiters();
             }
-            request = Request::KeepAlive { lease };
+            Some(Outcome::Done(_)) if holder == Holder::Late && matches!(request, Request::KeepAlive { .. }) => {
+                pause = Duration::from_secs(ttl_s as u64);
+            }
+            Some(Outcome::Done(_)) => {}
+            _ if holder == Holder::Loyal => {}
+            _ => machine = cluster.any(),
+        }
+        sleep(pause).await;
+        request = Request::KeepAlive { lease };
+        // Otherwise the first holder could last for the whole run.
+        if holder != Holder::Late && one_in(20) {
+            return;
         }
     }
 }

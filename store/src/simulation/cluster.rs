@@ -30,6 +30,9 @@ pub(super) struct Cluster {
     pub(super) switch: Switch,
     /// Ends the clients' pauses, so that a fault meets requests in flight.
     pub(super) rush: Notify,
+    /// A client has got such an answer, which a crash must not take back.
+    pub(super) written: Notify,
+    pub(super) lease_gone: Notify,
     machines: RefCell<Vec<Rc<Machine>>>,
 }
 
@@ -54,7 +57,8 @@ impl Cluster {
     pub(super) fn start(plan: Plan) -> Rc<Self> {
         let founders: Vec<usize> = (1..=plan.members).collect();
         let switch = Switch::new(plan.latency);
-        let cluster = Rc::new(Self { switch, plan, rush: Notify::new(), machines: RefCell::default() });
+        let (rush, written, lease_gone, machines) = Default::default();
+        let cluster = Rc::new(Self { switch, plan, rush, written, lease_gone, machines });
         for _ in &founders {
             cluster.add_machine(&founders, false);
         }

@@ -13,7 +13,7 @@ use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
 use crate::io::disk::simulated::Tripwire;
 
-/// How long a fault waits for the disk operation that it aims at.
+/// How long a fault waits for the disk operation or the answer that it aims at.
 const STEP_WAIT: Duration = Duration::from_secs(3);
 
 listed! {
@@ -27,9 +27,13 @@ listed! {
         CrashAtStep,
         /// A power loss on all machines.
         Blackout,
+        /// A blackout right after a client has learned of a write, or of the end of a lease.
+        BlackoutAtAnswer,
         FailedSync,
         /// Of a rename, a removal, or the sync of a directory.
         FailedRename,
+        /// Of the next log segment that is purged, however late that is.
+        FailedRetirement,
         FullDisk,
         SlowDisk,
         Isolation,
@@ -63,6 +67,10 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
     for fault in running {
         fault.await.unwrap();
     }
+    // What a failed operation has left on a disk may show only at the next start.
+    for machine in cluster.machines().iter().filter(|machine| machine.process().has_bad_disk()) {
+        machine.process().kill();
+    }
 }
 
 async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length: Duration) {
@@ -92,16 +100,19 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
                 lose_power(&cluster, &machine, length).await;
             }
         }
-        Fault::Blackout => {
-            let machines = cluster.machines();
-            let outages = machines.iter().map(|machine| lose_power(&cluster, machine, between(length / 4, length)));
-            futures::future::join_all(outages).await;
+        Fault::Blackout => black_out(&cluster, length).await,
+        Fault::BlackoutAtAnswer => {
+            let answer = if one_in(2) { &cluster.written } else { &cluster.lease_gone };
+            if timeout(STEP_WAIT, answer.notified()).await.is_ok() {
+                black_out(&cluster, length).await;
+            }
         }
         Fault::FailedSync => during(length, |is_on| disk.set(|faults| faults.fails_next_sync = is_on)).await,
         Fault::FailedRename => {
             let skipped = below(4) as u32;
             during(STEP_WAIT, |is_on| disk.set(|faults| faults.fails_name_after = is_on.then_some(skipped))).await;
         }
+        Fault::FailedRetirement => disk.set(|faults| faults.fails_next_retirement = true),
         Fault::FullDisk => during(length, |is_on| disk.set(|faults| faults.is_full = is_on)).await,
         Fault::SlowDisk => {
             let (slow, usual) = (millis(10, 500), cluster.plan.sync_time);
@@ -136,6 +147,12 @@ async fn during(length: Duration, switch: impl Fn(bool)) {
 
 fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
     vec![(one.number, other.number), (other.number, one.number)]
+}
+
+async fn black_out(cluster: &Cluster, length: Duration) {
+    let machines = cluster.machines();
+    let outages = machines.iter().map(|machine| lose_power(cluster, machine, between(length / 4, length)));
+    futures::future::join_all(outages).await;
 }
 
 /// The other machines notice nothing until it is back and resets their connections.

@@ -40,6 +40,8 @@ pub struct Faults {
     pub fails_next_sync: bool,
     /// One rename, removal or sync of a directory fails, after so many others.
     pub fails_name_after: Option<u32>,
+    /// The next rename or removal of a log segment fails.
+    pub fails_next_retirement: bool,
     /// Syncs report success and do nothing.
     pub lies: bool,
     pub tripwire: Option<Tripwire>,
@@ -92,7 +94,9 @@ impl Device {
     fn run_on_names(&mut self, operation: Operation) -> io::Result<()> {
         let left = self.faults.fails_name_after;
         self.faults.fails_name_after = left.and_then(|left| left.checked_sub(1));
-        if left == Some(0) {
+        let retires = matches!(&operation, Operation::Rename { from: path, .. } | Operation::Remove { tree: path }
+            if path.extension().is_some_and(|extension| extension == "wal"));
+        if left == Some(0) || (retires && std::mem::take(&mut self.faults.fails_next_retirement)) {
             return self.fail(io::ErrorKind::Other);
         }
         self.run(operation);
