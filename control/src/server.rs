@@ -210,6 +210,8 @@ impl ControlPlane {
             bootstrap::maintain_cluster_objects(registration.clone(), pki.ca_pem().to_owned(), shutdown.clone());
         tasks.spawn_essential("cluster objects", objects);
         tasks.spawn_essential("compaction", compaction::run(storage.clone(), leadership.clone(), shutdown.clone()));
+        let collection = revocation::collect(storage.clone(), leadership.clone(), shutdown.clone());
+        tasks.spawn_essential("expired certificates", collection);
         let member = config.member.as_ref().map(|member| member.id());
         let leading =
             run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
@@ -340,14 +342,9 @@ async fn run_while_leading(
         pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
         let mut restores = storage.restores().subscribe();
         let work = async {
-            tokio::join!(
-                async {
-                    if config.run_controllers {
-                        crate::controllers::lead(&clients, &controllers, &pulse, &term).await;
-                    }
-                },
-                revocation::collect(&storage, &term),
-            );
+            if config.run_controllers {
+                crate::controllers::lead(&clients, &controllers, &pulse, &term).await;
+            }
         };
         let watch_leadership = async {
             tokio::select! {

@@ -103,12 +103,17 @@ impl Revocations {
     }
 }
 
-/// Deletes the records of expired certificates, while this server leads.
-pub(crate) async fn collect(storage: &Storage, term: &CancellationToken) {
-    // Sleeps first: a machine that has just started may not know the time yet.
-    while term.run_until_cancelled(tokio::time::sleep(limits::RECORD_COLLECTION_INTERVAL)).await.is_some() {
-        if let Some(Err(failure)) = term.run_until_cancelled(records::collect(storage, clock::unix_s())).await {
-            tracing::debug!(%failure, "cannot collect the records of expired certificates");
+/// Deletes the records of expired certificates. The timer runs across terms, which may all be shorter.
+pub(crate) async fn collect(storage: Storage, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {
+    let work = async {
+        loop {
+            // Sleeps first: a machine that has just started may not know the time yet.
+            tokio::time::sleep(limits::RECORD_COLLECTION_INTERVAL).await;
+            let leads = *leadership.borrow();
+            if leads && let Err(failure) = records::collect(&storage, clock::unix_s()).await {
+                tracing::debug!(%failure, "cannot collect the records of expired certificates");
+            }
         }
-    }
+    };
+    shutdown.run_until_cancelled(work).await;
 }
