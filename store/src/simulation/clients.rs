@@ -22,8 +22,8 @@ pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
     for client in 0..cluster.plan.clients {
         spawn_local(send_requests(cluster.clone(), record.clone(), client));
     }
-    if cluster.plan.has_leases() {
-        spawn_local(hold_leases(cluster.clone(), record.clone()));
+    for number in (1..=cluster.plan.holders).filter(|_| cluster.plan.has_leases()) {
+        spawn_local(hold_leases(cluster.clone(), record.clone(), number));
     }
     for client in 0..WATCHERS {
         spawn_local(keep_watching(cluster.clone(), record.clone(), client));
@@ -59,23 +59,23 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
 enum Holder {
     /// Stays with a member while that answers, as etcd's clients do.
     Roaming,
-    /// Knows only the member that led at first, and so may be answered by a deposed leader.
+    /// Asks the leader, and stays with it when it falls silent, and so may be answered by a deposed leader.
     Loyal,
     /// Renews at the instant of expiry, while the revoke is in flight.
     Late,
 }
 
-async fn hold_leases(cluster: Rc<Cluster>, record: Record) {
+async fn hold_leases(cluster: Rc<Cluster>, record: Record, number: usize) {
     // A workload's lease ids are far larger.
-    for lease in 1.. {
+    for lease in (number as LeaseId..).step_by(cluster.plan.holders) {
         let holder = [Holder::Roaming, Holder::Loyal, Holder::Late][below(3) as usize];
-        hold_lease(&cluster, &record, lease, holder).await;
+        hold_lease(&cluster, &record, cluster.plan.clients + number, lease, holder).await;
     }
 }
 
 /// Returns when it has heard twice that the lease is gone: the second answer shows whether it has stayed so.
-async fn hold_lease(cluster: &Cluster, record: &Record, lease: LeaseId, holder: Holder) {
-    let (client, ttl_s) = (cluster.plan.clients + 1, 2);
+async fn hold_lease(cluster: &Cluster, record: &Record, client: usize, lease: LeaseId, holder: Holder) {
+    let ttl_s = 2;
     let mut machine = cluster.leader().filter(|_| holder != Holder::Roaming).unwrap_or_else(|| cluster.any());
     let (mut request, mut is_gone) = (Request::Grant { lease, ttl_s }, false);
     while !machine.is_retired.get() {
@@ -89,6 +89,7 @@ async fn hold_lease(cluster: &Cluster, record: &Record, lease: LeaseId, holder: 
             Some(Outcome::Done(_)) if holder == Holder::Late && matches!(request, Request::KeepAlive { .. }) => {
                 pause = Duration::from_secs(ttl_s as u64);
             }
+            Some(Outcome::Done(_)) if holder == Holder::Loyal => machine = cluster.leader().unwrap_or(machine),
             Some(Outcome::Done(_)) => {}
             _ if holder == Holder::Loyal => {}
             _ => machine = cluster.any(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::cluster::{Cluster, Machine};
+use super::cluster::{Cluster, Machine, Serving};
 use super::executor::{below, between, millis, now, one_in};
 use super::network::Link;
 use super::task::spawn_local;
@@ -45,8 +45,12 @@ listed! {
         Pause,
         /// A pause that the member's clock does not count.
         Suspend,
+        /// A pause or a suspend of the leader that outlasts a lease.
+        LeaderStall,
         ClockJump,
         LeaderTransfer,
+        /// A member forwards requests but hears nothing, while the others write on under a new leader.
+        LeftBehind,
     }
 }
 
@@ -134,8 +138,29 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
             during(length, |is_on| if is_on { process.pause() } else { process.resume() }).await;
             process.set_clock(clock);
         }
+        Fault::LeaderStall => {
+            let (stall, leader) = (if one_in(2) { Fault::Pause } else { Fault::Suspend }, cluster.leader());
+            Box::pin(strike(cluster.clone(), stall, leader.unwrap_or(machine), millis(3000, 5000))).await;
+        }
+        Fault::LeftBehind => {
+            let overtake = async {
+                rush(&cluster).await;
+                let transfer = async |serving: Serving| serving.member.transfer_leadership(None).await;
+                drop(cluster.leader().map(|leader| leader.call(transfer)));
+                rush(&cluster).await;
+            };
+            futures::future::join(switch.block(&links[1], millis(500, 2500)), overtake).await;
+        }
         Fault::ClockJump => process.set_clock(process.clock() + length * 10),
         Fault::LeaderTransfer => drop(machine.call(async |serving| serving.member.transfer_leadership(None).await)),
+    }
+}
+
+/// Keeps the clients busy for a moment.
+async fn rush(cluster: &Cluster) {
+    for _ in 0..10 {
+        cluster.rush.notify_waiters();
+        sleep(millis(5, 50)).await;
     }
 }
 

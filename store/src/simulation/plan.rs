@@ -19,6 +19,8 @@ pub(super) struct Plan {
     pub(super) length: Duration,
     pub(super) members: usize,
     pub(super) clients: usize,
+    /// Further clients, which only keep a lease alive.
+    pub(super) holders: usize,
     pub(super) keys: u16,
     /// The longest pause of a client between two requests.
     pub(super) think_time: Duration,
@@ -47,6 +49,8 @@ impl Plan {
             length: Duration::from_secs(12 * tempo),
             members: any(&[3, 3, 3, 4, 5]) as usize,
             clients: any(&[2, 3, 5]) as usize,
+            // They are costly in a long run.
+            holders: if tempo <= 2 { 3 } else { 1 },
             keys: any(&[3, 6, 24]) as u16,
             think_time: Duration::from_millis(any(&[100, 400, 1000]) * tempo),
             latency: Duration::from_micros(any(&[50, 500, 3000])),
