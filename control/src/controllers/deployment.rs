@@ -187,7 +187,9 @@ fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goa
     if sets.new.is_some() && deployment.annotation(revisions::REVISION) != Some(&number) {
         let wanted = json!({"metadata": {"annotations": {revisions::REVISION: number}}});
         let patch = object::guarded(deployment, wanted);
-        steps.push(Action::Patch { target: object::target(&KIND, deployment), subresource: None, patch }.into());
+        // As upstream: through the object itself, an annotation would count as a new generation.
+        let subresource = Some("status");
+        steps.push(Action::Patch { target: object::target(&KIND, deployment), subresource, patch }.into());
     }
     steps
 }
