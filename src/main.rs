@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod api;
 mod backup;
 mod check;
 mod completion;
@@ -14,7 +15,9 @@ mod config_file;
 mod confirm;
 mod control;
 mod dev;
+mod diff;
 mod etcd;
+mod history;
 mod image;
 mod joining;
 mod kubeconfig;
@@ -22,10 +25,12 @@ mod local;
 mod logging;
 mod machine;
 mod man_pages;
+mod manifest;
 mod member;
 mod net;
 mod node_agent;
 mod notify;
+mod plan;
 mod proxy;
 mod recover;
 #[cfg(test)]
@@ -39,6 +44,8 @@ mod status;
 mod store;
 mod token;
 mod trace;
+mod ui;
+mod undo;
 mod up;
 mod why;
 
@@ -88,6 +95,14 @@ enum Command {
     Check(check::Arguments),
     /// Give kubectl one local address that fails over between the API servers.
     Proxy(proxy::Arguments),
+    /// Serve a web view of the cluster on this machine, with the rights of a kubeconfig.
+    Ui(ui::Arguments),
+    /// Show who changed what in the last 24 hours, with diffs.
+    History(history::Arguments),
+    /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and asks.
+    Undo(undo::Arguments),
+    /// Show what applying a manifest would do to objects and pods. Exits with 3 if it would fail or not fit.
+    Plan(plan::Arguments),
     /// Explain, node by node, where a pod can run and what is in its way.
     Why(why::Arguments),
     /// Show where the time of a pod's start went.
@@ -166,6 +181,10 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
+        Command::Ui(arguments) => ui::run(&arguments),
+        Command::History(arguments) => history::run(&arguments),
+        Command::Undo(arguments) => undo::run(&arguments),
+        Command::Plan(arguments) => return plan::run(&arguments),
         Command::Trace(arguments) => trace::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),

@@ -136,6 +136,7 @@ mod tests {
             is_voter: true,
             is_up: !word.ends_with('-'),
             lag: None,
+            term: None,
             release: None,
             data_format: None,
             database_bytes: None,

@@ -1,7 +1,7 @@
 //! Helpers that several subcommands share: program and host names, listen errors, the async runtime.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, BufRead as _};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -42,6 +42,26 @@ fn listening_inode(table: &str, port: u16) -> Option<String> {
         let fields: Vec<&str> = line.split_whitespace().collect();
         (fields.get(1)?.ends_with(&local_port) && *fields.get(3)? == LISTEN)
             .then(|| fields.get(9).map(|i| (*i).to_owned()))?
+    })
+}
+
+/// The uid of the process that has connected from `client` to `server` on this machine.
+pub fn owner_of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    const ESTABLISHED: &str = "01";
+    // The table of IPv6 ends its mapped addresses with the same digits.
+    let spelled = |address: SocketAddr| match address {
+        SocketAddr::V4(address) => {
+            Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
+        }
+        SocketAddr::V6(_) => None,
+    };
+    let (client, server) = (spelled(client)?, spelled(server)?);
+    ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
+        io::BufReader::new(std::fs::File::open(table).ok()?).lines().map_while(Result::ok).find_map(|line| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let is_it = fields.get(1)?.ends_with(&client) && fields.get(2)?.ends_with(&server);
+            (is_it && *fields.get(3)? == ESTABLISHED).then(|| fields.get(7)?.parse().ok())?
+        })
     })
 }
 

@@ -155,6 +155,7 @@ impl Arguments {
         let served = match self.control.start(api, storage, leads(&member), &shutdown).await {
             Ok(Some(control)) => {
                 member_hooks::serve_metrics(&control, &member, &edge);
+                member_hooks::serve_status(&control, &membership.data_dir);
                 waiting.abort();
                 self.run_control_plane(&membership, &control, manifest_errors, &shutdown).await
             }

@@ -15,6 +15,11 @@ pub(crate) fn now() -> String {
     kontiki_kinds::time::format(Timestamp::now())
 }
 
+#[must_use]
+pub(crate) fn timestamp() -> Timestamp {
+    Timestamp::now()
+}
+
 /// Unix time in seconds.
 #[must_use]
 pub(crate) fn unix_s() -> u64 {
@@ -25,6 +30,12 @@ pub(crate) fn unix_s() -> u64 {
 #[must_use]
 pub(crate) fn unix_ms() -> u64 {
     u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0)
+}
+
+/// Unix time in microseconds.
+#[must_use]
+pub(crate) fn unix_us() -> u64 {
+    u64::try_from(Timestamp::now().as_microsecond()).unwrap_or(0)
 }
 
 #[must_use]

@@ -71,6 +71,8 @@ pub struct ControlConfig {
     pub controllers: ControllersConfig,
     /// Whether the nodes of a large cluster are asked for fewer heartbeats, which lengthens their grace period.
     pub stretches_heartbeats: bool,
+    /// Of the history of objects, in bytes. 0 keeps none.
+    pub history_size_max: usize,
     /// Whether controllers and scheduler run at all.
     pub run_controllers: bool,
 }
@@ -98,6 +100,7 @@ impl ControlConfig {
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
             stretches_heartbeats: true,
+            history_size_max: crate::limits::JOURNAL_SIZE_DEFAULT,
             run_controllers: true,
         }
     }
@@ -177,7 +180,9 @@ impl ControlPlane {
         let keys = Follower::start(&config, storage.clone(), pki.clone()).await?;
 
         let pod_security = config.admission.pod_security.clone();
-        let api = Api::new(storage.clone(), config.ranges.clone(), pod_security, tasks.clone());
+        let api =
+            Api::new(storage.clone(), config.ranges.clone(), pod_security, history_size_max(&config), tasks.clone());
+        tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);
         let join = JoinConfig { pki: pki.clone(), server_keys, shared_addresses, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
@@ -279,6 +284,14 @@ impl Running {
         self.http.add_metrics(Arc::new(source));
     }
 
+    /// Lets `survey` tell `/kontiki/v1/status` the state of the store's members.
+    pub fn set_survey(
+        &self,
+        survey: impl Fn() -> BoxFuture<'static, Result<serde_json::Value, String>> + Send + Sync + 'static,
+    ) {
+        self.http.set_survey(Arc::new(survey));
+    }
+
     /// Waits until a task has ended that the control plane cannot do without. The program should then exit, so that
     /// another server takes over and this one is restarted.
     pub async fn failed(&self) -> TaskFailure {
@@ -294,6 +307,12 @@ impl Running {
 
 async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).await.map_err(|source| StartError::Listen { address, source })
+}
+
+fn history_size_max(config: &ControlConfig) -> usize {
+    let quota = config.member.as_ref().and_then(|member| member.quota());
+    let share = quota.and_then(|quota| usize::try_from(quota / crate::limits::JOURNAL_QUOTA_DIVISOR).ok());
+    config.history_size_max.min(share.unwrap_or(usize::MAX))
 }
 
 fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {

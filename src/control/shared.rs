@@ -10,6 +10,7 @@ use kontiki_rules::network::{Network, Networks};
 const POOL: &str = "load-balancer-pool";
 const NODE_GRACE: &str = "node-grace";
 const TOLERATION: &str = "unreachable-toleration";
+const HISTORY_SIZE: &str = "history-size";
 const NODE_GRACE_S: u64 = 4;
 
 const HEADING: &str = "For the whole cluster; servers that join adopt them";
@@ -37,6 +38,10 @@ pub struct Settings {
     /// volumes stay [default: 0 for replicas that another node can take, 300 for all other pods].
     #[arg(long, help_heading = HEADING)]
     unreachable_toleration: Option<i64>,
+    /// MiB of the store for the changes that `kontiki history` shows, up to a sixteenth of its quota. 0 keeps none
+    /// [default: 96].
+    #[arg(long, value_name = "MIB", help_heading = HEADING)]
+    history_size: Option<u16>,
 }
 
 fn ipv4_network(text: &str) -> Result<Network, &'static str> {
@@ -53,6 +58,7 @@ impl Settings {
             (POOL, Some(pool).filter(|pool| !pool.is_empty())),
             (NODE_GRACE, self.node_grace.map(|seconds| seconds.to_string())),
             (TOLERATION, self.unreachable_toleration.map(|seconds| seconds.to_string())),
+            (HISTORY_SIZE, self.history_size.map(|size| size.to_string())),
         ];
         all.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
     }
@@ -78,6 +84,9 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     (config.controllers.node_grace, config.controllers.force_remove_after) = (grace, Some(grace));
     config.stretches_heartbeats = !flags.contains_key(NODE_GRACE);
     config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
+    if let Some(size) = parse::<u16>(flags, HISTORY_SIZE)? {
+        config.history_size_max = usize::from(size) << 20;
+    }
     Ok(())
 }
 

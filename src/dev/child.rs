@@ -1,12 +1,13 @@
 //! A child process of `kontiki dev`, with its own log file.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -18,13 +19,25 @@ pub struct Child {
     process: tokio::process::Child,
     /// Set once it has exited.
     exit: Option<ExitStatus>,
+    is_paused: bool,
 }
 
 impl Child {
     /// Starts this program again with `arguments`; its output goes to `<logs>/<name>.log`.
     pub fn spawn(name: &str, arguments: &[OsString], logs: &Path) -> Result<Self> {
+        Self::spawn_with(name, arguments, logs, File::options().write(true).truncate(true))
+    }
+
+    /// Stops it if it runs, and starts it again.
+    pub async fn restart(&mut self, logs: &Path) -> Result<()> {
+        self.stop().await;
+        *self = Self::spawn_with(&self.name, &self.arguments, logs, File::options().append(true))?;
+        Ok(())
+    }
+
+    fn spawn_with(name: &str, arguments: &[OsString], logs: &Path, mode: &mut OpenOptions) -> Result<Self> {
         let path = logs.join(format!("{name}.log"));
-        let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        let log = mode.create(true).open(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let errors = log.try_clone().context("cannot share the log file")?;
         let program = std::env::current_exe().context("cannot locate this program's executable")?;
         let process = tokio::process::Command::new(program)
@@ -38,7 +51,7 @@ impl Child {
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
         let pid = process.id().context("the process exited at once")?;
-        Ok(Self { name: name.to_owned(), arguments: arguments.to_vec(), pid, process, exit: None })
+        Ok(Self { name: name.to_owned(), arguments: arguments.to_vec(), pid, process, exit: None, is_paused: false })
     }
 
     pub fn name(&self) -> &str {
@@ -51,6 +64,19 @@ impl Child {
 
     pub fn has_exited(&self) -> bool {
         self.exit.is_some()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Not after its exit has been seen: the pid may then be another process's.
+    pub fn signal(&mut self, signal: Signal) {
+        if let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw).filter(|_| self.exit.is_none()) {
+            // Fails if it has just exited by itself.
+            let _ = kill_process(pid, signal);
+            self.is_paused = signal == Signal::STOP;
+        }
     }
 
     pub fn has_succeeded(&self) -> bool {
@@ -84,11 +110,8 @@ impl Child {
         if self.exit.is_some() {
             return;
         }
-        let pid = i32::try_from(self.pid).ok().and_then(rustix::process::Pid::from_raw);
-        if let Some(pid) = pid {
-            // Fails if it has just exited by itself.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        }
+        self.signal(Signal::TERM);
+        self.signal(Signal::CONT);
         if tokio::time::timeout(STOP_TIMEOUT, self.process.wait()).await.is_err() {
             eprintln!("kontiki: {} (pid {}) did not stop in time, killing it", self.name, self.pid);
             let _ = self.process.kill().await;

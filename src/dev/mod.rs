@@ -8,6 +8,7 @@ mod address;
 mod child;
 mod directory;
 mod layout;
+mod view;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -98,9 +99,11 @@ impl Cluster {
             ),
         }
         let proxy = if arguments.servers > 1 { Some(self.bind_proxy().await?) } else { None };
-        self.print_ready(arguments, started.elapsed());
+        let (view, controls) = view::bind(&self.layout, arguments.api_port != 0).await?;
+        self.print_ready(arguments, &view.link(), started.elapsed());
         tokio::select! {
-            () = self.watch(shutdown) => {}
+            () = self.watch(controls, shutdown) => {}
+            served = view.serve() => served?,
             Some(()) = OptionFuture::from(proxy.map(Failover::serve)) => {}
         }
         Ok(())
@@ -146,7 +149,7 @@ impl Cluster {
         }
     }
 
-    fn print_ready(&self, arguments: &Arguments, took: Duration) {
+    fn print_ready(&self, arguments: &Arguments, view: &str, took: Duration) {
         let kubeconfig = self.layout.kubeconfig();
         let (etcdctl, files) = (self.layout.etcdctl(), self.layout.store_files());
         if arguments.output == "json" {
@@ -171,6 +174,7 @@ impl Cluster {
                 "servers": servers.collect::<Vec<_>>(),
                 "agents": agents.collect::<Vec<_>>(),
                 "ingress": self.layout.ingress().map(|ports| json!({"http": ports.http_url(), "https": ports.https_url()})),
+                "ui": view,
                 "logs": self.layout.logs(),
                 "ready_ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
             });
@@ -180,6 +184,7 @@ impl Cluster {
         let bold = |text: String| if std::io::stdout().is_terminal() { format!("\x1b[1m{text}\x1b[0m") } else { text };
         let (servers, agents) = (self.layout.servers.len(), self.layout.agents.len());
         println!("{servers} servers and {agents} node agents are ready after {:.1} s.\n", took.as_secs_f64());
+        println!("  web view    {view}");
         println!("  kubeconfig  {}", kubeconfig.display());
         println!("  etcd        {}", self.layout.client_urls().join(","));
         if let Some(ports) = self.layout.ingress() {
@@ -196,16 +201,19 @@ impl Cluster {
         );
     }
 
-    /// Reports processes that exit, until `shutdown` or until none is left.
-    async fn watch(&mut self, shutdown: CancellationToken) {
+    /// Reports processes that exit, and injects the web view's faults, until `shutdown` or until none is left.
+    async fn watch(&mut self, mut controls: view::Controls, shutdown: CancellationToken) {
         loop {
-            let exit = futures::future::select_all(self.children.iter_mut().map(|child| Box::pin(child.wait())));
+            controls.publish(&self.children);
+            let exits = self.children.iter_mut().map(|child| Box::pin(child.wait()));
+            let exit = async { futures::future::select_all(exits).await.0 };
             if self.layout.servers.is_empty() {
                 return;
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                (message, _, _) = exit => eprintln!("kontiki: {message}; the others keep running"),
+                message = exit => eprintln!("kontiki: {message}; the others keep running"),
+                Some(fault) = controls.faults.recv() => view::carry_out(fault, &mut self.children, &self.layout).await,
             }
             if self.children.iter().all(Child::has_exited) {
                 eprintln!("kontiki: no process is left");
@@ -216,6 +224,8 @@ impl Cluster {
 
     /// Stops agents first: they remove their pods and report that to the servers.
     async fn stop(&mut self) {
+        // Agents report to the servers.
+        self.children.iter_mut().for_each(|child| child.signal(rustix::process::Signal::CONT));
         let (mut agents, servers): (Vec<&mut Child>, Vec<&mut Child>) =
             self.children.iter_mut().partition(|child| child.name().starts_with("node-"));
         futures::future::join_all(agents.iter_mut().map(|agent| agent.stop())).await;

@@ -40,6 +40,10 @@ impl LocalMember for Embedded {
         self.0.leadership().borrow().term.0
     }
 
+    fn quota(&self) -> Option<u64> {
+        self.0.quota_bytes().try_into().ok()
+    }
+
     fn request_format(&self, format: u16) -> bool {
         self.0.request_format(format);
         self.0.format() >= format

@@ -4,8 +4,6 @@
 //! deleted: a file that is missing or half written must not take a database with it. What fails is retried, which also
 //! settles the order of a CustomResourceDefinition and its objects.
 
-mod objects;
-
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,7 +13,7 @@ use std::time::{Duration, Instant};
 use kontiki_rules::backoff::Backoff;
 use tokio::sync::watch;
 
-use objects::Object;
+use crate::manifest::{self, Object};
 
 pub const DEFAULT_DIR: &str = "/etc/kontiki/manifests";
 
@@ -74,10 +72,9 @@ fn list(dir: &Path, depth: usize) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     for entry in entries.flatten().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
         let path = entry.path();
         let Ok(found) = std::fs::metadata(&path) else { continue };
-        let extension = path.extension().map(std::ffi::OsStr::to_ascii_lowercase).unwrap_or_default();
         if found.is_dir() && depth < DEPTH_MAX {
             files.extend(list(&path, depth + 1)?);
-        } else if found.is_file() && ["yaml", "yml", "json"].iter().any(|known| extension == *known) {
+        } else if found.is_file() && manifest::has_extension(&path) {
             files.insert(path, (found.ino(), found.len(), found.ctime(), found.ctime_nsec()));
         }
     }
@@ -91,7 +88,7 @@ impl File {
             if stamp.1 > FILE_SIZE_MAX {
                 return Err(format!("larger than {} MiB", FILE_SIZE_MAX >> 20));
             }
-            objects::parse(&std::fs::read(file).map_err(|error| error.to_string())?)
+            manifest::parse(&std::fs::read(file).map_err(|error| error.to_string())?)
         };
         let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
         let read = read.inspect_err(|error| tracing::error!(file = %path.display(), error, "cannot read a manifest"));

@@ -1,13 +1,19 @@
-//! What the control plane of a server takes from its member, besides the store's API: removals and metrics.
+//! What the control plane of a server takes from its member, besides the store's API: removals, metrics and status.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use kontiki_control::apiserver::etcd::{Storage, StoreFailure};
 use kontiki_control::apiserver::revocation::records;
 use kontiki_control::server::Running;
 use kontiki_store::edge::{self, EdgeConfig};
 use kontiki_store::member::Member;
+
+use crate::local;
+use crate::status::report::Report;
+use crate::status::survey::Access;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -15,6 +21,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub fn serve_metrics(control: &Running, member: &Member, config: &EdgeConfig) {
     let text = edge::metrics_text(member.clone(), config.clone());
     control.add_metrics(move |page| page.add_families(&text(), &["etcd_", "grpc_"]));
+}
+
+/// Gives `kontiki ui` the report of `kontiki status`, without the nodes, which it watches itself.
+pub fn serve_status(control: &Running, data_dir: &Path) {
+    let access = Access::of(local::Server { data_dir: data_dir.to_owned() });
+    control.set_survey(move || {
+        let access = access.clone();
+        Box::pin(async move {
+            let members = access.members().await.map_err(|error| format!("{error:#}"))?;
+            let report = Report::new(&members, Ok(Vec::new()), None, Timestamp::now());
+            serde_json::to_value(report).map_err(|error| error.to_string())
+        })
+    });
 }
 
 /// Revokes the `admin.kubeconfig` of each member that is removed, by whatever client. Never returns.

@@ -69,6 +69,8 @@ pub struct Member {
     pub is_up: bool,
     /// Log entries that it has not applied yet.
     pub lag: Option<u64>,
+    /// Its Raft term.
+    pub term: Option<u64>,
     pub release: Option<String>,
     pub data_format: Option<u16>,
     pub database_bytes: Option<u64>,
@@ -124,6 +126,7 @@ impl Member {
                 is_voter,
                 is_up: one.is_up(),
                 lag: overview.zip(committed).map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
+                term: overview.and_then(|overview| overview.term),
                 release: Some(release).filter(|release| one.is_up() && !release.is_empty()),
                 data_format: overview.map(|overview| overview.format),
                 database_bytes: overview.map(|overview| overview.size_bytes),

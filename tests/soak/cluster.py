@@ -16,8 +16,8 @@ SERVERS = ["server-1", "server-2", "server-3"]
 AGENTS = ["node-1", "node-2"]
 VETERAN_SERVER, VETERAN_AGENT = SERVERS[0], AGENTS[0]
 TIMEOUT_S = 180
-# By default, the log and the backups would take days to reach their full size.
-SERVER_FLAGS = ["--snapshot-catchup-entries=2000", "--backup-interval=0"]
+# By default, the log, the backups and the history would take days to reach their full size.
+SERVER_FLAGS = ["--snapshot-catchup-entries=2000", "--backup-interval=0", "--history-size=1"]
 
 
 class Failure(Exception):

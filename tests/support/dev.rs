@@ -65,6 +65,15 @@ impl Dev {
         Path::new(self.ready["kubeconfig"].as_str().unwrap())
     }
 
+    /// A kubeconfig that acts as a user without rights.
+    pub fn kubeconfig_of(&self, user: &str) -> PathBuf {
+        let mut file = Kubeconfig::read_from(self.kubeconfig()).unwrap();
+        file.auth_infos[0].auth_info.as_mut().unwrap().impersonate = Some(user.to_owned());
+        let path = self.dir.path().join(format!("{user}.kubeconfig"));
+        fs::write(&path, serde_json::to_vec(&file).unwrap()).unwrap();
+        path
+    }
+
     /// A client of one server, or of the kubeconfig's current context.
     pub async fn client(&self, server: Option<&str>) -> kube::Client {
         let file = Kubeconfig::read_from(self.kubeconfig()).unwrap();

@@ -4,19 +4,20 @@ use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
 use crate::test::{self, Selection};
-use crate::{setup, suites};
+use crate::{setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 3] = ["tests/conformance", "tests/containerd", "tests/soak"];
+const PYTHON_SCRIPTS: [&str; 4] = ["tests/conformance", "tests/containerd", "tests/soak", "tests/web_view"];
 const SHELL_SCRIPTS: [&str; 1] = ["xtask/src/vm/systemd.sh"];
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
     lint_scripts()?;
+    web_view::check_script()?;
     timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;
     timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
     deny()?;

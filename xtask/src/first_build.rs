@@ -6,7 +6,7 @@ use crate::process::{cargo, output};
 use crate::programs::TESTED;
 
 /// Crates that `cargo xtask demo` compiles. Each one costs every newcomer about two seconds on two cores.
-const CRATES_MAX: usize = 357;
+const CRATES_MAX: usize = 361;
 
 #[test]
 fn the_first_build_does_not_grow() {

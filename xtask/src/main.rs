@@ -32,6 +32,7 @@ mod suites;
 mod test;
 mod tiers;
 mod vm;
+mod web_view;
 
 use std::process::ExitCode;
 
@@ -56,6 +57,7 @@ cargo xtask <command>
            and --planted shows that it finds planted bugs
   soak     churn pods and custom resources under faults for 30 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
+  screenshot       take README's picture of the web view
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
         "conformance" => conformance::test(&rest),
         "simulate" => simulate::command(&rest),
         "soak" => soak::command(&rest),
+        "screenshot" => web_view::screenshot(),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),

@@ -31,6 +31,14 @@ pub const SHELL_LINTS: Needs = Needs {
     packages: &[&[Need { what: "shellcheck", package: "shellcheck", sign: Sign::Program("shellcheck") }]],
     pinned: &[],
 };
+/// Needed to check the web view's script.
+pub const NPM: Needs =
+    Needs { packages: &[&[Need { what: "npm", package: "npm", sign: Sign::Program("npm") }]], pinned: &[] };
+/// Needed to test the web view.
+pub const BROWSER: Needs = Needs {
+    packages: &[&[Need { what: "Chromium", package: "chromium", sign: Sign::File("/usr/bin/chromium") }]],
+    pinned: &[],
+};
 /// Needed for `vm-test`.
 pub const VM: Needs = Needs { packages: &[COMPILERS, &[BUSYBOX, QEMU, MKE2FS]], pinned: &[] };
 /// Needed for `systemd-test`.

@@ -6,7 +6,7 @@ use crate::clients::{self, Clients};
 use crate::process::{Failure, step};
 use crate::runner::report::{Report, Verdict};
 use crate::runner::{self, Test};
-use crate::{aarch64, dist, setup, suites, tiers, vm};
+use crate::{aarch64, dist, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -58,6 +58,9 @@ impl Selection {
         }
         if has(tiers::PYTHON) {
             variables.push(suites::python()?);
+        }
+        if has(tiers::BROWSER) {
+            variables.push(web_view::browser()?);
         }
         let clients = has(tiers::CLIENTS).then(clients::prepare).transpose()?;
         variables.extend(clients.as_ref().map(Clients::variable));

@@ -11,22 +11,27 @@ pub const ETCD_CLIENT: &str = "e2e store::etcd_client_suite::";
 pub const PYTHON: &str = "e2e program::python_clients::";
 /// Tests that need Go or Node.js.
 pub const CLIENTS: &str = "e2e kubernetes::clients::";
+/// Tests that need Chromium.
+pub const BROWSER: &str = "e2e kubernetes::web_view::";
 
 const SLOW: &[&str] = &[
     // Third-party clients.
     ETCD_CLIENT,
     PYTHON,
     CLIENTS,
+    BROWSER,
     // Whole clusters, except the one of `kubernetes::services`.
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
     "e2e kubernetes::devices::",
+    "e2e kubernetes::history::",
     "e2e kubernetes::host_network::",
     "e2e kubernetes::ingress::",
     "e2e kubernetes::join::",
     "e2e kubernetes::kubectl::",
     "e2e kubernetes::network::",
     "e2e kubernetes::node::",
+    "e2e kubernetes::plan::",
     "e2e kubernetes::pods::",
     "e2e kubernetes::server_flags::",
     "e2e kubernetes::several_servers::",

@@ -33,7 +33,7 @@ use crate::pulse::Pulse;
 use crate::scheduler;
 
 mod burst;
-mod controller;
+pub(crate) mod controller;
 mod driver;
 #[cfg(test)]
 mod extremes;
@@ -235,19 +235,27 @@ async fn run_apart(event_loop: impl Future<Output = ()> + Send + 'static, wants_
     }
 }
 
-fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
-    let certificates = config.signer.iter().map(|_| Box::new(certificate_request::CertificateRequests) as _);
-    let mut controllers: Vec<Box<dyn Controller>> = vec![
+/// Those that decide which pods exist, and what they can mount.
+pub(crate) fn of_workloads(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
+    vec![
         Box::new(replication::Replication::<ReplicationController>::default()),
         Box::new(replication::Replication::<ReplicaSet>::default()),
         Box::new(deployment::Deployments),
         Box::new(stateful_set::StatefulSets),
         Box::new(daemon_set::DaemonSets),
+        Box::new(job::Jobs::new(config)),
+        Box::new(persistent_volume::PersistentVolumes),
+        Box::new(ephemeral_volume::EphemeralVolumes),
+    ]
+}
+
+fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
+    let certificates = config.signer.iter().map(|_| Box::new(certificate_request::CertificateRequests) as _);
+    let others: Vec<Box<dyn Controller>> = vec![
         Box::new(cron_job::CronJobs),
         Box::new(disruption::Budgets),
         Box::new(resource_quota::Quotas::default()),
         Box::new(autoscaler::Autoscalers::default()),
-        Box::new(job::Jobs::new(config)),
         Box::new(job::FinishedJobs),
         Box::new(namespace::Namespaces),
         Box::new(service_account::ServiceAccounts),
@@ -264,17 +272,14 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(node::NodeHealth),
         Box::new(node::StrandedReplicas::new(config)),
         Box::new(node::Evictions::new(config)),
-        Box::new(persistent_volume::PersistentVolumes),
         Box::new(attach_detach::AttachDetach),
-        Box::new(ephemeral_volume::EphemeralVolumes),
         Box::new(storage_protection::Protection::Claims),
         Box::new(storage_protection::Protection::Volumes),
         Box::new(storage_protection::Protection::AttributesClasses),
         Box::new(pod_gc::PodGarbageCollector::default()),
         Box::new(garbage_collector::GarbageCollector),
     ];
-    controllers.extend(certificates);
-    controllers
+    of_workloads(config).into_iter().chain(others).chain(certificates).collect()
 }
 
 #[cfg(test)]

@@ -157,7 +157,6 @@ impl Plan {
     }
 
     /// All actions in order.
-    #[cfg(test)]
     pub(crate) fn actions(&self) -> impl Iterator<Item = &Action> {
         self.batches.iter().flatten().map(|step| &step.action)
     }

@@ -169,6 +169,12 @@ impl Encryption {
         keys.open(kind, stored).inspect_err(|why| self.report(why))
     }
 
+    /// Like [`Self::open`], for a value whose loss is no error.
+    pub(crate) fn try_open(&self, kind: &Kind, stored: &Stored) -> Option<Bytes> {
+        let keys = self.keys.borrow().clone();
+        keys.open(kind, stored).ok()
+    }
+
     /// Whether a value is stored otherwise than it would be written now.
     pub(crate) fn is_stale(&self, kind: &Kind, stored: &Stored) -> bool {
         match self.keys.borrow().writer(kind) {

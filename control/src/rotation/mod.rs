@@ -143,6 +143,10 @@ pub trait LocalMember: fmt::Debug + Send + Sync {
     fn term(&self) -> u64 {
         0
     }
+    /// The store's quota in bytes, if it has one.
+    fn quota(&self) -> Option<u64> {
+        None
+    }
     /// Asks for a data format, and tells whether it is in use.
     fn request_format(&self, format: u16) -> bool;
     /// Removes compacted values from the disk.

@@ -1,4 +1,4 @@
-//! Encrypts all stored Secrets with the current key, a page at a time.
+//! Encrypts all stored Secrets and their history with the current key, a page at a time.
 //!
 //! One pass is enough: a server that has not seen the switch to this key cannot write a Secret.
 
@@ -10,9 +10,11 @@ use super::RotationError;
 use crate::apiserver::api::{Api, core_kind};
 use crate::apiserver::etcd::{Storage, StoreFailure, Stored, Written};
 use crate::encryption::key_name;
+use crate::history::record::Pool;
 use crate::limits;
 
 const SECRETS: &str = "/registry/secrets/";
+const HISTORY: &str = Pool::Secrets.prefix();
 
 /// The progress of a pass. A new leader starts again, and finds most of the work done.
 #[derive(Default)]
@@ -30,17 +32,23 @@ impl Rewrite {
             *self = Self { step: step.to_owned(), next: SECRETS.to_owned(), needed: BTreeSet::new() };
         }
         let storage = api.storage();
-        let page = storage.range(SECRETS, &self.next, limits::REWRITE_PAGE, 0).await?;
+        let prefix = if self.next.starts_with(SECRETS) { SECRETS } else { HISTORY };
+        let page = storage.range(prefix, &self.next, limits::REWRITE_PAGE, 0).await?;
         let next = page.items.last().map(|stored| format!("{}\0", String::from_utf8_lossy(&stored.key)));
         let rewrites = Vec::from_iter(page.items.into_iter().map(|stored| rewrite(storage, stored)));
         let rewrites = futures::stream::iter(rewrites).buffer_unordered(limits::REWRITES_AT_ONCE);
         let needed: Vec<Option<String>> = rewrites.try_collect().await?;
-        self.needed.extend(needed.into_iter().flatten());
+        // The past is no reason to keep a key.
+        self.needed.extend(needed.into_iter().flatten().filter(|_| prefix == SECRETS));
         self.next = next.unwrap_or_else(|| self.next.clone());
         if page.remaining > 0 {
             return Ok(Some(format!("{} more", page.remaining)));
         }
-        // The history still has the old values.
+        if prefix == SECRETS {
+            HISTORY.clone_into(&mut self.next);
+            return Ok(Some("their history".to_owned()));
+        }
+        // The store's revisions still have the old values.
         match storage.compact(storage.revision().await?).await {
             Ok(()) | Err(StoreFailure::Compacted) => Ok(None),
             Err(failure) => Err(failure.into()),
@@ -58,7 +66,7 @@ async fn rewrite(storage: &Storage, stored: Stored) -> Result<Option<String>, Ro
     if !encryption.is_stale(kind, &stored) {
         return Ok(None);
     }
-    let Ok(plain) = encryption.open(kind, &stored) else { return Ok(key_name(&stored.value)) };
+    let Some(plain) = encryption.try_open(kind, &stored) else { return Ok(key_name(&stored.value)) };
     let (value, fence) = encryption.seal(kind, &stored.key, plain).await?;
     let failed = |why: &str| RotationError::Invalid(format!("{}: {why}", String::from_utf8_lossy(&stored.key)));
     match storage.update(stored.key.clone(), value, stored.mod_revision, fence.as_slice(), 0).await {

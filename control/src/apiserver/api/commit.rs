@@ -18,7 +18,8 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::fence::{Fence, Reserved};
-use super::{Api, ObjectKey, core_kind};
+use super::journal::Transaction;
+use super::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::apiserver::etcd::{Precondition, Written};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::limits;
@@ -26,6 +27,7 @@ use crate::limits;
 /// An admitted write.
 pub(super) struct Commit<'a> {
     pub key: ObjectKey<'a>,
+    pub options: &'a WriteOptions,
     pub write: &'a Attributes<'a>,
     pub ctx: &'a Context,
     /// The revision of the old object; 0 for a create.
@@ -198,7 +200,7 @@ impl Api {
         fence: Option<Precondition>,
         is_retry: bool,
     ) -> Result<Option<Outcome>, ApiError> {
-        let Commit { key, write, expected, .. } = *commit;
+        let Commit { key, options, write, expected, .. } = *commit;
         let mut preconditions = Vec::from_iter(fence);
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
@@ -208,8 +210,8 @@ impl Api {
         }
         let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
         preconditions.extend(with_these_keys);
-        let ttl_s = key.kind.strategy.storage_ttl_s().unwrap_or(0);
-        Ok(match self.inner.storage.update(key.storage_key(), bytes, expected, &preconditions, ttl_s).await? {
+        let new = Some((object, bytes));
+        Ok(match self.transact(Transaction { key, options, old: write.old, new, expected, preconditions }).await? {
             Written::Done(revision) => Some(Outcome::Stored(revision)),
             Written::Conflict(_) => Some(Outcome::Conflict),
             Written::PreconditionFailed => None,

@@ -8,7 +8,9 @@ mod dynamic;
 mod fence;
 mod guess;
 mod hooks;
+mod journal;
 mod lists;
+mod past;
 mod roles;
 mod unreadable;
 mod webhooks;
@@ -25,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use definitions::definition_kind;
 pub(crate) use lists::List;
+pub(crate) use past::Listed;
 pub(crate) use webhooks::Webhooks;
 pub(crate) use writes::{Removed, WriteOptions};
 
@@ -62,6 +65,7 @@ struct Inner {
     phases: OnceLock<admission::Phases>,
     fences: fence::Fences,
     recent_writes: guess::RecentWrites,
+    journal: journal::Journal,
 }
 
 /// By storage prefix, one for each API version: a resource is cached as it is served.
@@ -130,7 +134,13 @@ const RBAC: [(&str, &str); 4] = [
 impl Api {
     /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
-    pub(crate) fn new(storage: Storage, ranges: Ranges, pod_security: pod_security::Settings, tasks: Tasks) -> Self {
+    pub(crate) fn new(
+        storage: Storage,
+        ranges: Ranges,
+        pod_security: pod_security::Settings,
+        history_size_max: usize,
+        tasks: Tasks,
+    ) -> Self {
         let converter = Converter::new(storage.encryption().clone());
         let api = Self {
             inner: Arc::new(Inner {
@@ -147,6 +157,7 @@ impl Api {
                 phases: OnceLock::new(),
                 fences: fence::Fences::default(),
                 recent_writes: guess::RecentWrites::default(),
+                journal: journal::Journal::new(history_size_max),
             }),
         };
         for (group, resource) in NEEDED.into_iter().chain(RBAC) {

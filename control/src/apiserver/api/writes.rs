@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::commit::{Commit, Committed};
 use super::guess::Base;
+use super::journal::Transaction;
 use super::{Api, ObjectKey};
 use crate::apiserver::etcd::Written;
 use crate::apiserver::revocation::records;
@@ -36,6 +37,8 @@ pub(crate) struct WriteOptions {
     pub given: Value,
     /// Policies and webhooks have already seen the request: see [`Api::admit`].
     pub is_admitted: bool,
+    /// When the request arrived, as Unix time.
+    pub received_us: Option<u64>,
     pub warnings: Warnings,
     pub audit: AuditAnnotations,
 }
@@ -146,7 +149,7 @@ impl Api {
         let object = verbs::finish_create(kind, object, &ctx)?;
         self.validate(options, &write, &object).await?;
         unversioned?;
-        match self.commit(Commit { key, write: &write, ctx: &ctx, expected: 0 }, object).await? {
+        match self.commit(Commit { key, options, write: &write, ctx: &ctx, expected: 0 }, object).await? {
             Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
             Committed::Conflict => Err(ApiError::already_exists(&kind.group, &kind.resource, &name)),
@@ -191,7 +194,7 @@ impl Api {
             let done = match self.plan_update(key, target, options, &mut base, (edit, &ctx)).await {
                 Ok(None) => None,
                 Ok(Some(Update::Unchanged)) => Some(base.object),
-                Ok(Some(Update::Remove(last))) => self.finish_deletion(key, &base, last, options.dry_run).await?,
+                Ok(Some(Update::Remove(last))) => self.finish_deletion(key, &base, last, options).await?,
                 Ok(Some(Update::Write(new))) => self.write_update(key, options, &base, new, &ctx).await?,
                 Err(error) => self.unwritten(key, &base, Err(error)).await?,
             };
@@ -240,7 +243,7 @@ impl Api {
         ctx: &Context,
     ) -> Result<Option<Value>, ApiError> {
         let write = options.attributes(Operation::Update, key, Some(&base.object));
-        match self.commit(Commit { key, write: &write, ctx, expected: base.revision }, new).await {
+        match self.commit(Commit { key, options, write: &write, ctx, expected: base.revision }, new).await {
             Ok(Committed::Stored(new, revision)) => Ok(Some(self.written(key, new, revision))),
             Ok(Committed::DryRun(new)) => self.unwritten(key, base, Ok(new)).await,
             Ok(Committed::Conflict) => Ok(None),
@@ -256,9 +259,9 @@ impl Api {
         key: ObjectKey<'_>,
         base: &Base,
         last: Value,
-        dry_run: bool,
+        options: &WriteOptions,
     ) -> Result<Option<Value>, ApiError> {
-        if dry_run {
+        if options.dry_run {
             return self.unwritten(key, base, Ok(last)).await;
         }
         if key.kind.group.is_empty() && key.kind.resource == "namespaces" {
@@ -268,17 +271,30 @@ impl Api {
             }
             self.remove_unreadable(key.name).await?;
         }
-        Ok(self.if_written(key, last, &self.remove(key, base.revision).await?))
+        Ok(self.if_written(key, last, &self.remove(key, base, options).await?))
     }
 
     /// Removes an object from the store. The certificates of a Node are revoked in the same transaction.
-    async fn remove(&self, key: ObjectKey<'_>, revision: i64) -> Result<Written, ApiError> {
-        let storage = &self.inner.storage;
+    async fn remove(&self, key: ObjectKey<'_>, base: &Base, options: &WriteOptions) -> Result<Written, ApiError> {
+        let mut preconditions = Vec::new();
         if key.kind.group.is_empty() && key.kind.resource == "nodes" {
-            let revocation = records::end_epoch(storage, key.name).await?;
-            return Ok(storage.delete_if(key.storage_key(), revision, revocation).await?);
+            preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
         }
-        Ok(storage.delete(key.storage_key(), revision).await?)
+        let (old, expected) = (Some(&base.object), base.revision);
+        self.transact(Transaction { key, options, old, new: None, expected, preconditions }).await
+    }
+
+    /// Stores an object that is marked for deletion. It needs no quota, and takes no addresses.
+    async fn mark(
+        &self,
+        key: ObjectKey<'_>,
+        base: &Base,
+        new: &Value,
+        options: &WriteOptions,
+    ) -> Result<Written, ApiError> {
+        let (bytes, fence) = self.seal(key, self.inner.converter.encode(key.kind, new).await?).await?;
+        let (old, new, preconditions) = (Some(&base.object), Some((new, bytes)), Vec::from_iter(fence));
+        self.transact(Transaction { key, options, old, new, expected: base.revision, preconditions }).await
     }
 
     /// Encodes an object for the store, and checks its size.
@@ -315,12 +331,10 @@ impl Api {
             let planned = planned.map(|plan| if is_readable { plan } else { Deletion::Remove(base.object.clone()) });
             let done = match planned {
                 Ok(Deletion::Remove(last)) if !deletion.dry_run => {
-                    self.if_written(key, last, &self.remove(key, base.revision).await?).map(Removed::Deleted)
+                    self.if_written(key, last, &self.remove(key, &base, options).await?).map(Removed::Deleted)
                 }
                 Ok(Deletion::Mark(new)) if !deletion.dry_run => {
-                    let (bytes, fence) = self.seal(key, self.inner.converter.encode(key.kind, &new).await?).await?;
-                    let storage = &self.inner.storage;
-                    let written = storage.update(key.storage_key(), bytes, base.revision, fence.as_slice(), 0).await?;
+                    let written = self.mark(key, &base, &new, options).await?;
                     self.if_written(key, new, &written).map(Removed::Marked)
                 }
                 unwritten => self.unwritten(key, &base, unwritten).await?.map(|plan| match plan {

@@ -25,6 +25,13 @@ pub enum StoreFailure {
     Internal(String),
 }
 
+impl StoreFailure {
+    /// Whether the store has reached its quota, and takes only deletions.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        matches!(self, Self::Internal(why) if why.contains("database space exceeded"))
+    }
+}
+
 impl From<tonic::Status> for StoreFailure {
     fn from(status: tonic::Status) -> Self {
         use tonic::Code;

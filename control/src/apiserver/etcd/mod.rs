@@ -8,6 +8,7 @@
 
 mod endpoints;
 mod failure;
+mod ranges;
 mod watch;
 
 use std::sync::Arc;
@@ -259,17 +260,8 @@ impl Storage {
         self.inner.endpoints.call(|e| txn_call(e, txn.clone())).await.map(drop)
     }
 
-    /// Like [`Self::delete`], if the `precondition` holds too.
-    pub async fn delete_if(
-        &self,
-        key: impl Into<Bytes>,
-        expected: i64,
-        precondition: Precondition,
-    ) -> Result<Written, StoreFailure> {
-        self.write(key.into(), None, expected, &[precondition], 0).await
-    }
-
-    async fn write(
+    /// Stores `value`, or deletes `key` without one.
+    pub(crate) async fn write(
         &self,
         key: Bytes,
         value: Option<Bytes>,

@@ -19,6 +19,7 @@ use super::metrics::Labels;
 use super::route::{ResourcePath, Route, route, verb};
 use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
 use crate::auth::authentication::Credentials;
+use crate::auth::authentication::user::{AUTHENTICATED, is_in};
 use crate::auth::authorization::{Attributes, ResourceRequest};
 use crate::clock;
 use crate::join::client::messages;
@@ -88,7 +89,7 @@ impl HttpServer {
     }
 
     async fn dispatch(&self, request: Request<Body>, exchange: &Exchange) -> HandlerResult {
-        let (parts, mut body) = request.into_parts();
+        let ((parts, mut body), received_us) = (request.into_parts(), clock::unix_us());
         let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
             .0;
@@ -110,6 +111,11 @@ impl HttpServer {
         if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
             // Read the body before taking a seat. Otherwise clients that never finish their requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
+            if let ("history" | "history/next" | "undo" | "status", &Method::GET | &Method::POST) =
+                (what, &parts.method)
+            {
+                return self.own_api(what, &user, &attributes, &query, &body).boxed().await;
+            }
             let _seat = self.inner.seats.take(&user, &attributes).await?;
             let response = self.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await?;
             if what == "renew" {
@@ -128,8 +134,48 @@ impl HttpServer {
         let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
         let namespace = if let Attributes::Resource(request) = &attributes { request.namespace } else { "" };
         let (namespace, large_bodies) = (namespace.to_owned(), self.inner.large_bodies.clone());
-        let call = Call { method, uri, headers, query, user, namespace, large_bodies, credentials, warnings, audit };
+        let call = Call {
+            method,
+            uri,
+            headers,
+            query,
+            user,
+            namespace,
+            large_bodies,
+            credentials,
+            warnings,
+            audit,
+            received_us,
+        };
         running.answered(self.run_in_time(call, &found, &attributes, body).await)
+    }
+
+    /// The paths of `kontiki history`, `undo` and `ui`. The first two authorize by the objects that they read.
+    async fn own_api(
+        &self,
+        what: &str,
+        user: &User,
+        request: &Attributes<'_>,
+        query: &Vec<(String, String)>,
+        body: &[u8],
+    ) -> HandlerResult {
+        if what == "status" || !is_in(user, AUTHENTICATED) {
+            self.authorize(user, request).await?;
+        }
+        let seat = || self.inner.seats.take(user, request);
+        match (request.verb(), what) {
+            ("get", "history/next") => self.next_change(query).await,
+            ("get", "history") => {
+                let _seat = seat().await?;
+                self.history(user, query).await
+            }
+            ("get", "status") => {
+                let _seat = seat().await?;
+                self.overview().await
+            }
+            ("post", "undo") => self.undo(user, request, body).await,
+            _ => Err(ApiError::method_not_allowed()),
+        }
     }
 
     /// Returns the effective user and the credentials. Starts the audit trail, also if authentication fails.

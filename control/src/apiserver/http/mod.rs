@@ -18,6 +18,7 @@ mod documents;
 mod eviction;
 mod gzip;
 mod health;
+mod history;
 mod ingress_secrets;
 mod join;
 mod large_bodies;
@@ -27,6 +28,7 @@ mod metrics;
 mod negotiate;
 mod objects;
 mod outgoing;
+mod overview;
 mod panics;
 mod patch;
 mod pool;
@@ -42,6 +44,7 @@ mod seats;
 mod services;
 mod storage_access;
 mod subresources;
+mod undo;
 mod usage;
 mod watch;
 
@@ -163,6 +166,7 @@ struct Inner {
     pace: Arc<Announcer>,
     requests: Arc<metrics::RequestMetrics>,
     metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
+    survey: Mutex<Option<overview::Survey>>,
     revocations: Revocations,
     /// Ends open watches on shutdown.
     shutdown: CancellationToken,
@@ -185,6 +189,8 @@ struct Call {
     /// Sent with the response, also if it is an error.
     warnings: Warnings,
     audit: AuditAnnotations,
+    /// Unix time.
+    received_us: u64,
 }
 
 impl Call {
@@ -197,7 +203,8 @@ impl Call {
     /// Options for writes by the caller, without those in the query.
     fn write_options(&self, subresource: &str) -> WriteOptions {
         let (warnings, audit) = (self.warnings.clone(), self.audit.clone());
-        WriteOptions { subresource: subresource.to_owned(), warnings, audit, ..WriteOptions::of(self.user.clone()) }
+        let (subresource, received_us) = (subresource.to_owned(), Some(self.received_us));
+        WriteOptions { subresource, received_us, warnings, audit, ..WriteOptions::of(self.user.clone()) }
     }
 }
 
@@ -225,6 +232,7 @@ impl HttpServer {
             pace,
             requests,
             metrics_sources: Mutex::default(),
+            survey: Mutex::default(),
             revocations: Revocations::default(),
             shutdown,
         });

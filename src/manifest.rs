@@ -1,6 +1,7 @@
 //! The objects in a manifest, and how one of them is applied.
 
 use std::fmt;
+use std::path::Path;
 
 use kontiki_encodings::yaml;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
@@ -14,7 +15,11 @@ const FIELD_MANAGER: &str = "kontiki-manifests";
 pub struct Object {
     kind: GroupVersionKind,
     name: String,
-    value: Value,
+    pub value: Value,
+}
+
+pub fn has_extension(path: &Path) -> bool {
+    path.extension().is_some_and(|own| ["yaml", "yml", "json"].iter().any(|known| own.eq_ignore_ascii_case(known)))
 }
 
 /// All objects or none, so that a half-written file does nothing.

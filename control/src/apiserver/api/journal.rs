@@ -1,0 +1,167 @@
+//! Adds the [history](crate::history)'s record to the transaction of a write, and deletes old records.
+//!
+//! A write never fails for its record: one that is too large loses its content, and a full store deletes without one.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use kontiki_schema::status::{ApiError, qualified_resource};
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{Api, ObjectKey, WriteOptions};
+use crate::apiserver::etcd::{Precondition, StoreFailure, Written};
+use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
+use crate::history::{Subject, Verb, Write, delta};
+use crate::{clock, limits};
+
+#[derive(Debug)]
+pub(super) struct Journal {
+    /// Of each pool, in bytes. 0 keeps no history.
+    pub budget: usize,
+    /// What this server has added to each pool since it last trimmed it.
+    added: [AtomicUsize; Pool::ALL.len()],
+    has_grown: Notify,
+}
+
+impl Journal {
+    pub(super) fn new(size_max: usize) -> Self {
+        Self { budget: size_max / Pool::ALL.len(), added: Default::default(), has_grown: Notify::new() }
+    }
+
+    fn is_due(&self, pool: Pool) -> bool {
+        self.added[pool as usize].load(Ordering::Relaxed) > self.budget / limits::JOURNAL_TRIMS_PER_BUDGET
+    }
+}
+
+/// A conditional write of an object, and what it changes.
+pub(super) struct Transaction<'a> {
+    pub key: ObjectKey<'a>,
+    pub options: &'a WriteOptions,
+    pub old: Option<&'a Value>,
+    /// The new object, and its stored form. `None` deletes.
+    pub new: Option<(&'a Value, Bytes)>,
+    /// The revision of the old object; 0 for a create.
+    pub expected: i64,
+    pub preconditions: Vec<Precondition>,
+}
+
+impl Api {
+    pub(super) async fn transact(&self, mut transaction: Transaction<'_>) -> Result<Written, ApiError> {
+        let (record, own) = (self.record(&transaction).await, transaction.preconditions.len());
+        transaction.preconditions.extend(record);
+        let Transaction { key, new, expected, preconditions, .. } = transaction;
+        let value = new.map(|(_, bytes)| bytes);
+        let ttl_s = key.kind.strategy.storage_ttl_s().filter(|_| value.is_some()).unwrap_or(0);
+        let write =
+            |conditions| self.inner.storage.write(key.storage_key().into(), value.clone(), expected, conditions, ttl_s);
+        Ok(match write(&preconditions).await {
+            Err(failure) if preconditions.len() > own && is_for_size(&failure, value.is_none()) => {
+                write(&preconditions[..own]).await?
+            }
+            written => written?,
+        })
+    }
+
+    /// What stores the record, if the write gets one.
+    async fn record(&self, transaction: &Transaction<'_>) -> Vec<Precondition> {
+        let (journal, key) = (&self.inner.journal, transaction.key);
+        if journal.budget == 0 {
+            return Vec::new();
+        }
+        let unix_us = clock::unix_us();
+        let Some((mut write, object)) = describe(transaction, unix_us) else { return Vec::new() };
+        let encode = |write: &Write| serde_json::to_vec(write).expect("JSON values serialize");
+        let (mut plain, stored_size) = (encode(&write), transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len()));
+        if plain.len() + stored_size > limits::JOURNAL_TRANSACTION_SIZE_MAX || plain.len() > journal.budget / 4 {
+            (write.before, write.after, write.omitted) = (Value::Null, Value::Null, Some("too large to keep".into()));
+            plain = encode(&write);
+        }
+        let subject = Subject {
+            resource: qualified_resource(&key.kind.group, &key.kind.resource),
+            namespace: key.namespace.unwrap_or_default().to_owned(),
+            name: key.name.to_owned(),
+        };
+        let (pool, size) = (Pool::of(key.kind, object), plain.len());
+        let path = RecordKey { pool, unix_us, size, is_automatic: write.is_automatic(), subject }.encode();
+        // Only a deletion gets this far without the key.
+        let Ok((value, fence)) = self.inner.storage.encryption().seal(key.kind, path.as_bytes(), plain.into()).await
+        else {
+            return Vec::new();
+        };
+        journal.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
+        if journal.is_due(pool) {
+            journal.has_grown.notify_one();
+        }
+        fence.into_iter().chain([Precondition::Replace { key: path.into(), mod_revision: 0, value }]).collect()
+    }
+
+    /// Keeps the history within its age and size. Every server does, since only it knows how much it has added.
+    pub(crate) async fn trim_history(self, shutdown: CancellationToken) {
+        let journal = &self.inner.journal;
+        let work = async {
+            // Waits first: a machine that has just started may not know the time yet.
+            let mut deadline = Box::pin(tokio::time::sleep(limits::JOURNAL_TRIM_INTERVAL));
+            loop {
+                let is_time = tokio::select! {
+                    () = &mut deadline => true,
+                    () = journal.has_grown.notified() => false,
+                };
+                if is_time {
+                    deadline.set(tokio::time::sleep(limits::JOURNAL_TRIM_INTERVAL));
+                }
+                for pool in Pool::ALL.into_iter().filter(|pool| is_time || journal.is_due(*pool)) {
+                    journal.added[pool as usize].store(0, Ordering::Relaxed);
+                    if let Err(failure) = self.trim(pool).await {
+                        tracing::debug!(%failure, "cannot trim the history");
+                    }
+                }
+            }
+        };
+        shutdown.run_until_cancelled(work).await;
+    }
+
+    async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
+        let storage = &self.inner.storage;
+        let keys = Vec::from_iter(storage.keys(pool.prefix(), pool.prefix()).await?.into_iter().map(|(key, _)| key));
+        match last_expired(&keys, oldest_kept_us(), self.inner.journal.budget) {
+            Some(last) => storage.delete_through(pool.prefix(), last).await,
+            None => Ok(()),
+        }
+    }
+}
+
+pub(super) fn oldest_kept_us() -> u64 {
+    clock::unix_us().saturating_sub(limits::JOURNAL_AGE_MAX.as_secs() * 1_000_000)
+}
+
+/// Whether the store has refused a transaction that it may take without the record.
+fn is_for_size(failure: &StoreFailure, deletes: bool) -> bool {
+    matches!(failure, StoreFailure::TooLarge(_)) || (deletes && failure.is_out_of_space())
+}
+
+/// The record's content, and the newest state of the object. `None` if the history leaves the write out.
+fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &'a Value)> {
+    let Transaction { key, options, old, .. } = *transaction;
+    let new = transaction.new.as_ref().map(|(object, _)| *object);
+    let is_marked = |object: &Value| object["metadata"].get("deletionTimestamp").is_some();
+    let verb = match (old, new) {
+        (None, _) => Verb::Created,
+        (Some(_), None) => Verb::Deleted,
+        (Some(old), Some(new)) if is_marked(new) && !is_marked(old) => Verb::Deleting,
+        (Some(_), Some(_)) if options.subresource == "status" => return None,
+        (Some(_), Some(_)) => Verb::Updated,
+    };
+    if !is_recorded(key.kind, verb, &options.user.name) {
+        return None;
+    }
+    let (before, after) = match (old, new) {
+        (Some(old), Some(new)) => delta::between(old, new)?,
+        (Some(old), None) => (delta::essence(old), Value::Null),
+        (None, _) => (Value::Null, Value::Null),
+    };
+    let (user, api_version, kind) = (options.user.name.clone(), key.kind.api_version(), key.kind.kind.clone());
+    let admission_us = options.received_us.map_or(0, |received_us| unix_us.saturating_sub(received_us));
+    Some((Write { verb, user, api_version, kind, admission_us, before, after, omitted: None }, new.or(old)?))
+}

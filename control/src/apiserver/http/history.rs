@@ -1,0 +1,165 @@
+//! `/kontiki/v1/history`: the past of the objects that the caller may read.
+//!
+//! One object's past needs `get` on it, and that of many needs `list`. Rights within a namespace reach back only to its
+//! creation, because an earlier namespace of that name may have been someone else's.
+
+use std::collections::hash_map::{Entry, HashMap};
+use std::time::Duration;
+
+use http::StatusCode;
+use kontiki_encodings::duration;
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::verbs::list::Query as _;
+use kontiki_schema::status::ApiError;
+use serde_json::json;
+
+use super::{HandlerResult, HttpServer, respond};
+use crate::apiserver::api::Listed;
+use crate::auth::authorization::{Attributes, Decision, ResourceRequest};
+use crate::history::delta::{essence, mask};
+use crate::history::{Changes, Subject, restore};
+use crate::{clock, limits};
+
+type Query = Vec<(String, String)>;
+
+impl HttpServer {
+    pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
+        let text = |name| query.param(name).unwrap_or_default().to_owned();
+        let mut subject = Subject { resource: text("resource"), namespace: text("namespace"), name: text("name") };
+        let since = query.param("since").map_or(Ok(limits::JOURNAL_AGE_MAX), duration::parse);
+        let since = since.map_err(|why| ApiError::bad_request(format!("since: {why}")))?;
+        let limit = query.param("limit").map_or(Ok(limits::JOURNAL_CHANGES_MAX), str::parse);
+        let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;
+        let api = &self.inner.api;
+        let kind = api.resolve(&mut subject);
+        let is_served = subject.resource.is_empty() || kind.is_some();
+        let is_placed = !subject.namespace.is_empty() || kind.is_none_or(|kind| !kind.namespaced);
+        let is_single = !subject.resource.is_empty() && !subject.name.is_empty() && is_placed;
+        let revision = api.storage().revision().await?;
+        let mut listed = if is_single {
+            self.records_of(user, &subject, since).await?
+        } else {
+            self.records_matching(user, &subject, since).await?
+        };
+        if listed.is_empty() && !is_served {
+            return Err(unknown_kind(&subject));
+        }
+        let has_all = query.param("automatic") != Some("false");
+        listed.retain(|listed| has_all || !listed.record.is_automatic);
+        let shown = newest(&listed, limit);
+        let mut changes = api.read_records(shown).await?;
+        if is_single
+            && has_all
+            && let Some(last) = changes.last()
+        {
+            let present = api.present(&last.subject, &last.write).await.ok().flatten().and_then(|(_, object)| object);
+            restore::fill_creations(present.as_ref().map(essence), &mut changes);
+        }
+        for change in &mut changes {
+            mask(change.subject.resource == "secrets", &mut change.write.before, &mut change.write.after);
+        }
+        let (is_truncated, is_off) = (shown.len() < listed.len(), !api.keeps_history());
+        Ok(respond::json(StatusCode::OK, &json!(Changes { changes, is_truncated, revision, is_off })))
+    }
+
+    /// Answers once anything has changed after a revision, or after a while. It does not tell what.
+    pub(super) async fn next_change(&self, query: &Query) -> HandlerResult {
+        let after = query.param("after").and_then(|revision| revision.parse().ok());
+        let after = after.ok_or_else(|| ApiError::bad_request("after: not a revision"))?;
+        let next = tokio::time::timeout(limits::JOURNAL_WAIT_MAX, self.inner.api.next_record(after));
+        if let Some(Ok(result)) = self.inner.shutdown.run_until_cancelled(next).await {
+            result?;
+        }
+        Ok(respond::json(StatusCode::OK, &respond::success(200)))
+    }
+
+    /// # Errors
+    /// 403 unless the user may get the object.
+    pub(super) async fn records_of(
+        &self,
+        user: &User,
+        subject: &Subject,
+        since: Duration,
+    ) -> Result<Vec<Listed>, ApiError> {
+        let Subject { resource, namespace, name } = subject;
+        let scope = if resource == "namespaces" { name } else { namespace };
+        self.authorize(user, &reading("get", resource, scope, name)).await?;
+        let is_everywhere = self.decide(user, &reading("get", resource, "", name)).await? == Decision::Allowed;
+        // The scope of a kind whose definition is gone is not known.
+        let is_it = |other: &Subject| {
+            (&other.resource, &other.name) == (resource, name)
+                && (other.namespace == *namespace || (other.namespace.is_empty() && is_everywhere))
+        };
+        let mut listed = self.inner.api.list_records(start_us(since), is_it).await?;
+        if !is_everywhere {
+            let birth = self.inner.api.namespace_births().await?.get(scope).copied();
+            listed.retain(|listed| birth.is_some_and(|birth| listed.version >= birth));
+        }
+        Ok(listed)
+    }
+
+    /// Empty fields of the filter match everything.
+    async fn records_matching(&self, user: &User, filter: &Subject, since: Duration) -> Result<Vec<Listed>, ApiError> {
+        let matches = |subject: &Subject| {
+            let scope = if subject.resource == "namespaces" { &subject.name } else { &subject.namespace };
+            [(&filter.resource, &subject.resource), (&filter.namespace, scope), (&filter.name, &subject.name)]
+                .iter()
+                .all(|(wanted, found)| wanted.is_empty() || wanted == found)
+        };
+        let listed = self.inner.api.list_records(start_us(since), matches).await?;
+        let births = self.inner.api.namespace_births().await?;
+        let (mut decisions, mut visible) = (HashMap::new(), Vec::new());
+        for listed in listed {
+            let Subject { resource, namespace, .. } = &listed.record.subject;
+            let is_current = births.get(namespace).is_some_and(|birth| listed.version >= *birth);
+            if self.may_list(user, resource, "", &mut decisions).await?
+                || (is_current && self.may_list(user, resource, namespace, &mut decisions).await?)
+            {
+                visible.push(listed);
+            }
+        }
+        Ok(visible)
+    }
+
+    /// Asks once for each resource and namespace: a denial reads the store, and a webhook may be slow.
+    async fn may_list(
+        &self,
+        user: &User,
+        resource: &str,
+        namespace: &str,
+        decisions: &mut HashMap<(String, String), bool>,
+    ) -> Result<bool, ApiError> {
+        Ok(match decisions.entry((resource.to_owned(), namespace.to_owned())) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => {
+                *new.insert(self.decide(user, &reading("list", resource, namespace, "")).await? == Decision::Allowed)
+            }
+        })
+    }
+}
+
+pub(super) fn unknown_kind(subject: &Subject) -> ApiError {
+    let why =
+        format!("the cluster has no kind {:?}; name one whose definition is gone as PLURAL.GROUP", subject.resource);
+    ApiError::new(404, "NotFound", why)
+}
+
+fn reading<'a>(verb: &'a str, resource: &'a str, namespace: &'a str, name: &'a str) -> Attributes<'a> {
+    let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
+    Attributes::Resource(ResourceRequest { verb, group, resource, namespace, name, ..ResourceRequest::default() })
+}
+
+fn start_us(since: Duration) -> u64 {
+    clock::unix_us().saturating_sub(since.as_micros().try_into().unwrap_or(u64::MAX))
+}
+
+/// The newest records that fit one answer.
+pub(super) fn newest(listed: &[Listed], limit: usize) -> &[Listed] {
+    let mut size = 0_usize;
+    let fits = |listed: &&Listed| {
+        size = size.saturating_add(listed.record.size);
+        size <= limits::JOURNAL_ANSWER_SIZE_MAX
+    };
+    let count = listed.iter().rev().take(limit.min(limits::JOURNAL_CHANGES_MAX)).take_while(fits).count();
+    &listed[listed.len() - count..]
+}

@@ -1,0 +1,144 @@
+//! The history of objects: who changed what and when, and how to get an earlier version back.
+//!
+//! The store's own revisions will not do: they are compacted after minutes, and do not know the user. So each write
+//! stores a [`record`] in its own transaction. A record has only the fields that changed ([`delta`]), which keeps
+//! writes cheap; whole versions are computed backwards from the present object ([`restore`]).
+//!
+//! This module is pure, and has the messages of `/kontiki/v1/history` and `/kontiki/v1/undo`. The API server writes in
+//! `api/journal.rs`, reads in `api/past.rs`, and decides who may see what in `http/history.rs`.
+
+pub mod delta;
+pub(crate) mod record;
+pub(crate) mod restore;
+
+use k8s_openapi::jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verb {
+    Created,
+    Updated,
+    /// Marked for deletion; finalizers or a grace period keep it for now.
+    Deleting,
+    Deleted,
+}
+
+impl Verb {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Updated => "updated",
+            Self::Deleting => "deleting",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+/// What a write did. Stored as JSON, so new fields need defaults.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Write {
+    pub verb: Verb,
+    pub user: String,
+    pub api_version: String,
+    pub kind: String,
+    /// How long the request took from its arrival through admission.
+    pub admission_us: u64,
+    /// The fields that changed; for a deletion, the whole object.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub before: Value,
+    /// Not stored for a creation. The history of a single object fills it in.
+    #[serde(default, skip_serializing_if = "Value::is_null")]
+    pub after: Value,
+    /// Why the fields are missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<String>,
+}
+
+impl Write {
+    /// Whether a controller, the scheduler or a node wrote, rather than a person or a program of theirs.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        is_component(&self.user)
+    }
+}
+
+pub(crate) fn is_component(user: &str) -> bool {
+    let own = ["system:apiserver", "system:kube-", "system:node:", "system:serviceaccount:kube-system:"];
+    own.iter().any(|prefix| user.starts_with(prefix))
+}
+
+/// The object that a change belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    /// `pods` or `deployments.apps`. Requests may name it as kubectl does, such as `deploy`.
+    pub resource: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    pub name: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The `resourceVersion` that the write gave the object.
+    pub version: i64,
+    /// The end of admission, by the clock of the server that wrote.
+    pub time: Timestamp,
+    pub subject: Subject,
+    pub write: Write,
+}
+
+/// The answer of `GET /kontiki/v1/history`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Changes {
+    /// Oldest first.
+    pub changes: Vec<Change>,
+    /// Older changes match too.
+    pub is_truncated: bool,
+    /// The store's revision before the read. `history/next?after=` waits for a later change.
+    pub revision: i64,
+    /// Whether the cluster keeps no history.
+    pub is_off: bool,
+}
+
+/// The state that an undo goes back to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Point {
+    /// Before its deletion, or without the last change that was not automatic.
+    #[default]
+    Previous,
+    /// As this version left it.
+    At(i64),
+    /// As this version found it.
+    Before(i64),
+}
+
+/// The body of `POST /kontiki/v1/undo`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoRequest {
+    pub subject: Subject,
+    #[serde(default)]
+    pub point: Point,
+    /// [`Undo::basis`] of the preview that the user has agreed to. Without it, this is that preview, and a dry run.
+    pub basis: Option<i64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    pub subject: Subject,
+    pub kind: String,
+    /// `null` if the object does not exist.
+    pub present: Value,
+    pub restored: Value,
+    /// Whether the two differ, which masked values may not show.
+    pub changes: bool,
+    /// What does not come back.
+    pub caveats: Vec<String>,
+    /// The version of the object's newest change.
+    pub basis: i64,
+}

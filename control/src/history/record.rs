@@ -1,0 +1,139 @@
+//! The keys of the history's records, and which of them are kept.
+//!
+//! A key is `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that queries and retention
+//! need only keys. `AUTHOR` is `auto` or `user`.
+//!
+//! The value is a [`Write`] as JSON, encrypted if its object is. Its version is the key's creation revision,
+//! which stays when a new encryption key rewrites it.
+
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::json_fields::items;
+use serde_json::Value;
+
+use super::{Subject, Verb, is_component};
+use crate::auth::authentication::user::APISERVER;
+use crate::limits;
+
+pub(crate) const PREFIX: &str = "/kontiki/history/1/";
+
+/// Each has an equal share of the size, so that churning pods do not displace the history of their Deployment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pool {
+    /// Objects that have a controller.
+    Owned,
+    Secrets,
+    Others,
+}
+
+impl Pool {
+    pub(crate) const ALL: [Self; 3] = [Self::Owned, Self::Secrets, Self::Others];
+
+    pub(crate) fn of(kind: &Kind, object: &Value) -> Self {
+        if kind.group.is_empty() && kind.resource == "secrets" {
+            Self::Secrets
+        } else if items(object, "/metadata/ownerReferences").iter().any(|owner| owner["controller"] == true) {
+            Self::Owned
+        } else {
+            Self::Others
+        }
+    }
+
+    pub(crate) const fn prefix(self) -> &'static str {
+        match self {
+            Self::Owned => "/kontiki/history/1/owned/",
+            Self::Secrets => "/kontiki/history/1/secrets/",
+            Self::Others => "/kontiki/history/1/others/",
+        }
+    }
+
+    /// Sorts after the keys of all earlier records, and before the others.
+    pub(crate) fn start(self, unix_us: u64) -> String {
+        format!("{}{unix_us:017}", self.prefix())
+    }
+}
+
+/// Heartbeats, Events and computed endpoints stay out, and so do the objects that every cluster starts with.
+pub(crate) fn is_recorded(kind: &Kind, verb: Verb, user: &str) -> bool {
+    match (kind.group.as_str(), kind.resource.as_str()) {
+        ("coordination.k8s.io", _) | ("" | "events.k8s.io", "events") => false,
+        ("", "endpoints") | ("discovery.k8s.io", "endpointslices") => !is_component(user),
+        _ => verb != Verb::Created || user != APISERVER,
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RecordKey {
+    pub pool: Pool,
+    pub unix_us: u64,
+    /// Of the value before encryption.
+    pub size: usize,
+    pub is_automatic: bool,
+    pub subject: Subject,
+}
+
+impl RecordKey {
+    pub(crate) fn encode(&self) -> String {
+        let Self { pool, unix_us, size, is_automatic, subject: Subject { resource, namespace, name } } = self;
+        let author = if *is_automatic { "auto" } else { "user" };
+        format!("{}/{size}/{author}/{resource}/{namespace}/{name}", pool.start(*unix_us))
+    }
+
+    pub(crate) fn decode(key: &[u8]) -> Option<Self> {
+        let key = str::from_utf8(key).ok()?;
+        let (pool, rest) = Pool::ALL.into_iter().find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
+        let mut parts = rest.splitn(6, '/');
+        let (unix_us, size) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let is_automatic = parts.next()? == "auto";
+        let [resource, namespace, name] = [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
+        Some(Self { pool, unix_us, size, is_automatic, subject: Subject { resource, namespace, name } })
+    }
+}
+
+/// What a record counts towards the size of the history.
+pub(crate) fn weight(size: usize) -> usize {
+    size.saturating_add(limits::JOURNAL_RECORD_OVERHEAD)
+}
+
+/// The newest of a pool's ordered keys that has to go, with all before it.
+pub(crate) fn last_expired<K: AsRef<[u8]>>(keys: &[K], oldest_us: u64, budget: usize) -> Option<&K> {
+    let mut total = 0_usize;
+    keys.iter().rev().find(|key| {
+        let Some(record) = RecordKey::decode(key.as_ref()) else { return false };
+        total = total.saturating_add(weight(record.size));
+        total > budget || record.unix_us < oldest_us
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::Write;
+    use super::*;
+
+    #[test]
+    fn stored_records_stay_readable() {
+        let key = "/kontiki/history/1/others/01767268800000000/120/user/deployments.apps/shop/web";
+        let decoded = RecordKey::decode(key.as_bytes()).unwrap();
+        assert_eq!((decoded.unix_us, decoded.size, &*decoded.subject.name), (1_767_268_800_000_000, 120, "web"));
+        assert_eq!(decoded.encode(), key);
+        let value = json!({
+            "verb": "updated", "user": "admin", "apiVersion": "apps/v1", "kind": "Deployment", "admissionUs": 7,
+            "before": {"spec": {"replicas": 1}}, "after": {"spec": {"replicas": 2}},
+        });
+        assert_eq!(json!(serde_json::from_value::<Write>(value.clone()).unwrap()), value);
+    }
+
+    #[test]
+    fn the_oldest_records_go_by_age_or_by_size() {
+        let key = |unix_us| {
+            RecordKey { pool: Pool::Owned, unix_us, size: 50, is_automatic: true, subject: Subject::default() }.encode()
+        };
+        let keys = [9, 10, 100].map(key);
+        assert!(keys.is_sorted());
+        assert_eq!(last_expired(&keys, 9, 3 * weight(50)), None);
+        assert_eq!(last_expired(&keys, 10, 3 * weight(50)), Some(&keys[0]));
+        assert_eq!(last_expired(&keys, 0, 2 * weight(50) - 1), Some(&keys[1]));
+        assert_eq!(last_expired(&keys, 0, 0), Some(&keys[2]));
+    }
+}

@@ -1,0 +1,247 @@
+//! Runs the workload controllers and the scheduler on a [`Sandbox`], and notes what happens to pods.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::sandbox::Sandbox;
+use super::{Placement, Plan, Workload, title};
+use crate::controllers::cluster::Changed;
+use crate::controllers::controller::Controller;
+use crate::controllers::plan::{Action, Attempt};
+use crate::controllers::{self, ControllersConfig, pods};
+use crate::informers::cache::Change;
+use crate::informers::object::{self, Object};
+use crate::informers::resource::{Key, Resource, Target};
+use crate::limits;
+use crate::scheduler::decide::{Decision, schedule};
+use crate::scheduler::preempt::{Preemption, preempt};
+
+/// The index of a controller, and a key of it.
+type Work = (usize, Key);
+
+pub(super) struct Rehearsal<'a> {
+    sandbox: &'a mut Sandbox,
+    controllers: Vec<Box<dyn Controller>>,
+    queue: BTreeSet<Work>,
+    /// Work whose last attempt was refused, with the problem.
+    refused: BTreeMap<Work, String>,
+    /// New pods that wait for the scheduler, and those for which it has found no node.
+    pending: BTreeSet<Key>,
+    unschedulable: BTreeMap<Key, String>,
+    /// Whether a pod has gone since the last retry of what is stuck.
+    has_room: bool,
+    born: BTreeSet<Key>,
+    workloads: BTreeMap<String, Workload>,
+    steps: usize,
+}
+
+impl<'a> Rehearsal<'a> {
+    pub(super) fn new(sandbox: &'a mut Sandbox) -> Self {
+        let controllers = controllers::of_workloads(&ControllersConfig::default());
+        let (queue, refused, pending, unschedulable, born, workloads) = Default::default();
+        Self {
+            sandbox,
+            controllers,
+            queue,
+            refused,
+            pending,
+            unschedulable,
+            has_room: false,
+            born,
+            workloads,
+            steps: 0,
+        }
+    }
+
+    pub(super) fn run(mut self, plan: &mut Plan) {
+        while self.step() {
+            if self.steps > limits::PLAN_STEPS_MAX || self.born.len() > limits::PLAN_PODS_MAX {
+                plan.notes.push(format!("the forecast ends after {} new pods; more would follow", self.born.len()));
+                break;
+            }
+        }
+        let mut unschedulable: BTreeMap<(String, String), usize> = BTreeMap::new();
+        for key in std::mem::take(&mut self.born) {
+            let Some(pod) = self.sandbox.cluster.pods.get(&key).cloned() else { continue };
+            match self.unschedulable.remove(&key) {
+                Some(why) => *unschedulable.entry((self.owner(&pod), why)).or_default() += 1,
+                None => self.workload(&pod).created.push(placement(&pod)),
+            }
+        }
+        plan.problems.extend(unschedulable.into_iter().map(|((owner, why), count)| {
+            format!("{owner}: {count} {} would not fit: {why}", if count == 1 { "pod" } else { "pods" })
+        }));
+        plan.problems.extend(self.refused.into_values());
+        plan.workloads = self.workloads.into_values().collect();
+    }
+
+    /// Returns whether there was anything to do.
+    fn step(&mut self) -> bool {
+        self.notice_changes();
+        if let Some(work) = self.queue.pop_first() {
+            self.reconcile(work);
+        } else if !self.pending.is_empty() {
+            self.schedule_pending();
+        } else if std::mem::take(&mut self.has_room) {
+            self.queue.extend(self.refused.keys().cloned());
+            self.pending.extend(std::mem::take(&mut self.unschedulable).into_keys());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn notice_changes(&mut self) {
+        for changed in std::mem::take(&mut self.sandbox.changes) {
+            if let Changed::Pod(Change { old: None, new: Some(pod) }) = &changed {
+                self.born.insert(pod.key());
+                self.pending.insert(pod.key());
+            }
+            for (index, controller) in self.controllers.iter().enumerate() {
+                let mut keys = Vec::new();
+                controller.affected(&self.sandbox.cluster, &changed, &mut keys);
+                self.queue.extend(keys.into_iter().map(|key| (index, key)));
+            }
+        }
+    }
+
+    fn reconcile(&mut self, work: Work) {
+        self.steps += 1;
+        let plan =
+            self.controllers[work.0].reconcile(&self.sandbox.cluster, &work.1, &Attempt::default(), self.sandbox.now);
+        self.refused.remove(&work);
+        for action in plan.actions() {
+            // After a refusal, the real controller writes only its status too.
+            let is_status = matches!(action, Action::Patch { subresource: Some("status"), .. });
+            if (is_status || !self.refused.contains_key(&work))
+                && let Err(problem) = self.apply(action)
+            {
+                self.refused.insert(work.clone(), problem);
+            }
+        }
+    }
+
+    fn apply(&mut self, action: &Action) -> Result<(), String> {
+        match action {
+            Action::Create { resource, namespace, object } => {
+                let name = object["metadata"]["name"].as_str().unwrap_or_default();
+                if self.sandbox.get(&Target::new(resource.clone(), namespace, name)).is_none() {
+                    self.sandbox.create(resource, namespace, object.clone()).map_err(|why| {
+                        let owner = &object["metadata"]["ownerReferences"][0];
+                        let [kind, name] = ["kind", "name"].map(|field| owner[field].as_str().unwrap_or_default());
+                        let owner = if kind.is_empty() { namespace.clone() } else { self.top(kind, namespace, name) };
+                        format!("{owner}: a {} would be refused: {why}", resource.kind)
+                    })?;
+                }
+            }
+            Action::Patch { target, patch, .. } => self.patch(target, patch),
+            Action::Delete { target, .. } if target.resource == Resource::POD => {
+                if let Some(pod) = self.sandbox.cluster.pods.get(&target.key).cloned()
+                    && self.remove(&pod)
+                {
+                    self.workload(&pod).deleted.push(placement(&pod));
+                }
+            }
+            Action::Delete { target, uid, .. } => self.sandbox.remove(target, uid),
+            // Events, and questions to the real world.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn patch(&mut self, target: &Target, patch: &Value) {
+        let Some(old) = self.sandbox.get(target) else { return };
+        let mut new = old.clone();
+        json_patch::merge(&mut new, patch);
+        if new["spec"] != old["spec"] {
+            new["metadata"]["generation"] = (old["metadata"]["generation"].as_i64().unwrap_or(0) + 1).into();
+        }
+        if new != old {
+            self.sandbox.put(&target.resource, new);
+        }
+    }
+
+    /// Returns whether the pod exists in the real cluster.
+    fn remove(&mut self, pod: &Pod) -> bool {
+        self.sandbox.remove(&object::target(&Resource::POD, pod), pod.uid());
+        self.unschedulable.remove(&pod.key());
+        self.has_room = true;
+        !self.born.remove(&pod.key())
+    }
+
+    fn schedule_pending(&mut self) {
+        let keys = std::mem::take(&mut self.pending);
+        let mut waiting = Vec::from_iter(keys.iter().filter_map(|key| self.sandbox.cluster.pods.get(key).cloned()));
+        waiting.sort_by_key(|pod| Reverse(pod.spec.as_ref().and_then(|spec| spec.priority)));
+        for pod in waiting {
+            self.steps += 1;
+            let is_gated = pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten()).next().is_some();
+            let node = match pods::node_name(&pod) {
+                Some(node) => Ok(node.to_owned()),
+                None if is_gated || !self.sandbox.view.profiles.serves(&pod) => continue,
+                None => self.find_node(&pod),
+            };
+            match node {
+                Ok(node) => self.start(&pod, &node),
+                Err(why) => drop(self.unschedulable.insert(pod.key(), why)),
+            }
+        }
+    }
+
+    fn find_node(&mut self, pod: &Pod) -> Result<String, String> {
+        let message = match schedule(&self.sandbox.view, pod, &mut |_| 0) {
+            Decision::Bind { node } => return Ok(node),
+            Decision::Unschedulable { message } => message,
+        };
+        let Preemption::Victims { node, victims } = preempt(&self.sandbox.view, pod, &mut |_| 0) else {
+            return Err(message);
+        };
+        let preemptor = self.owner(pod);
+        for victim in victims {
+            if self.remove(&victim) {
+                self.workload(&victim).preempted.push((placement(&victim), preemptor.clone()));
+            }
+        }
+        Ok(node)
+    }
+
+    fn start(&mut self, pod: &Arc<Pod>, node: &str) {
+        let view = &self.sandbox.view;
+        for action in view.node(node).map(|found| view.storage.binding(pod, found)).unwrap_or_default() {
+            if let Action::Patch { target, patch, .. } = action {
+                self.patch(&target, &patch);
+            }
+        }
+        // Ready for so long that `minReadySeconds` has passed.
+        let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": "1900-01-01T00:00:00Z"});
+        let patch = json!({"spec": {"nodeName": node}, "status": {"phase": "Running", "conditions": [ready]}});
+        self.patch(&object::target(&Resource::POD, pod.as_ref()), &patch);
+    }
+
+    fn workload(&mut self, pod: &Pod) -> &mut Workload {
+        let title = self.owner(pod);
+        self.workloads.entry(title.clone()).or_insert_with(|| Workload { title, ..Workload::default() })
+    }
+
+    fn owner(&self, pod: &Pod) -> String {
+        let (kind, name) = pod.controller().map_or(("Pod", pod.name()), |owner| (&owner.kind, &owner.name));
+        self.top(kind, pod.namespace(), name)
+    }
+
+    /// The title of an owner, or of its Deployment.
+    fn top(&self, kind: &str, namespace: &str, name: &str) -> String {
+        let set = self.sandbox.cluster.replica_sets.get(&Key::new(namespace, name)).filter(|_| kind == "ReplicaSet");
+        match set.and_then(|set| set.controller()) {
+            Some(owner) => title(&owner.kind, namespace, &owner.name),
+            None => title(kind, namespace, name),
+        }
+    }
+}
+
+fn placement(pod: &Pod) -> Placement {
+    Placement { pod: pod.name().to_owned(), node: pods::node_name(pod).map(str::to_owned) }
+}

@@ -1,0 +1,100 @@
+//! `kontiki history`: who changed what and when.
+
+use anyhow::{Result, bail};
+use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::tz::TimeZone;
+use kontiki_control::history::{Change, Changes, Subject, Verb};
+use kontiki_control::limits::JOURNAL_CHANGES_MAX;
+use kontiki_encodings::duration;
+use kontiki_rules::text::escaped;
+
+use crate::status::Format;
+use crate::{api, diff, net, print};
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    /// One object, also a deleted one, such as deployment/web; or all of a kind [default: everything].
+    #[arg(value_name = "KIND[/NAME]")]
+    object: Option<String>,
+    /// Only the changes of this time, such as 10m or 2h [default: all, which is up to 24h].
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    since: Option<std::time::Duration>,
+    #[command(flatten)]
+    access: api::Access,
+    /// The changes of the whole cluster.
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// Output format.
+    #[arg(short, long, default_value = "text")]
+    output: Format,
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let object = arguments.object.as_deref().unwrap_or_default();
+    let (resource, name) = object.split_once('/').unwrap_or((object, ""));
+    if arguments.all_namespaces && !name.is_empty() {
+        bail!("an object has one namespace: use --namespace");
+    }
+    let (subject, found) = net::current_thread()?.block_on(async {
+        let (client, namespace) = arguments.access.connect().await?;
+        let namespace = if arguments.all_namespaces { String::new() } else { namespace };
+        let subject = Subject { resource: resource.to_owned(), namespace, name: name.to_owned() };
+        let since = arguments.since.map(duration::format).unwrap_or_default();
+        let found: Changes = api::get(&client, &path(&subject, &since, JOURNAL_CHANGES_MAX)).await?;
+        anyhow::Ok((subject, found))
+    })?;
+    if matches!(arguments.output, Format::Json) {
+        print(format!("{}\n", escaped(&serde_json::to_string(&found)?)));
+        return Ok(());
+    }
+    if found.is_off {
+        eprintln!("The cluster records no changes: its --history-size is 0.");
+    } else if found.changes.is_empty() && subject.namespace.is_empty() {
+        eprintln!("No changes that you may read.");
+    } else if found.changes.is_empty() {
+        eprintln!("No changes that you may read in the namespace {}.", escaped(&subject.namespace));
+    }
+    for change in &found.changes {
+        print(text(change, !name.is_empty()));
+    }
+    if found.is_truncated {
+        eprintln!("These are the last {} changes. Name a kind or an object to see earlier ones.", found.changes.len());
+    }
+    Ok(())
+}
+
+pub fn path(subject: &Subject, since: &str, limit: usize) -> String {
+    let (Subject { resource, namespace, name }, limit) = (subject, limit.to_string());
+    let query =
+        [("resource", &**resource), ("namespace", namespace), ("name", name), ("since", since), ("limit", &limit)];
+    api::with_query("/kontiki/v1/history", &query)
+}
+
+/// `Deployment shop/web`.
+pub fn title(kind: &str, Subject { namespace, name, .. }: &Subject) -> String {
+    if namespace.is_empty() { format!("{kind} {name}") } else { format!("{kind} {namespace}/{name}") }
+}
+
+/// The cluster's own components go by their short names.
+pub fn author(user: &str) -> &str {
+    let prefixes = ["system:serviceaccount:kube-system:", "system:"];
+    let short = prefixes.iter().find_map(|prefix| user.strip_prefix(prefix)).filter(|short| !short.contains(':'));
+    if user.is_empty() { "unknown" } else { short.unwrap_or(user) }
+}
+
+pub fn local(time: Timestamp, format: &str) -> String {
+    time.to_zoned(TimeZone::system()).strftime(format).to_string()
+}
+
+/// Whole objects are shown only in the history of a single one.
+fn text(Change { version, time, subject, write }: &Change, is_single: bool) -> String {
+    let (time, verb, title) = (local(*time, "%F %T"), write.verb.name(), title(&write.kind, subject));
+    let head = format!("{time}  version {version}  {verb} {title}  by {}", author(&write.user));
+    let body = match &write.omitted {
+        Some(why) => format!("  (no diff: {})\n", escaped(why)),
+        None if is_single || write.verb == Verb::Updated => diff::text(&write.before, &write.after),
+        None => String::new(),
+    };
+    format!("{}\n{body}", escaped(&head))
+}

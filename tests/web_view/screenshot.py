@@ -1,0 +1,53 @@
+"""Takes README's picture of the web view: a development cluster with some workloads, one of which does not fit.
+
+`cargo xtask screenshot` starts it in a new network namespace, with the program and the file to write.
+"""
+
+import json
+import re
+import subprocess
+import sys
+import tempfile
+
+from browser import Kubectl, chromium
+from playwright.sync_api import expect
+
+SETUP = """
+    ip link set lo up
+    mkdir -p image/bin
+    cp /bin/busybox image/bin
+    ln -s busybox image/bin/sh
+    ln -s busybox image/bin/sleep
+    tar -cf busybox.tar -C image .
+"""
+
+
+def photograph(ready: dict, file: str) -> None:
+    kubectl = Kubectl("kubectl", ready["kubeconfig"])
+    for name, replicas in [("web", 8), ("api", 4), ("worker", 6)]:
+        kubectl.deploy(name, replicas, "exec sleep 600")
+        kubectl(f"rollout status deployment/{name}")
+    kubectl.deploy("reports", 1, "true", cpu="512")
+    with chromium() as browser:
+        page = browser.new_page(viewport={"width": 1180, "height": 660}, device_scale_factor=1.5)
+        page.goto(ready["ui"])
+        expect(page.locator("#attention")).to_contain_text("Unschedulable")
+        expect(page.locator("#figures")).to_contain_text(re.compile(r"\d ms"))
+        expect(page.locator("#nodes")).not_to_contain_text("\N{EN DASH}")
+        page.screenshot(path=file, animations="disabled")
+
+
+def main() -> None:
+    program, file = sys.argv[1:]
+    with tempfile.TemporaryDirectory() as scratch:
+        subprocess.run(["sh", "-ec", SETUP], cwd=scratch, check=True)
+        command = [program, "dev", "--agents=3", "--output=json", f"--image=busybox={scratch}/busybox.tar"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
+            try:
+                photograph(json.loads(dev.stdout.readline()), file)
+            finally:
+                dev.terminate()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,51 @@
+//! What the web view needs: a browser for its test, the checks of its script, and `cargo xtask screenshot`.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::process::{Failure, cache, cargo, path_with_tools, run, step, timed, workspace, write};
+use crate::{programs, setup, suites};
+
+const PLAYWRIGHT: &str = "playwright==1.66.1";
+const CHECKERS: [&str; 2] = ["typescript@5.9.3", "@biomejs/biome@2.6.11"];
+const SCRIPT: &str = "src/ui/assets/view.js";
+const SCREENSHOT: &str = "docs/web-view.png";
+
+/// The variable that tells the test its Python.
+pub fn browser() -> Result<(&'static str, PathBuf), Failure> {
+    setup::ensure(setup::BROWSER)?;
+    Ok(("KONTIKI_BROWSER", suites::virtual_environment("suites/browser", &[PLAYWRIGHT])?))
+}
+
+/// Lints the script, and checks the types in its comments.
+pub fn check_script() -> Result<(), Failure> {
+    let home = cache().join("script-checkers");
+    let done = home.join(CHECKERS.join("+").replace('/', "-"));
+    if !done.is_file() {
+        setup::ensure(setup::NPM)?;
+        step(&format!("installing {} (once per machine)", CHECKERS.join(", ")));
+        let options = ["install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix"];
+        run(Command::new("npm").args(options).arg(&home).args(CHECKERS))?;
+        write(&done, "")?;
+    }
+    let checker = |name: &str, options: &str| {
+        let mut command = Command::new(home.join("node_modules/.bin").join(name));
+        command.current_dir(workspace()).args(options.split(' ')).arg(SCRIPT);
+        command
+    };
+    let strict = "--noEmit --allowJs --checkJs --strict --target es2022 --moduleDetection force";
+    timed("JavaScript types", &mut checker("tsc", strict))?;
+    timed("JavaScript lints", &mut checker("biome", "lint --error-on-warnings"))
+}
+
+pub fn screenshot() -> Result<(), Failure> {
+    if !setup::is_root() {
+        return Err(Failure::new("screenshot needs root"));
+    }
+    setup::ensure(setup::SOAK)?;
+    let (_, python) = browser()?;
+    let program = programs::kontiki(programs::built(cargo("build").args(["--bin", "kontiki"]))?)?;
+    let mut command = Command::new("unshare");
+    command.current_dir(workspace()).env("PATH", path_with_tools()).args(["--net", "--mount"]).arg(python);
+    run(command.args(["-B", "tests/web_view/screenshot.py"]).arg(program).arg(SCREENSHOT))
+}
