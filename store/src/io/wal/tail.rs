@@ -256,7 +256,8 @@ impl Tail {
 
     /// Adds `id` at the end; returns false if it is not the next one.
     fn extend(&mut self, id: EntryId) -> bool {
-        if self.positions.is_empty() && id.index >= self.first {
+        // `first` is no bound: recovery begins with the oldest segment left, and a truncation may reach before it.
+        if self.positions.is_empty() && self.purged.is_none_or(|purged| id.index > purged.index) {
             self.first = id.index;
         }
         if id.index != self.next() {
@@ -295,6 +296,21 @@ mod tests {
         assert_eq!((recovered.purged(), recovered.last(), recovered.next()), (Some(id(1, 50)), Some(id(1, 53)), 54));
         let stored: Vec<u64> = recovered.slice(0, 100, usize::MAX).stored.iter().map(|(id, _)| id.index).collect();
         assert_eq!(stored, [51, 52, 53]);
+    }
+
+    #[test]
+    fn recovery_accepts_a_truncation_that_reaches_into_a_deleted_segment() {
+        let entry = |term, index| Record::Entry(Entry { id: id(term, index), kind: 1, payload: Bytes::new() });
+        for cuts in [&[50][..], &[51, 50]] {
+            let mut recovered = Tail::new(Some(id(1, 40)), Bytes::new(), 200);
+            recovered.replay(entry(1, 51), place(1)).unwrap();
+            cuts.iter().for_each(|from| recovered.replay(Record::Truncate { from: *from }, place(2)).unwrap());
+            assert!(recovered.replay(entry(2, 40), place(3)).is_err(), "it is purged");
+            for record in [entry(2, 50), entry(2, 51), Record::Purge(id(2, 50))] {
+                recovered.replay(record, place(4)).unwrap();
+            }
+            assert_eq!((recovered.purged(), recovered.last()), (Some(id(2, 50)), Some(id(2, 51))));
+        }
     }
 
     fn tail(entries: &[EntryId]) -> Tail {
