@@ -66,7 +66,8 @@ fn a_command_runs_without_an_image(node: &Machine) {
     let stages = || node.succeed("kontiki trace pod host | sed -E 's/ +[0-9.]+ ms.*//' | sort | paste -sd,");
     await_eq(
         stages,
-        "host: image ready,host: running,host: starting,reported,sandbox ready,saved,scheduled,seen by the agent,volumes ready\n",
+        "Pod host: admitted,Pod host: request by kubernetes-admin,host: first log line,host: image ready,host: running,\
+         host: starting,reported,sandbox ready,saved (Raft commit),scheduled,seen by the agent,volumes ready\n",
     );
     node.succeed("grep 'stdout F ID=' /var/log/containers/host_default_host-*.log");
     node.kubectl("delete pod host");
