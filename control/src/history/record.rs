@@ -3,7 +3,7 @@
 //! A key is `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that queries and retention
 //! need only keys. `AUTHOR` is `auto` or `user`.
 //!
-//! The value is a [`Write`] as JSON, encrypted if its object is. Its version is the key's creation revision,
+//! The value is a `Write` as JSON, encrypted if its object is. Its version is the key's creation revision,
 //! which stays when a new encryption key rewrites it.
 
 use kontiki_kinds::catalog::Kind;
