@@ -1,4 +1,4 @@
-//! Runs the node agent's suites on Debian 12's kernel, in a virtual machine without a network.
+//! Runs the node agent's suites on Debian 12's kernel, in virtual machines without a network.
 //!
 //! The agent supports Linux 6.1 with cgroups v2, while developers have newer kernels and may have cgroups v1. The guest
 //! contains busybox, the test programs with their libraries and a few kernel modules. Neither root nor KVM is needed.
@@ -10,8 +10,10 @@ pub mod systemd;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 
-use crate::process::{Failure, output, step};
+use crate::process::{Failure, cache, output, step};
 use crate::programs::{self, Program};
 use crate::runner::report::Verdict;
 use crate::setup;
@@ -52,19 +54,36 @@ pub fn test_where_possible() -> Result<Verdict, Failure> {
     run(&kernel, &[]).map(|()| Verdict::Passed)
 }
 
+/// Each suite gets a machine of its own, so that emulated ones use all cores.
 fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
-    let suites = build()?;
-    step(&format!("virtual machine: Linux {}", kernel.version));
-    let guest = guest::make(kernel, &suites, arguments)?;
-    machine::run(&Machine {
-        kernel: &kernel.image,
-        arguments: "",
-        initramfs: Some(&guest.initramfs),
-        controller: "virtio-blk-pci",
-        cpus: 2,
-        disk: &guest.disk,
-        minutes_max: 15,
-    })
+    let (suites, shims): (Vec<_>, Vec<_>) = build()?.into_iter().partition(|program| program.is_test);
+    step(&format!("virtual machines: Linux {}", kernel.version));
+    let scratch = Scratch::new(&cache().join("vm"))?;
+    let run_suite = |suite: &Program| {
+        let programs = Vec::from_iter(shims.iter().chain([suite]));
+        let guest = guest::make(&scratch.0.join(&suite.name), kernel, &programs, arguments)?;
+        machine::run(&Machine {
+            label: &suite.name,
+            kernel: &kernel.image,
+            arguments: "",
+            initramfs: Some(&guest.initramfs),
+            controller: "virtio-blk-pci",
+            cpus: 2,
+            disk: &guest.disk,
+            minutes_max: 15,
+        })
+    };
+    let taken = AtomicUsize::new(0);
+    let lane = || {
+        let own = std::iter::from_fn(|| suites.get(taken.fetch_add(1, Ordering::Relaxed)));
+        Vec::from_iter(own.filter_map(|suite| run_suite(suite).err().map(|why| format!("{}: {why}", suite.name))))
+    };
+    let failures = thread::scope(|scope| {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let lanes = Vec::from_iter((0..cores).map(|_| scope.spawn(lane)));
+        Vec::from_iter(lanes.into_iter().flat_map(|lane| lane.join().expect("running a machine does not panic")))
+    });
+    if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\n"))) }
 }
 
 /// Builds the agent's suites and the shim that they start.

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::kernel::Kernel;
-use super::{Scratch, quietly};
-use crate::process::{Failure, cache, output};
+use super::quietly;
+use crate::process::{Failure, output};
 use crate::programs::Program;
 
 /// Size of the disk. The file is sparse.
@@ -46,20 +46,17 @@ const INIT: &str = include_str!("init.sh");
 pub struct Guest {
     pub initramfs: PathBuf,
     pub disk: PathBuf,
-    _scratch: Scratch,
 }
 
-/// Files of the guest, removed on drop.
-pub fn make(kernel: &Kernel, suites: &[Program], arguments: &[String]) -> Result<Guest, Failure> {
-    let scratch = Scratch::new(&cache().join("vm"))?;
-    let (early, root) = (scratch.0.join("early"), scratch.0.join("root"));
-    let (initramfs, disk) = (scratch.0.join("initramfs"), scratch.0.join("disk"));
+pub fn make(directory: &Path, kernel: &Kernel, suites: &[&Program], arguments: &[String]) -> Result<Guest, Failure> {
+    let (early, root) = (directory.join("early"), directory.join("root"));
+    let (initramfs, disk) = (directory.join("initramfs"), directory.join("disk"));
     fill_early(&early, kernel)?;
     pack(&early, &initramfs)?;
     fill_system(&root, kernel)?;
     fill_suites(&root, suites, arguments)?;
     make_disk(&root, &disk, DISK_SIZE)?;
-    Ok(Guest { initramfs, disk, _scratch: scratch })
+    Ok(Guest { initramfs, disk })
 }
 
 /// Creates a file system with the content of `root`.
@@ -96,7 +93,7 @@ fn fill_system(root: &Path, kernel: &Kernel) -> Result<(), Failure> {
     if authorities.is_file() { install(authorities, &below(root, authorities)) } else { Ok(()) }
 }
 
-fn fill_suites(root: &Path, suites: &[Program], arguments: &[String]) -> Result<(), Failure> {
+fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
     let mut libraries = BTreeSet::new();
     for suite in suites {
         // Suites expect the shim at the path where cargo has built it.

@@ -15,6 +15,8 @@ const KVM_PATIENCE: Duration = Duration::from_secs(8);
 const PASSED: &str = "vm: passed";
 
 pub struct Machine<'a> {
+    /// Starts each line of its console, because machines may run side by side.
+    pub label: &'a str,
     pub kernel: &'a Path,
     /// For the kernel's command line.
     pub arguments: &'a str,
@@ -22,6 +24,7 @@ pub struct Machine<'a> {
     pub disk: &'a Path,
     /// qemu's name for the disk's controller.
     pub controller: &'a str,
+    /// With KVM. An emulated machine has one.
     pub cpus: u32,
     pub minutes_max: u64,
 }
@@ -30,13 +33,15 @@ pub struct Machine<'a> {
 pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
     let has_kvm = std::fs::OpenOptions::new().read(true).write(true).open("/dev/kvm").is_ok();
     if has_kvm {
-        if let Some(outcome) = boot(machine, &["-accel", "kvm", "-cpu", "host"], Some(KVM_PATIENCE)) {
+        let accelerated = ["-accel", "kvm", "-cpu", "host", "-smp", &machine.cpus.to_string()];
+        if let Some(outcome) = boot(machine, &accelerated, Some(KVM_PATIENCE)) {
             return outcome;
         }
         step("KVM does not work here: emulating");
     }
-    // No AVX, which is slow to emulate.
-    let emulated = ["-accel", "tcg,thread=multi", "-cpu", "Westmere,+rdrand"];
+    // No AVX, which is slow to emulate. With two CPUs, qemu 7.2 sometimes freezes the guest when its kernel patches its
+    // own code, as it does when the first cgroup gets a CPU limit and when the last one loses it.
+    let emulated = ["-accel", "tcg", "-cpu", "Westmere,+rdrand", "-smp", "1"];
     boot(machine, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
 }
 
@@ -47,7 +52,7 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>)
     command
         .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
         .args(accelerator)
-        .args(["-smp", &machine.cpus.to_string(), "-m", "2048", "-nodefaults", "-nic", "none", "-display", "none"])
+        .args(["-m", "2048", "-nodefaults", "-nic", "none", "-display", "none"])
         .args(["-no-reboot", "-serial", "stdio", "-append"])
         .arg(format!(
             "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check {}",
@@ -65,7 +70,7 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>)
         command.stderr(Stdio::null());
     }
     match command.spawn() {
-        Ok(child) => Running(child).watch(patience, machine.minutes_max),
+        Ok(child) => Running(child).watch(machine, patience),
         Err(error) => Some(Err(Failure::new(format!("cannot run qemu: {error}")))),
     }
 }
@@ -74,17 +79,18 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>)
 struct Running(Child);
 
 impl Running {
-    fn watch(mut self, patience: Option<Duration>, minutes: u64) -> Option<Result<(), Failure>> {
+    fn watch(mut self, machine: &Machine<'_>, patience: Option<Duration>) -> Option<Result<(), Failure>> {
+        let Machine { label, minutes_max: minutes, .. } = machine;
         let limit = Duration::from_secs(minutes * 60);
         let deadline = Instant::now() + limit;
         let lines = self.lines();
         let first = lines.recv_timeout(patience.unwrap_or(limit)).ok()?;
-        println!("    {first}");
+        println!("    {label}: {first}");
         let mut has_passed = false;
         loop {
             match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(line) => {
-                    println!("    {line}");
+                    println!("    {label}: {line}");
                     has_passed |= line == PASSED;
                 }
                 Err(RecvTimeoutError::Disconnected) if has_passed => return Some(Ok(())),

@@ -62,8 +62,9 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     fill(&root, &package)?;
     guest::make_disk(&root, &disk, DISK_SIZE)?;
     let masks = String::from_iter(MASKED.map(|unit| format!(" systemd.mask={unit}")));
-    // The kernel has NVMe built in. On a busy host, two emulated CPUs mostly wait for each other.
+    // The kernel has NVMe built in.
     let machine = Machine {
+        label: "debian",
         kernel: &root.join("vmlinuz"),
         arguments: &format!("{KERNEL_ARGUMENTS}{masks}"),
         initramfs: None,
