@@ -16,6 +16,7 @@ mod batch;
 pub mod codec;
 pub mod log_store;
 mod network;
+mod pipeline;
 pub mod raft;
 pub mod rebuild;
 pub mod requests;

@@ -16,12 +16,12 @@ use futures::{StreamExt, TryFutureExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{StreamAppendError, StreamAppendResult};
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 
+use super::pipeline::{AppendResult, pipeline};
 use super::state_machine::SnapshotData;
 use super::types::{
-    Address, AppendEntriesRequest, AppendEntriesResponse, LogId, SnapshotResponse, TransferLeaderRequest,
+    Address, AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
 };
 use super::{Storage, codec, wire};
@@ -31,7 +31,7 @@ use crate::io::peer::client::{Client, Clients};
 use crate::io::peer::snapshot::{SendError, send};
 use crate::io::peer::{Kind, Lane, PeerError};
 use crate::io::time;
-use crate::limits::{PEER_APPEND_TIMEOUT, PEER_APPENDS_IN_FLIGHT, RAFT_CALL_TIMEOUT_MIN};
+use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN};
 
 /// Creates a [`Peer`] per follower and purpose.
 pub(crate) struct Network<S> {
@@ -80,8 +80,6 @@ pub(crate) struct Peer<S> {
     storage: PhantomData<fn() -> S>,
 }
 
-type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
-
 impl<S: Storage> Peer<S> {
     /// Sends an election message and decodes the response.
     async fn call<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
@@ -107,34 +105,6 @@ fn rpc_error(error: &PeerError) -> RPCError<Types> {
     match error {
         PeerError::NotSent(_) => RPCError::Unreachable(Unreachable::new(error)),
         PeerError::Lost(_) | PeerError::Refused(_) => RPCError::Network(NetworkError::new(error)),
-    }
-}
-
-/// The log ids around the entries of an append, which its response does not repeat.
-struct Span {
-    previous: Option<LogId>,
-    last: Option<LogId>,
-}
-
-impl Span {
-    fn of(request: &AppendEntriesRequest) -> Self {
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        Self { previous: request.prev_log_id, last }
-    }
-
-    /// The result for openraft's stream, and whether the stream continues after it.
-    fn result(self, response: AppendEntriesResponse) -> (StreamAppendResult<Types>, bool) {
-        let Self { previous, last } = self;
-        match response {
-            AppendEntriesResponse::Success => (Ok(last), true),
-            AppendEntriesResponse::PartialSuccess(upto) => (Ok(upto), upto == last),
-            AppendEntriesResponse::Conflict => match previous {
-                Some(previous) => (Err(StreamAppendError::Conflict(previous)), false),
-                // Nothing precedes the first entry, so nothing can conflict.
-                None => (Ok(None), false),
-            },
-            AppendEntriesResponse::HigherVote(vote) => (Err(StreamAppendError::HigherVote(vote)), false),
-        }
     }
 }
 
@@ -173,8 +143,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             }
             let connection = self.appends.ordered().await.map_err(|error| rpc_error(&error))?;
             let kind = self.kind;
-            let answers = requests.map(move |request| {
-                let span = Span::of(&request);
+            let send = move |request| {
                 // Sent here, to keep the order; the future only waits for the response.
                 let call = connection.call(kind, wire::encode_append(request));
                 async move {
@@ -182,25 +151,11 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
                     let answer = time::timeout(PEER_APPEND_TIMEOUT, call)
                         .await
                         .map_err(|_| rpc_error(&PeerError::Lost("an append timed out".to_owned())))?;
-                    let response = wire::decode_append_response(answer.map_err(|error| rpc_error(&error))?)
-                        .map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-                    Ok(span.result(response))
+                    wire::decode_append_response(answer.map_err(|error| rpc_error(&error))?)
+                        .map_err(|error| RPCError::Network(NetworkError::new(&error)))
                 }
-            });
-            let results = answers.buffered(PEER_APPENDS_IN_FLIGHT).scan(true, |goes_on, answer| {
-                let item = goes_on.then(|| match answer {
-                    Ok((result, more)) => {
-                        *goes_on = more;
-                        Ok(result)
-                    }
-                    Err(error) => {
-                        *goes_on = false;
-                        Err(error)
-                    }
-                });
-                futures::future::ready(item)
-            });
-            Ok::<_, RPCError<Types>>(results)
+            };
+            Ok::<_, RPCError<Types>>(pipeline(requests, send))
         };
         // As part of the stream, because Raft can cancel only that.
         let results: BoxStream<'s, AppendResult> = Box::pin(connected.try_flatten_stream());
