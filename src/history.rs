@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::tz::TimeZone;
 use kontiki_control::history::{Change, Changes, Subject, Verb};
-use kontiki_control::limits::JOURNAL_CHANGES_MAX;
+use kontiki_control::limits::RECORDS_CHANGES_MAX;
 use kontiki_encodings::duration;
 use kontiki_rules::text::escaped;
 
@@ -41,7 +41,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let namespace = if arguments.all_namespaces { String::new() } else { namespace };
         let subject = Subject { resource: resource.to_owned(), namespace, name: name.to_owned() };
         let since = arguments.since.map(duration::format).unwrap_or_default();
-        let found: Changes = api::get(&client, &path(&subject, &since, JOURNAL_CHANGES_MAX)).await?;
+        let found: Changes = api::get(&client, &path(&subject, &since, RECORDS_CHANGES_MAX)).await?;
         anyhow::Ok((subject, found))
     })?;
     if matches!(arguments.output, Format::Json) {

@@ -238,24 +238,25 @@ pub const TOKEN_RELOAD_S: u64 = 300;
 pub const FORMER_CAS_MAX: usize = 4;
 
 /// The default size of the history of objects, in bytes. Beyond it, the oldest records go.
-pub const JOURNAL_SIZE_DEFAULT: usize = 96 << 20;
+pub const RECORDS_SIZE_DEFAULT: usize = 96 << 20;
 /// The history takes no more than the store's quota divided by this, whatever its size is set to.
-pub(crate) const JOURNAL_QUOTA_DIVISOR: u64 = 16;
+pub(crate) const RECORDS_QUOTA_DIVISOR: u64 = 16;
 /// Older records are not shown, and go with the next trim.
-pub const JOURNAL_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub const RECORDS_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Counted for each record besides its value. It also bounds their number, and so the store's index.
-pub(crate) const JOURNAL_RECORD_OVERHEAD: usize = 1024;
+pub(crate) const RECORD_OVERHEAD: usize = 1024;
 /// If object and record are larger together, the record has no content. Stores refuse requests above 1.5 MiB.
-pub(crate) const JOURNAL_TRANSACTION_SIZE_MAX: usize = OBJECT_SIZE_MAX - (16 << 10);
+pub(crate) const RECORDS_TRANSACTION_SIZE_MAX: usize = OBJECT_SIZE_MAX - (16 << 10);
 /// A server trims a pool after it has added the pool's size divided by this, and at least once an interval.
-pub(crate) const JOURNAL_TRIMS_PER_BUDGET: usize = 8;
-pub(crate) const JOURNAL_TRIM_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const RECORDS_TRIMS_PER_BUDGET: usize = 8;
+pub(crate) const RECORDS_TRIM_INTERVAL: Duration = Duration::from_secs(600);
 /// An answer has only the newest changes within both limits, and says so.
-pub const JOURNAL_CHANGES_MAX: usize = 1000;
-pub(crate) const JOURNAL_ANSWER_SIZE_MAX: usize = 8 << 20;
-pub(crate) const JOURNAL_READS_AT_ONCE: usize = 32;
+pub const RECORDS_CHANGES_MAX: usize = 1000;
+pub(crate) const RECORDS_ANSWER_SIZE_MAX: usize = 8 << 20;
+pub(crate) const RECORDS_READS_AT_ONCE: usize = 32;
 /// A request for the next change is answered without one after this time.
-pub const JOURNAL_WAIT_MAX: Duration = Duration::from_secs(20);
+pub const RECORDS_WAIT_MAX: Duration = Duration::from_secs(20);
+pub(crate) const RECORDS_WATCH_RETRY: Duration = Duration::from_millis(250);
 /// Keys in one page of a listing without values.
 pub(crate) const STORE_KEYS_PAGE: i64 = 5000;
 

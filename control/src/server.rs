@@ -100,7 +100,7 @@ impl ControlConfig {
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
             stretches_heartbeats: true,
-            history_size_max: crate::limits::JOURNAL_SIZE_DEFAULT,
+            history_size_max: crate::limits::RECORDS_SIZE_DEFAULT,
             run_controllers: true,
         }
     }
@@ -183,6 +183,7 @@ impl ControlPlane {
         let api =
             Api::new(storage.clone(), config.ranges.clone(), pod_security, history_size_max(&config), tasks.clone());
         tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
+        tasks.spawn_essential("history watch", api.clone().follow_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);
         let join = JoinConfig { pki: pki.clone(), server_keys, shared_addresses, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
@@ -311,7 +312,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, StartError> {
 
 fn history_size_max(config: &ControlConfig) -> usize {
     let quota = config.member.as_ref().and_then(|member| member.quota());
-    let share = quota.and_then(|quota| usize::try_from(quota / crate::limits::JOURNAL_QUOTA_DIVISOR).ok());
+    let share = quota.and_then(|quota| usize::try_from(quota / crate::limits::RECORDS_QUOTA_DIVISOR).ok());
     config.history_size_max.min(share.unwrap_or(usize::MAX))
 }
 

@@ -91,7 +91,7 @@ impl RecordKey {
 
 /// What a record counts towards the size of the history.
 pub(crate) fn weight(size: usize) -> usize {
-    size.saturating_add(limits::JOURNAL_RECORD_OVERHEAD)
+    size.saturating_add(limits::RECORD_OVERHEAD)
 }
 
 /// The newest of a pool's ordered keys that has to go, with all before it.

@@ -12,6 +12,7 @@ mod credentials;
 mod custom_resources;
 mod health;
 mod heartbeats;
+mod history;
 mod kubectl;
 mod panics;
 mod revocation;

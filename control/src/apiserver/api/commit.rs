@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::fence::{Fence, Reserved};
-use super::journal::Transaction;
+use super::recorder::Transaction;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
 use crate::apiserver::etcd::{Precondition, Written};
 use crate::apiserver::watch_cache::WatchCache;

@@ -8,9 +8,10 @@ mod dynamic;
 mod fence;
 mod guess;
 mod hooks;
-mod journal;
 mod lists;
+mod next_record;
 mod past;
+mod recorder;
 mod roles;
 mod unreadable;
 mod webhooks;
@@ -65,7 +66,8 @@ struct Inner {
     phases: OnceLock<admission::Phases>,
     fences: fence::Fences,
     recent_writes: guess::RecentWrites,
-    journal: journal::Journal,
+    recorder: recorder::Recorder,
+    newest_record: next_record::NewestRecord,
 }
 
 /// By storage prefix, one for each API version: a resource is cached as it is served.
@@ -157,7 +159,8 @@ impl Api {
                 phases: OnceLock::new(),
                 fences: fence::Fences::default(),
                 recent_writes: guess::RecentWrites::default(),
-                journal: journal::Journal::new(history_size_max),
+                recorder: recorder::Recorder::new(history_size_max),
+                newest_record: next_record::NewestRecord::default(),
             }),
         };
         for (group, resource) in NEEDED.into_iter().chain(RBAC) {

@@ -10,10 +10,10 @@ use kontiki_kinds::catalog::{Catalog, Kind};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use serde_json::Value;
 
-use super::journal::oldest_kept_us;
+use super::recorder::oldest_kept_us;
 use super::{Api, ObjectKey};
 use crate::apiserver::etcd::Stored;
-use crate::history::record::{PREFIX, Pool, RecordKey};
+use crate::history::record::{Pool, RecordKey};
 use crate::history::{Change, Subject, Verb, Write};
 use crate::limits;
 
@@ -28,7 +28,7 @@ pub(crate) struct Listed {
 
 impl Api {
     pub(crate) fn keeps_history(&self) -> bool {
-        self.inner.journal.budget > 0
+        self.inner.recorder.budget > 0
     }
 
     /// The records since a time whose subject is wanted, oldest first.
@@ -53,7 +53,7 @@ impl Api {
     /// Those that have been trimmed meanwhile are missing.
     pub(crate) async fn read_records(&self, listed: &[Listed]) -> Result<Vec<Change>, ApiError> {
         let reads = Vec::from_iter(listed.iter().map(|listed| self.inner.storage.get(listed.key.clone())));
-        let values: Vec<_> = futures::stream::iter(reads).buffered(limits::JOURNAL_READS_AT_ONCE).try_collect().await?;
+        let values: Vec<_> = futures::stream::iter(reads).buffered(limits::RECORDS_READS_AT_ONCE).try_collect().await?;
         let catalog = self.catalog();
         let change = |(Listed { version, record, .. }, (stored, _)): (&Listed, (Option<Stored>, i64))| {
             let time = Timestamp::from_microsecond(record.unix_us.try_into().ok()?).ok()?;
@@ -105,13 +105,6 @@ impl Api {
         let birth =
             |(key, revision): (Bytes, i64)| (String::from_utf8_lossy(&key[NAMESPACES.len()..]).into(), revision);
         Ok(keys.into_iter().map(birth).collect())
-    }
-
-    /// Returns when there may be a record after `revision`.
-    pub(crate) async fn next_record(&self, revision: i64) -> Result<(), ApiError> {
-        let mut watch = self.inner.storage.watch(PREFIX, revision.saturating_add(1).max(1)).await?;
-        while watch.next().await.is_ok_and(|batch| batch.events.is_empty()) {}
-        Ok(())
     }
 
     /// Gives the resource its full name, and drops the namespace of a cluster-scoped one. `None` if it is not served.

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::commit::{Commit, Committed};
 use super::guess::Base;
-use super::journal::Transaction;
+use super::recorder::Transaction;
 use super::{Api, ObjectKey};
 use crate::apiserver::etcd::Written;
 use crate::apiserver::revocation::records;

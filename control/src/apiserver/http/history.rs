@@ -26,9 +26,9 @@ impl HttpServer {
     pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
         let text = |name| query.param(name).unwrap_or_default().to_owned();
         let mut subject = Subject { resource: text("resource"), namespace: text("namespace"), name: text("name") };
-        let since = query.param("since").map_or(Ok(limits::JOURNAL_AGE_MAX), duration::parse);
+        let since = query.param("since").map_or(Ok(limits::RECORDS_AGE_MAX), duration::parse);
         let since = since.map_err(|why| ApiError::bad_request(format!("since: {why}")))?;
-        let limit = query.param("limit").map_or(Ok(limits::JOURNAL_CHANGES_MAX), str::parse);
+        let limit = query.param("limit").map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
         let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;
         let api = &self.inner.api;
         let kind = api.resolve(&mut subject);
@@ -66,10 +66,8 @@ impl HttpServer {
     pub(super) async fn next_change(&self, query: &Query) -> HandlerResult {
         let after = query.param("after").and_then(|revision| revision.parse().ok());
         let after = after.ok_or_else(|| ApiError::bad_request("after: not a revision"))?;
-        let next = tokio::time::timeout(limits::JOURNAL_WAIT_MAX, self.inner.api.next_record(after));
-        if let Some(Ok(result)) = self.inner.shutdown.run_until_cancelled(next).await {
-            result?;
-        }
+        let next = tokio::time::timeout(limits::RECORDS_WAIT_MAX, self.inner.api.next_record(after));
+        self.inner.shutdown.run_until_cancelled(next).await;
         Ok(respond::json(StatusCode::OK, &respond::success(200)))
     }
 
@@ -158,8 +156,8 @@ pub(super) fn newest(listed: &[Listed], limit: usize) -> &[Listed] {
     let mut size = 0_usize;
     let fits = |listed: &&Listed| {
         size = size.saturating_add(listed.record.size);
-        size <= limits::JOURNAL_ANSWER_SIZE_MAX
+        size <= limits::RECORDS_ANSWER_SIZE_MAX
     };
-    let count = listed.iter().rev().take(limit.min(limits::JOURNAL_CHANGES_MAX)).take_while(fits).count();
+    let count = listed.iter().rev().take(limit.min(limits::RECORDS_CHANGES_MAX)).take_while(fits).count();
     &listed[listed.len() - count..]
 }

@@ -66,7 +66,7 @@ impl HttpServer {
             ApiError::new(409, "Conflict", format!("cannot undo {}/{}: {why}", subject.resource, subject.name))
         };
         // The read of the object below must not be ahead of the changes, so they are listed once more after it.
-        let list = || self.records_of(user, subject, limits::JOURNAL_AGE_MAX);
+        let list = || self.records_of(user, subject, limits::RECORDS_AGE_MAX);
         let changes = api.read_records(newest(&list().await?, usize::MAX)).await?;
         let Some(last) = changes.last() else {
             return Err(if is_served { refuse("it has no history") } else { unknown_kind(subject) });

@@ -124,6 +124,15 @@ impl World {
         Storage::connect(std::slice::from_ref(&self.etcd.endpoint)).unwrap()
     }
 
+    /// The store's metrics page.
+    pub async fn store_metrics(&self) -> String {
+        let mut stream = TcpStream::connect(self.etcd.endpoint.trim_start_matches("http://")).await.unwrap();
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut page = String::new();
+        stream.read_to_string(&mut page).await.unwrap();
+        page
+    }
+
     /// Compacts the store's whole history.
     pub async fn compact(&self) {
         let storage = self.storage();

@@ -17,7 +17,7 @@ use crate::history::{Subject, Verb, Write, delta};
 use crate::{clock, limits};
 
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct Recorder {
     /// Of each pool, in bytes. 0 keeps no history.
     pub budget: usize,
     /// What this server has added to each pool since it last trimmed it.
@@ -25,13 +25,13 @@ pub(super) struct Journal {
     has_grown: Notify,
 }
 
-impl Journal {
+impl Recorder {
     pub(super) fn new(size_max: usize) -> Self {
         Self { budget: size_max / Pool::ALL.len(), added: Default::default(), has_grown: Notify::new() }
     }
 
     fn is_due(&self, pool: Pool) -> bool {
-        self.added[pool as usize].load(Ordering::Relaxed) > self.budget / limits::JOURNAL_TRIMS_PER_BUDGET
+        self.added[pool as usize].load(Ordering::Relaxed) > self.budget / limits::RECORDS_TRIMS_PER_BUDGET
     }
 }
 
@@ -66,15 +66,15 @@ impl Api {
 
     /// What stores the record, if the write gets one.
     async fn record(&self, transaction: &Transaction<'_>) -> Vec<Precondition> {
-        let (journal, key) = (&self.inner.journal, transaction.key);
-        if journal.budget == 0 {
+        let (recorder, key) = (&self.inner.recorder, transaction.key);
+        if recorder.budget == 0 {
             return Vec::new();
         }
         let unix_us = clock::unix_us();
         let Some((mut write, object)) = describe(transaction, unix_us) else { return Vec::new() };
         let encode = |write: &Write| serde_json::to_vec(write).expect("JSON values serialize");
         let (mut plain, stored_size) = (encode(&write), transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len()));
-        if plain.len() + stored_size > limits::JOURNAL_TRANSACTION_SIZE_MAX || plain.len() > journal.budget / 4 {
+        if plain.len() + stored_size > limits::RECORDS_TRANSACTION_SIZE_MAX || plain.len() > recorder.budget / 4 {
             (write.before, write.after, write.omitted) = (Value::Null, Value::Null, Some("too large to keep".into()));
             plain = encode(&write);
         }
@@ -90,29 +90,29 @@ impl Api {
         else {
             return Vec::new();
         };
-        journal.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
-        if journal.is_due(pool) {
-            journal.has_grown.notify_one();
+        recorder.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
+        if recorder.is_due(pool) {
+            recorder.has_grown.notify_one();
         }
         fence.into_iter().chain([Precondition::Replace { key: path.into(), mod_revision: 0, value }]).collect()
     }
 
     /// Keeps the history within its age and size. Every server does, since only it knows how much it has added.
     pub(crate) async fn trim_history(self, shutdown: CancellationToken) {
-        let journal = &self.inner.journal;
+        let recorder = &self.inner.recorder;
         let work = async {
             // Waits first: a machine that has just started may not know the time yet.
-            let mut deadline = Box::pin(tokio::time::sleep(limits::JOURNAL_TRIM_INTERVAL));
+            let mut deadline = Box::pin(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
             loop {
                 let is_time = tokio::select! {
                     () = &mut deadline => true,
-                    () = journal.has_grown.notified() => false,
+                    () = recorder.has_grown.notified() => false,
                 };
                 if is_time {
-                    deadline.set(tokio::time::sleep(limits::JOURNAL_TRIM_INTERVAL));
+                    deadline.set(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
                 }
-                for pool in Pool::ALL.into_iter().filter(|pool| is_time || journal.is_due(*pool)) {
-                    journal.added[pool as usize].store(0, Ordering::Relaxed);
+                for pool in Pool::ALL.into_iter().filter(|pool| is_time || recorder.is_due(*pool)) {
+                    recorder.added[pool as usize].store(0, Ordering::Relaxed);
                     if let Err(failure) = self.trim(pool).await {
                         tracing::debug!(%failure, "cannot trim the history");
                     }
@@ -125,7 +125,7 @@ impl Api {
     async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
         let storage = &self.inner.storage;
         let keys = Vec::from_iter(storage.keys(pool.prefix(), pool.prefix()).await?.into_iter().map(|(key, _)| key));
-        match last_expired(&keys, oldest_kept_us(), self.inner.journal.budget) {
+        match last_expired(&keys, oldest_kept_us(), self.inner.recorder.budget) {
             Some(last) => storage.delete_through(pool.prefix(), last).await,
             None => Ok(()),
         }
@@ -133,7 +133,7 @@ impl Api {
 }
 
 pub(super) fn oldest_kept_us() -> u64 {
-    clock::unix_us().saturating_sub(limits::JOURNAL_AGE_MAX.as_secs() * 1_000_000)
+    clock::unix_us().saturating_sub(limits::RECORDS_AGE_MAX.as_secs() * 1_000_000)
 }
 
 /// Whether the store has refused a transaction that it may take without the record.
