@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::support::dev::{Dev, TIMEOUT};
-use crate::support::{KONTIKI, succeed, text, wait_for};
+use crate::support::{KONTIKI, text, wait_for};
 
 const SHOP: &str = "---
 {apiVersion: v1, kind: Namespace, metadata: {name: shop}}
@@ -45,12 +45,6 @@ fn changes(kubeconfig: &Path, line: &str) -> Vec<Value> {
     answer["changes"].as_array().unwrap().clone()
 }
 
-fn etcdctl(dev: &Dev, line: &str) -> String {
-    let script = format!(". {}; etcdctl {line}", dev.ready["etcdctl"]["environment"].as_str().unwrap());
-    let path = std::env::join_paths([crate::support::client("etcdctl").parent().unwrap()]).unwrap();
-    text(&succeed(Command::new("/bin/sh").env("PATH", path).args(["-c", &script])).stdout)
-}
-
 #[test]
 fn changes_and_deletions_are_undone_after_the_loss_of_the_leader() {
     let mut dev = Dev::start(3, 0);
@@ -61,8 +55,7 @@ fn changes_and_deletions_are_undone_after_the_loss_of_the_leader() {
     kubectl.run(&words("-n shop scale deployment/web --replicas=3"));
     kubectl.file("apply", &SHOP.replace("horse", "zebra").replace("web:1", "web:3"));
     kubectl.run(&words("-n shop delete configmap/site pvc/data"));
-    let leader = etcdctl(&dev, "endpoint status").lines().position(|line| line.contains(", true, ")).unwrap();
-    dev.kill(&format!("server-{}", leader + 1));
+    let leader = dev.kill_leader();
 
     let shown = wait_for("the history", TIMEOUT, || run(admin, "history -n shop deploy/web").ok());
     for part in
@@ -90,8 +83,8 @@ fn changes_and_deletions_are_undone_after_the_loss_of_the_leader() {
     let said = secret.map(|line| run(admin, line).unwrap()).concat();
     assert!(said.contains("(hidden, changed)") && !VALUES.iter().any(|value| said.contains(value)), "{said}");
     assert_eq!(get("secret/key", ".data.word"), "aG9yc2U=");
-    dev.restart(&format!("server-{}", leader + 1));
-    let stored = etcdctl(&dev, "get --prefix /kontiki/history/");
+    dev.restart(&leader);
+    let stored = dev.etcdctl("get --prefix /kontiki/history/");
     assert!(stored.contains("k8s:enc:") && !VALUES.iter().any(|value| stored.contains(value)));
     dev.stop();
 }

@@ -35,6 +35,28 @@ spec:
 ---
 ";
 
+/// A pod with a priority class of its own. No node has room for two of them.
+fn holding_a_port(name: &str, priority: i32) -> String {
+    format!(
+        "---
+{{apiVersion: scheduling.k8s.io/v1, kind: PriorityClass, metadata: {{name: {name}}}, value: {priority}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {{name: {name}}}
+spec:
+  priorityClassName: {name}
+  terminationGracePeriodSeconds: 0
+  containers:
+    - name: main
+      image: busybox
+      imagePullPolicy: Never
+      command: [sh, -c, 'exec sleep 600']
+      ports: [{{containerPort: 80, hostPort: 8099}}]
+"
+    )
+}
+
 /// The exit code, and all that was printed. The manifest comes through a pipe, as Helm's does.
 fn plan(dev: &Dev, manifest: &str) -> (i32, String) {
     let input = dev.kubectl().manifest(manifest).reopen().unwrap();
@@ -59,7 +81,7 @@ fn check(dev: &Dev, manifest: &str, code: i32, parts: &[(&str, usize)]) {
 
 #[test]
 fn a_plan_foresees_pods_and_changes_nothing_and_a_trace_follows_the_command() {
-    let mut dev = Dev::start(1, 1);
+    let mut dev = Dev::start(3, 1);
     let kubectl = dev.kubectl();
     let windows = format!("\u{feff}{}", SHOP.replace('\n', "\r\n"));
     check(&dev, &windows, 4, &[("  create web-", 2), (" on node-1", 2), ("horse", 0), ("5 to create", 1)]);
@@ -75,6 +97,12 @@ fn a_plan_foresees_pods_and_changes_nothing_and_a_trace_follows_the_command() {
     check(&dev, &SHOP.replace("replicas:", "replica:"), 3, &[("unknown field \"spec.replica\"", 1)]);
     check(&dev, "", 1, &[("no objects", 1)]);
     assert_eq!(kubectl.run(&["-n", "shop", "get", "deployment/web", "-ojsonpath={.metadata.generation}"]), "1");
+
+    kubectl.file("apply", &holding_a_port("low", 1));
+    kubectl.await_field("pod/low", ".spec.nodeName", "node-1");
+    dev.kill_leader();
+    wait_for("a plan after the election", TIMEOUT, || (plan(&dev, SHOP).0 == 0).then_some(()));
+    check(&dev, &holding_a_port("high", 2), 4, &[("  preempt low on node-1", 1), ("  create high on node-1", 1)]);
 
     let pod = kubectl.run(&["-n", "shop", "get", "pods", "-ojsonpath={.items[0].metadata.name}"]);
     let traced = wait_for("the first log line", TIMEOUT, || {

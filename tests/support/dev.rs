@@ -115,6 +115,20 @@ impl Dev {
         wait_for(&format!("{name} to exit"), TIMEOUT, || (!Path::new(&format!("/proc/{pid}")).exists()).then_some(()));
     }
 
+    /// Returns its name.
+    pub fn kill_leader(&self) -> String {
+        let leading = || self.etcdctl("endpoint status").lines().position(|line| line.contains(", true, "));
+        let name = format!("server-{}", wait_for("a leader", TIMEOUT, leading) + 1);
+        self.kill(&name);
+        name
+    }
+
+    pub fn etcdctl(&self, line: &str) -> String {
+        let script = format!(". {}; etcdctl {line}", self.ready["etcdctl"]["environment"].as_str().unwrap());
+        let path = std::env::join_paths([client("etcdctl").parent().unwrap()]).unwrap();
+        text(&succeed(Command::new("/bin/sh").env("PATH", path).args(["-c", &script])).stdout)
+    }
+
     /// Starts a killed server or agent again.
     pub fn restart(&self, name: &str) {
         let arguments = self.process(name)["arguments"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
