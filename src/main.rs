@@ -54,10 +54,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-/// A write costs a few dozen small allocations on each member. mimalloc saves a tenth of the CPU time over the C
-/// library's allocator.
+/// A write costs a few dozen small allocations on each member, for which the C library's allocator is slow. With
+/// mimalloc, fragmentation makes a busy server grow.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
 #[derive(Parser)]

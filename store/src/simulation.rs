@@ -41,7 +41,7 @@ use self::timeline::Timeline;
 
 /// As in the program. Runs are slower with glibc's allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// What one seed led to.
 struct Run {
