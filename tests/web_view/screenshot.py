@@ -3,23 +3,12 @@
 `cargo xtask screenshot` starts it in a new network namespace, with the program and the file to write.
 """
 
-import json
 import re
-import subprocess
 import sys
-import tempfile
 
 from browser import Kubectl, chromium
+from cluster import development_cluster
 from playwright.sync_api import expect
-
-SETUP = """
-    ip link set lo up
-    mkdir -p image/bin
-    cp /bin/busybox image/bin
-    ln -s busybox image/bin/sh
-    ln -s busybox image/bin/sleep
-    tar -cf busybox.tar -C image .
-"""
 
 
 def photograph(ready: dict, file: str) -> None:
@@ -39,14 +28,8 @@ def photograph(ready: dict, file: str) -> None:
 
 def main() -> None:
     program, file = sys.argv[1:]
-    with tempfile.TemporaryDirectory() as scratch:
-        subprocess.run(["sh", "-ec", SETUP], cwd=scratch, check=True)
-        command = [program, "dev", "--agents=3", "--output=json", f"--image=busybox={scratch}/busybox.tar"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
-            try:
-                photograph(json.loads(dev.stdout.readline()), file)
-            finally:
-                dev.terminate()
+    with development_cluster(program, agents=3) as ready:
+        photograph(ready, file)
 
 
 if __name__ == "__main__":

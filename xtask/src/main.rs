@@ -58,6 +58,7 @@ cargo xtask <command>
   soak     churn pods and custom resources under faults for 30 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
   screenshot       take README's picture of the web view
+  view-speed       measure the web view in Chromium, with 100 and 10,000 pods; takes a program other than this tree's
   aarch64  check that the node agent compiles for aarch64
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
@@ -88,6 +89,7 @@ fn main() -> ExitCode {
         "simulate" => simulate::command(&rest),
         "soak" => soak::command(&rest),
         "screenshot" => web_view::screenshot(),
+        "view-speed" => web_view::speed(&rest),
         "aarch64" => aarch64::command(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),

@@ -1,4 +1,4 @@
-//! What the web view needs: a browser for its test, the checks of its script, and `cargo xtask screenshot`.
+//! What the web view needs: a browser for its test, the checks of its script, its screenshot and its benchmark.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -39,13 +39,31 @@ pub fn check_script() -> Result<(), Failure> {
 }
 
 pub fn screenshot() -> Result<(), Failure> {
+    let mut script = script("screenshot")?;
+    let program = programs::kontiki(programs::built(cargo("build").args(["--bin", "kontiki"]))?)?;
+    run(script.arg(program).arg(SCREENSHOT))
+}
+
+/// `cargo xtask view-speed [PROGRAM]`
+pub fn speed(rest: &[String]) -> Result<(), Failure> {
+    let mut script = script("speed")?;
+    let program = match rest {
+        [] => programs::kontiki(programs::built(cargo("build").args(["--release", "--bin", "kontiki"]))?)?,
+        [program] => std::fs::canonicalize(program).map_err(|error| Failure::new(format!("{program}: {error}")))?,
+        _ => return Err(Failure::new("usage: cargo xtask view-speed [PROGRAM]")),
+    };
+    run(script.arg(program))
+}
+
+/// Runs in a new network namespace.
+fn script(name: &str) -> Result<Command, Failure> {
     if !setup::is_root() {
-        return Err(Failure::new("screenshot needs root"));
+        return Err(Failure::new("this command needs root"));
     }
     setup::ensure(setup::SOAK)?;
     let (_, python) = browser()?;
-    let program = programs::kontiki(programs::built(cargo("build").args(["--bin", "kontiki"]))?)?;
     let mut command = Command::new("unshare");
     command.current_dir(workspace()).env("PATH", path_with_tools()).args(["--net", "--mount"]).arg(python);
-    run(command.args(["-B", "tests/web_view/screenshot.py"]).arg(program).arg(SCREENSHOT))
+    command.args(["-B", &format!("tests/web_view/{name}.py")]);
+    Ok(command)
 }
