@@ -24,6 +24,7 @@ mod clients;
 mod cluster;
 mod executor;
 mod faults;
+mod findings;
 mod network;
 mod operator;
 mod plan;

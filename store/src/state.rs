@@ -226,10 +226,8 @@ impl State {
     }
 
     /// Commits everything applied since the last commit, together with the watermark, in one write, and publishes it to
-    /// readers and watchers. Only then may replies be sent.
-    ///
-    /// # Panics
-    /// When the write fails: the database is unusable, and the entries must not count as applied.
+    /// readers and watchers. Only then may replies be sent. A failed write ends the process, since the entries must not
+    /// count as applied.
     pub fn commit(&mut self, applied: Applied) {
         let Stage { revision, floor, .. } = self.stage;
         let fresh = Stage { revision, floor, auth: self.stage.auth.clone(), ..Stage::default() };
@@ -253,8 +251,7 @@ impl State {
             watermark.put(&mut batch);
         }
         let writing = Stopwatch::start();
-        let written = self.engine.write(batch).map_err(|error| self.engine.exit_if_full(error));
-        written.expect("the state database must accept writes");
+        self.engine.write_or_exit(batch);
         self.core.metrics.commit.observe(writing.elapsed().as_secs_f64());
         self.core.metrics.add(&counts);
         // Published before the data, so that whoever sees a change also sees the permissions that preceded it.

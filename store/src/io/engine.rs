@@ -132,6 +132,14 @@ impl Engine {
         self.db.write(&batch)
     }
 
+    /// Like [`Engine::write`], but ends the process on an error: the database accepts no more writes after one, and the
+    /// next start replays what it has lost from the log.
+    pub(crate) fn write_or_exit(&self, batch: Batch) {
+        if let Err(error) = self.write(batch).map_err(|error| self.exit_if_full(error)) {
+            self.abort("written", &error);
+        }
+    }
+
     /// Whether the next write may wait for the disk, because flushes or compactions lag behind.
     pub(crate) fn may_stall(&self) -> bool {
         self.db.may_stall()
@@ -181,6 +189,11 @@ impl Engine {
     /// Aborts the process after a read error, so that corrupt data is neither served nor hashed. If the data is
     /// damaged, the next start finds the marker file and rebuilds this member from the others.
     pub fn abort_unreadable(&self, error: &io::Error) -> ! {
+        self.abort("read", error)
+    }
+
+    /// A write also reports damage, which a background compaction has come across.
+    fn abort(&self, access: &str, error: &io::Error) -> ! {
         let remedy = match (error.kind(), self.files.path.parent()) {
             (io::ErrorKind::InvalidData, Some(dir)) => match mark_damaged(dir, &error.to_string()) {
                 Ok(()) => "the next start rebuilds it from the other members".to_owned(),
@@ -188,7 +201,7 @@ impl Engine {
             },
             _ => "aborting the process".to_owned(),
         };
-        super::abort(&format!("the state database cannot be read: {error}; {remedy}"))
+        super::abort(&format!("the state database cannot be {access}: {error}; {remedy}"))
     }
 
     /// Memory used by unflushed writes.

@@ -114,7 +114,7 @@ impl Compactor {
         if done {
             watermark::put_pruned(&mut batch, pass.floor);
         }
-        engine.write(batch).expect("the state database must accept writes");
+        engine.write_or_exit(batch);
         metrics.pause_ms.observe(milliseconds(watch.lap()));
         metrics.records.inc_by(removed.len() as u64);
         if done {
