@@ -101,6 +101,22 @@ def a_custom_kind_has_its_table(page: Page, kubectl: Kubectl) -> None:
     expect(page.get_by_role("cell", name=MARKUP)).to_be_visible()
 
 
+def a_long_table_has_pages(page: Page, kubectl: Kubectl) -> None:
+    names = [f"w-{number:03}" for number in range(110)]
+    widgets = [{"apiVersion": "test.example/v1", "kind": "Widget", "metadata": {"name": name}} for name in names]
+    kubectl("delete widget w")
+    kubectl("create --filename=-", json.dumps({"apiVersion": "v1", "kind": "List", "items": widgets}))
+    shown, pages = page.locator("#objects td:nth-child(2)"), page.get_by_label("Result pages")
+    expect(pages).to_contain_text("Page 1 of 3")
+    expect(shown).to_have_text(names[:50])
+    pages.get_by_role("link", name="Next").click()
+    expect(shown).to_have_text(names[50:100])
+    kubectl("delete widget w-000")
+    expect(shown).to_have_text(names[51:101])
+    page.get_by_label("Search").fill("w-109")
+    expect(shown).to_have_text(["w-109"])
+
+
 def no_write_is_lost_with_the_leader(page: Page) -> None:
     go(page, "Failover")
     leader = page.locator("#leader")
@@ -176,6 +192,7 @@ def main() -> None:
         a_log_follows_and_stays_text(page)
         a_pending_pod_comes_first(page, kubectl)
         a_custom_kind_has_its_table(page, kubectl)
+        a_long_table_has_pages(page, kubectl)
         no_write_is_lost_with_the_leader(page)
         a_change_is_undone(page, kubectl)
         a_killed_server_starts_again(page)

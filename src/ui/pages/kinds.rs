@@ -7,7 +7,7 @@ use kontiki_control::history::Subject;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::parts::{empty, pod_link, select, table};
+use super::parts::{empty, pager, pod_link, select, table};
 use super::{Screen, history};
 use crate::api;
 use crate::ui::feeds::after;
@@ -16,7 +16,9 @@ use crate::ui::item::{list, text};
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const TABLE: &str = "application/json;g=meta.k8s.io;v=v1;as=Table";
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
-const ROWS_MAX: usize = 500;
+const ROWS_PER_PAGE: usize = 50;
+/// Of all pages together, and of a search.
+const ROWS_MAX: usize = 2000;
 
 struct Kind {
     /// `v1/services` or `apps/v1/deployments`.
@@ -73,11 +75,20 @@ fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
         section #objects aria-label="Objects" { @match kinds.iter().find(|kind| kind.id == id) {
             None => (empty("The cluster has no such kind.")),
             Some(kind) => {
-                @let listed = screen.app.listed(&path(kind, namespace), "", ROWS_MAX, TABLE);
+                @let listed = screen.app.listed(&path(kind, namespace), "", limit(screen), TABLE);
                 (screen.show(listed, |listed| rows(screen, kind, listed)))
             }
         } }
     }
+}
+
+fn page_number(screen: &Screen<'_>) -> usize {
+    screen.given.get("page").parse().unwrap_or(1).clamp(1, ROWS_MAX / ROWS_PER_PAGE)
+}
+
+/// A page lists those before it too, because a continue token would pin it to an old revision.
+fn limit(screen: &Screen<'_>) -> usize {
+    if screen.given.get("q").is_empty() { page_number(screen) * ROWS_PER_PAGE } else { ROWS_MAX }
 }
 
 fn path(kind: &Kind, namespace: &str) -> String {
@@ -105,9 +116,19 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
     let query = screen.given.get("q").to_lowercase();
     let matches = |row: &&Value| list(row, "/cells").iter().any(|cell| shown(cell).to_lowercase().contains(&query));
     let found = Vec::from_iter(list(listed, "/rows").iter().filter(matches));
-    let body = html! { @for row in &found {
+    let is_cut = !text(listed, "/metadata/continue").is_empty();
+    let unlisted = listed["metadata"]["remainingItemCount"].as_u64().map_or(is_cut.into(), |count| count as usize);
+    let count = found.len().saturating_add(if query.is_empty() { unlisted } else { 0 });
+    let last = count.min(ROWS_MAX).div_ceil(ROWS_PER_PAGE).max(1);
+    let number = page_number(screen).min(last);
+    let to_page = |page: &str| {
+        let [namespace, query] = ["namespace", "q"].map(|name| (name, screen.given.get(name)));
+        api::with_query("/kinds", &[("kind", &kind.id), namespace, query, ("page", page)])
+    };
+    let body = html! { @for row in found.chunks(ROWS_PER_PAGE).nth(number - 1).unwrap_or_default() {
         @let [namespace, name] = ["/namespace", "/name"].map(|field| text(&row["object"]["metadata"], field).to_owned());
-        tr {
+        // With an id, a new row does not make the script rewrite all below it.
+        tr id={ "row/" (namespace) "/" (name) } {
             @if kind.is_namespaced { td.quiet { (namespace) } }
             @for (at, _) in &columns { td {
                 @if *at == 0 && kind.resource == "pods" {
@@ -125,7 +146,8 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
         } @else {
             (table(&kind.resource, &Vec::from_iter(heads.chain(["Past"])), &body))
         }
-        @if !text(listed, "/metadata/continue").is_empty() {
+        (pager(number, last, to_page))
+        @if is_cut && limit(screen) == ROWS_MAX {
             p.quiet { "Only the first " (ROWS_MAX) " are searched and shown. Choose a namespace for others." }
         }
     }

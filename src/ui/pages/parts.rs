@@ -79,6 +79,15 @@ pub(super) fn table(label: &str, heads: &[&str], rows: &Markup) -> Markup {
     } } }
 }
 
+/// Links to the neighbours of page `number`, which counts from 1.
+pub(super) fn pager(number: usize, last: usize, to_page: impl Fn(&str) -> String) -> Markup {
+    html! { @if last > 1 { nav #pages .row aria-label="Result pages" {
+        @if number > 1 { a href=(to_page(&(number - 1).to_string())) rel="prev" { "Previous" } }
+        span.quiet { "Page " (number) " of " (last) }
+        @if number < last { a href=(to_page(&(number + 1).to_string())) rel="next" { "Next" } }
+    } } }
+}
+
 pub(super) fn diff(before: &Value, after: &Value) -> Markup {
     let lines = diff::lines(before, after);
     html! { @if !lines.is_empty() { pre.diff {

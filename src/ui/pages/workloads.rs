@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use kontiki_control::history::Subject;
 use maud::{Markup, html};
 
-use super::parts::{badge, bar, empty, failure, link, search_link, select};
+use super::parts::{badge, bar, empty, failure, link, pager, search_link, select};
 use super::{Screen, history};
 use crate::api;
 use crate::ui::item::{Health, Item};
@@ -46,9 +46,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 
     let namespaces = BTreeSet::from_iter(all().map(|item| (&*item.namespace, &*item.namespace)));
     let namespaces = Vec::from_iter([("", "All namespaces")].into_iter().chain(namespaces));
-    let to_page = |number: usize| {
-        api::with_query("/workloads", &[("namespace", namespace), ("q", query), ("page", &number.to_string())])
-    };
+    let to_page = |page: &str| api::with_query("/workloads", &[("namespace", namespace), ("q", query), ("page", page)]);
     html! {
         h1 { "Workloads" }
         form #filter role="search" {
@@ -68,11 +66,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
                 _ => p.empty { "Nothing runs yet. Try " code { "kubectl create deployment web --image=nginx" } },
             } }
         }
-        @if last > 1 { nav #pages .row aria-label="Result pages" {
-            @if number > 1 { a href=(to_page(number - 1)) rel="prev" { "Previous" } }
-            span.quiet { "Page " (number) " of " (last) }
-            @if number < last { a href=(to_page(number + 1)) rel="next" { "Next" } }
-        } }
+        (pager(number, last, to_page))
     }
 }
 
