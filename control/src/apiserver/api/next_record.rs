@@ -59,7 +59,10 @@ impl Api {
     async fn watch_records(&self) -> Result<Infallible, StoreFailure> {
         let mut watch = self.inner.storage.watch(PREFIX, 0).await?;
         loop {
-            let batch = watch.next().await.map_err(|ended| StoreFailure::Unavailable(ended.to_string()))?;
+            let batch = watch.next().await.map_err(|ended| {
+                self.inner.storage.leave_current_endpoint();
+                StoreFailure::Unavailable(ended.to_string())
+            })?;
             // Any revision before the watch may have had a record.
             if !batch.is_progress {
                 self.inner.newest_record.revision.send_replace(watch.position.revision);
