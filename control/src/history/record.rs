@@ -79,13 +79,19 @@ impl RecordKey {
     }
 
     pub(crate) fn decode(key: &[u8]) -> Option<Self> {
-        let key = str::from_utf8(key).ok()?;
-        let (pool, rest) = Pool::ALL.into_iter().find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
-        let mut parts = rest.splitn(6, '/');
-        let (unix_us, size) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (pool, unix_us, size, rest) = Self::decode_start(key)?;
+        let mut parts = rest.splitn(4, '/');
         let is_automatic = parts.next()? == "auto";
         let [resource, namespace, name] = [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
         Some(Self { pool, unix_us, size, is_automatic, subject: Subject { resource, namespace, name } })
+    }
+
+    /// The pool, time and size, and the rest of the key. A trim reads these of all keys, so this does not allocate.
+    fn decode_start(key: &[u8]) -> Option<(Pool, u64, usize, &str)> {
+        let key = str::from_utf8(key).ok()?;
+        let (pool, rest) = Pool::ALL.into_iter().find_map(|pool| Some((pool, key.strip_prefix(pool.prefix())?)))?;
+        let mut parts = rest.splitn(3, '/');
+        Some((pool, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
     }
 }
 
@@ -98,9 +104,9 @@ pub(crate) fn weight(size: usize) -> usize {
 pub(crate) fn last_expired<K: AsRef<[u8]>>(keys: &[K], oldest_us: u64, budget: usize) -> Option<&K> {
     let mut total = 0_usize;
     keys.iter().rev().find(|key| {
-        let Some(record) = RecordKey::decode(key.as_ref()) else { return false };
-        total = total.saturating_add(weight(record.size));
-        total > budget || record.unix_us < oldest_us
+        let Some((_, unix_us, size, _)) = RecordKey::decode_start(key.as_ref()) else { return false };
+        total = total.saturating_add(weight(size));
+        total > budget || unix_us < oldest_us
     })
 }
 

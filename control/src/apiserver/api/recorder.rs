@@ -94,7 +94,7 @@ impl Api {
         if recorder.is_due(pool) {
             recorder.has_grown.notify_one();
         }
-        fence.into_iter().chain([Precondition::Replace { key: path.into(), mod_revision: 0, value }]).collect()
+        fence.into_iter().chain([Precondition::Put { key: path.into(), value }]).collect()
     }
 
     /// Keeps the history within its age and size. Every server does, since only it knows how much it has added.

@@ -76,11 +76,14 @@ pub enum Precondition {
     HoldFence { key: Bytes, token: Bytes },
     /// Like `At`, with 0 for a key that does not exist. The write also gives the key this value.
     Replace { key: Bytes, mod_revision: i64, value: Bytes },
+    /// Always holds. The write also gives the key this value.
+    Put { key: Bytes, value: Bytes },
 }
 
 impl Precondition {
-    fn compare(&self) -> pb::Compare {
-        match self {
+    fn compare(&self) -> Option<pb::Compare> {
+        Some(match self {
+            Self::Put { .. } => return None,
             Self::At { key, mod_revision } | Self::Replace { key, mod_revision, .. } => {
                 mod_revision_is(key.clone(), *mod_revision)
             }
@@ -92,13 +95,14 @@ impl Precondition {
             Self::Fence { key, revision } | Self::TakeFence { key, revision, .. } => {
                 pb::Compare { result: CompareResult::Less.into(), ..mod_revision_is(key.clone(), revision + 1) }
             }
-        }
+        })
     }
 
     fn effect(&self) -> Option<Op> {
         match self {
             Self::At { .. } => None,
             Self::Replace { key, value, .. }
+            | Self::Put { key, value }
             | Self::TakeFence { key, token: value, .. }
             | Self::HoldFence { key, token: value } => {
                 Some(Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() }))
@@ -271,7 +275,7 @@ impl Storage {
     ) -> Result<Written, StoreFailure> {
         let lease = if ttl_s > 0 { self.shared_lease(ttl_s).await? } else { 0 };
         let mut compare = vec![mod_revision_is(key.clone(), expected)];
-        compare.extend(preconditions.iter().map(Precondition::compare));
+        compare.extend(preconditions.iter().filter_map(Precondition::compare));
         let op = match &value {
             Some(value) => {
                 Op::RequestPut(pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() })
