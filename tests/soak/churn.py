@@ -6,8 +6,6 @@ would otherwise stay for an hour.
 
 import json
 import subprocess
-import threading
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -15,6 +13,8 @@ from cluster import AGENTS, SERVERS, Cluster, Failure
 
 HERE = Path(__file__).parent
 WIDGETS = 20
+# The store and the watch caches keep five minutes of changes, so a load that speeds up would look like a leak.
+CYCLES_PER_MINUTE = 5
 
 
 def start_residents(cluster: Cluster) -> None:
@@ -38,13 +38,9 @@ def residents(cluster: Cluster) -> list[dict]:
     return json.loads(cluster.kubectl("get", "pods", "--selector=app=resident", "--output=json"))["items"]
 
 
-def run(cluster: Cluster, numbers: Iterator[int], stop: threading.Event) -> int:
-    """Returns the number of cycles."""
-    done = 0
-    while not stop.is_set():
-        cycle(cluster, f"c{next(numbers)}")
-        done += 1
-    return done
+def run(cluster: Cluster, minute: int) -> None:
+    for number in range(CYCLES_PER_MINUTE):
+        cycle(cluster, f"c{minute}-{number}")
 
 
 def cycle(cluster: Cluster, name: str) -> None:

@@ -9,7 +9,6 @@ import shutil
 import signal
 import sys
 import tempfile
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,11 +16,9 @@ from pathlib import Path
 import churn
 import trend
 import usage
-from cluster import VETERAN_SERVER, Cluster, Failure
+from cluster import VETERAN_AGENT, VETERAN_SERVER, Cluster, Failure
 from faults import FAULTS
 
-# The rest of a minute is for the last cycle to end, and for the measurement.
-CHURN_S = 45
 # The store reaches its working size only after two compactions, five minutes apart.
 MINUTES_MIN = 30
 
@@ -56,32 +53,40 @@ def main() -> None:
 
 
 def soak(cluster: Cluster, minutes: int, csv: Path) -> list[trend.Sample]:
-    samples, cycles = [], itertools.count(1)
+    samples, connections = [], []
     churn.start_residents(cluster)
     for minute, fault in zip(range(1, minutes + 1), itertools.cycle(FAULTS)):
-        start, stop = time.monotonic(), threading.Event()
+        start = time.monotonic()
         with ThreadPoolExecutor() as pool:
-            churning = pool.submit(churn.run, cluster, cycles, stop)
+            churning = pool.submit(churn.run, cluster, minute)
             try:
                 time.sleep(2 + minute % 5)
                 fault(cluster)
                 cluster.await_health()
                 # So the veteran has the controllers in every measurement.
                 cluster.move_leader(VETERAN_SERVER)
-                time.sleep(max(0, start + CHURN_S - time.monotonic()))
             except BaseException:
                 cluster.give_up()
                 raise
-            finally:
-                stop.set()
-        done = churning.result()
+        churning.result()
+        churned_s = time.monotonic() - start
         cluster.move_leader(VETERAN_SERVER)
         time.sleep(max(5, start + 60 - time.monotonic()))
         samples.append(usage.measure(cluster))
+        connections.append(usage.agent_connections(cluster))
         csv.write_text(trend.csv(samples))
-        print(f"minute {minute}: {fault.__name__.replace('_', ' ')}, {done} cycles", flush=True)
+        print(f"minute {minute}: {fault.__name__.replace('_', ' ')}, busy for {churned_s:.0f} s", flush=True)
     churn.check_residents(cluster)
+    await_idle_connections(cluster, min(connections[: minutes // 3]))
     return samples
+
+
+def await_idle_connections(cluster: Cluster, before: int) -> None:
+    """Those that a burst has left idle would hide a leak, until the servers close them."""
+    limit, _ = trend.ALLOWANCE["descriptors"]
+    what = f"the connections of {VETERAN_AGENT} to fall back to about {before}"
+    cluster.until(what, lambda: usage.agent_connections(cluster) <= before + limit)
+    print(f"{VETERAN_AGENT} has {usage.agent_connections(cluster)} connections, after {before} in the warm-up")
 
 
 if __name__ == "__main__":

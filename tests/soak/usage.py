@@ -16,8 +16,12 @@ def measure(cluster: Cluster) -> Sample:
         status = (process / "status").read_text()
         # Pages of the program are left out: the kernel can drop them.
         sample[name, "memory kB"] = int(re.search(r"RssAnon:\s*(\d+)", status)[1])
-        sample[name, "descriptors"] = len(list((process / "fd").iterdir()))
+        # RocksDB's tables come and go with compactions, and count as disk space. A deleted one has another ending.
+        sample[name, "descriptors"] = sum(not target.endswith(".sst") for target in descriptors(cluster.pid(name)))
         sample[name, "threads"] = int(re.search(r"Threads:\s*(\d+)", status)[1])
+    # These swing with each fault and burst, so they are checked once the load has ended.
+    sample[VETERAN_SERVER, "descriptors"] -= connections_between(cluster, AGENTS, [VETERAN_SERVER])
+    sample[VETERAN_AGENT, "descriptors"] -= agent_connections(cluster)
     # These outlive a process, and a kill may leave them behind.
     for name in SERVERS:
         sample[name, "log kB"] = disk_kb(cluster.data / name / "member/log")
@@ -33,6 +37,27 @@ def measure(cluster: Cluster) -> Sample:
     sample["machine", "links"] = len(output("ip", "--oneline", "link").splitlines())
     sample["machine", "nftables bytes"] = len(output("nft", "--stateless", "list", "ruleset"))
     return sample
+
+
+def agent_connections(cluster: Cluster) -> int:
+    return connections_between(cluster, [VETERAN_AGENT], SERVERS)
+
+
+def connections_between(cluster: Cluster, agents: list[str], servers: list[str]) -> int:
+    """Only those that both ends hold, so one that an end has forgotten to close stays among its descriptors."""
+    opened = {(peer, own) for name in agents for own, peer in connections(cluster.pid(name))}
+    return sum(len(opened & connections(cluster.pid(name))) for name in servers)
+
+
+def descriptors(pid: int) -> list[str]:
+    return output("find", f"/proc/{pid}/fd", "-mindepth", "1", "-printf", "%l\n").splitlines()
+
+
+def connections(pid: int) -> set[tuple[str, str]]:
+    """The process's own port and that of its peer, for each TCP socket that it holds."""
+    held = set(descriptors(pid))
+    rows = [line.split() for table in ["tcp", "tcp6"] for line in read(Path(f"/proc/{pid}/net/{table}")).splitlines()]
+    return {(row[1][-4:], row[2][-4:]) for row in rows if f"socket:[{row[9]}]" in held}
 
 
 def disk_kb(folder: Path) -> int:
