@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::support::KONTIKI;
+use crate::support::memory::{peak_bytes, reset_peak};
 use api::{Answer, Server};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -26,17 +27,6 @@ fn limited(descriptors: u32) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -n \"$0\" && exec \"$@\"", &descriptors.to_string(), KONTIKI]);
     command
-}
-
-/// Peak memory of a process since the last [`reset_peak`].
-fn peak_bytes(pid: i32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
-}
-
-fn reset_peak(pid: i32) {
-    std::fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
 }
 
 async fn idle_connections(address: &str, count: usize) -> Vec<TcpStream> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::memory::resident_bytes;
 use crate::support::store::StoreCluster;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -16,12 +17,6 @@ use tonic::Code;
 
 /// Allowed growth of a member's memory; the allocator keeps buffers of closed connections for a while.
 const GROWTH_BYTES: u64 = 96 << 20;
-
-fn resident_bytes(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
-}
 
 async fn assert_works(cluster: &StoreCluster) {
     let mut client = KvClient::new(cluster.channel(0));

@@ -1,8 +1,8 @@
 //! Many keys and a long history: full scans need little memory, and compaction does not block writes.
 
-use std::fs;
 use std::time::{Duration, Instant};
 
+use crate::support::memory::{peak_bytes, reset_peak, resident_bytes};
 use crate::support::store::StoreCluster;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_api::etcdserverpb as pb;
@@ -46,23 +46,12 @@ async fn fill(channel: &Channel, keys: usize, rounds: usize) {
     futures::stream::iter(puts.into_iter().map(put)).buffer_unordered(8).try_collect::<()>().await.unwrap();
 }
 
-/// A process' memory in bytes: `VmRSS` is the current value, `VmHWM` the peak since [`reset_peak`].
-fn memory_bytes(pid: u32, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
-    line.trim_start_matches(':').trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
-}
-
-fn reset_peak(pid: u32) {
-    fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
-}
-
 /// The growth of a process' peak memory during `work`.
 async fn growth(pid: u32, work: impl Future<Output = ()>) -> u64 {
     reset_peak(pid);
-    let before = memory_bytes(pid, "VmRSS");
+    let before = resident_bytes(pid);
     work.await;
-    memory_bytes(pid, "VmHWM").saturating_sub(before)
+    peak_bytes(pid).saturating_sub(before)
 }
 
 async fn stream_all(channel: &Channel) {

@@ -5,6 +5,7 @@ pub mod images;
 pub mod kubectls;
 pub mod load;
 pub mod machines;
+pub mod memory;
 pub mod pki;
 pub mod store;
 

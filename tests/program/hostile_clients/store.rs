@@ -14,7 +14,8 @@ use pb::watch_request::RequestUnion;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{GROWTH_BYTES, PROMPT, idle_connections, limited, peak_bytes, reset_peak};
+use super::{GROWTH_BYTES, PROMPT, idle_connections, limited};
+use crate::support::memory::{peak_bytes, reset_peak};
 use crate::support::{KONTIKI, Process, free_ports};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
