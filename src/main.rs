@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod allocator;
 mod api;
 mod backup;
 mod check;
@@ -53,11 +54,6 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-
-/// A write costs a few dozen small allocations on each member, for which the C library's allocator is slow. With
-/// mimalloc, fragmentation makes a busy server grow.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
 #[derive(Parser)]
@@ -131,18 +127,12 @@ enum Command {
     ManPages(man_pages::Arguments),
 }
 
-/// Disables transparent huge pages. Clearing one on first touch stalls the server, for up to 15 ms in a virtual machine
-/// whose memory is allocated on demand. Only for servers: child processes inherit the setting.
-fn disable_huge_pages() {
-    // Fails only on kernels without huge pages.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
-}
-
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if arguments.get(1).is_some_and(|first| first == "shim") {
         kontiki_node_agent::runtime::shim_main();
     }
+    allocator::purge_in_background();
     let code = run(arguments);
     logging::flush();
     code
@@ -151,7 +141,7 @@ fn main() -> ExitCode {
 fn run(mut arguments: Vec<OsString>) -> ExitCode {
     let named_etcd = net::is_named_etcd(&arguments);
     if named_etcd || arguments.get(1).is_some_and(|first| first == "store" || first == "server") {
-        disable_huge_pages();
+        allocator::disable_huge_pages();
     }
     if named_etcd {
         arguments.insert(1, "store".into());

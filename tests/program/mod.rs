@@ -3,4 +3,5 @@
 mod alert_rules;
 mod bench;
 mod hostile_clients;
+mod memory;
 mod python_clients;

@@ -46,6 +46,7 @@ const SLOW: &[&str] = &[
     "control/kontiki_control controllers::extremes::",
     "e2e program::bench::",
     "e2e program::hostile_clients::",
+    "e2e program::memory::",
     "e2e store::heavy_requests::",
     "e2e store::large_store::",
     "e2e store::membership::no_acknowledged_write_",
