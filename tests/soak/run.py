@@ -19,8 +19,9 @@ import usage
 from cluster import VETERAN_AGENT, VETERAN_SERVER, Cluster, Failure
 from faults import FAULTS
 
-# The store reaches its working size only after two compactions, five minutes apart.
-MINUTES_MIN = 30
+# Three times the warm-up. The store reaches its working size after two compactions, five minutes apart, and an agent
+# remembers its Events for up to eleven minutes.
+MINUTES_MIN = 36
 
 
 def main() -> None:

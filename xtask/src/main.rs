@@ -55,7 +55,7 @@ cargo xtask <command>
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs
-  soak     churn pods and custom resources under faults for 30 minutes, or for --minutes M, and check that no resource
+  soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
   screenshot       take README's picture of the web view
   view-speed       measure the web view in Chromium, with 100 and 10,000 pods; takes a program other than this tree's

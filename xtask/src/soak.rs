@@ -1,4 +1,4 @@
-//! `cargo xtask soak` churns a cluster under faults for half an hour, and fails if its use of any resource grows.
+//! `cargo xtask soak` churns a cluster under faults for 36 minutes, and fails if its use of any resource grows.
 //!
 //! The work is done in `tests/soak`, which also reads the arguments.
 
