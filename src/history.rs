@@ -17,7 +17,7 @@ pub struct Arguments {
     /// One object, also a deleted one, such as deployment/web; or all of a kind [default: everything].
     #[arg(value_name = "KIND[/NAME]")]
     object: Option<String>,
-    /// Only the changes of this time, such as 10m or 2h [default: all, which is up to 24h].
+    /// Only the changes of this time, such as 10m or 2h [default: all that the cluster keeps].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     since: Option<std::time::Duration>,
     #[command(flatten)]

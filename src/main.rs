@@ -93,7 +93,7 @@ enum Command {
     Proxy(proxy::Arguments),
     /// Serve a web view of the cluster on this machine, with the rights of a kubeconfig.
     Ui(ui::Arguments),
-    /// Show who changed what in the last 24 hours, with diffs.
+    /// Show who changed what, with diffs; by default, a cluster keeps 24 hours.
     History(history::Arguments),
     /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and asks.
     Undo(undo::Arguments),

@@ -241,7 +241,7 @@ pub const FORMER_CAS_MAX: usize = 4;
 pub const RECORDS_SIZE_DEFAULT: usize = 96 << 20;
 /// The history takes no more than the store's quota divided by this, whatever its size is set to.
 pub(crate) const RECORDS_QUOTA_DIVISOR: u64 = 16;
-/// Older records are not shown, and go with the next trim.
+/// The default retention. Older records are not shown, and go with the next trim.
 pub const RECORDS_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Counted for each record besides its value. It also bounds their number, and so the store's index.
 pub(crate) const RECORD_OVERHEAD: usize = 1024;

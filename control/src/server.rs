@@ -73,6 +73,8 @@ pub struct ControlConfig {
     pub stretches_heartbeats: bool,
     /// Of the history of objects, in bytes. 0 keeps none.
     pub history_size_max: usize,
+    /// How long the history keeps a record.
+    pub history_retention: Duration,
     /// Whether controllers and scheduler run at all.
     pub run_controllers: bool,
 }
@@ -101,6 +103,7 @@ impl ControlConfig {
             controllers: ControllersConfig::default(),
             stretches_heartbeats: true,
             history_size_max: crate::limits::RECORDS_SIZE_DEFAULT,
+            history_retention: crate::limits::RECORDS_AGE_MAX,
             run_controllers: true,
         }
     }
@@ -180,8 +183,14 @@ impl ControlPlane {
         let keys = Follower::start(&config, storage.clone(), pki.clone()).await?;
 
         let pod_security = config.admission.pod_security.clone();
-        let api =
-            Api::new(storage.clone(), config.ranges.clone(), pod_security, history_size_max(&config), tasks.clone());
+        let api = Api::new(
+            storage.clone(),
+            config.ranges.clone(),
+            pod_security,
+            history_size_max(&config),
+            config.history_retention,
+            tasks.clone(),
+        );
         tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
         tasks.spawn_essential("history watch", api.clone().follow_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);

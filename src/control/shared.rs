@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use kontiki_control::cluster_settings::{Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
 use kontiki_control::server::{ControlConfig, PodNetwork};
+use kontiki_encodings::duration;
 use kontiki_rules::network::{Network, Networks};
 
 const POOL: &str = "load-balancer-pool";
 const NODE_GRACE: &str = "node-grace";
 const TOLERATION: &str = "unreachable-toleration";
 const HISTORY_SIZE: &str = "history-size";
+const HISTORY_RETENTION: &str = "history-retention";
 const NODE_GRACE_S: u64 = 4;
 
 const HEADING: &str = "For the whole cluster; servers that join adopt them";
@@ -42,6 +44,16 @@ pub struct Settings {
     /// [default: 96].
     #[arg(long, value_name = "MIB", help_heading = HEADING)]
     history_size: Option<u16>,
+    /// How long `kontiki history` and `kontiki undo` reach back, if --history-size allows [default: 24h].
+    #[arg(long, value_name = "DURATION", value_parser = retention, help_heading = HEADING)]
+    history_retention: Option<Duration>,
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    match duration::parse(text)? {
+        Duration::ZERO => Err("must be positive; --history-size 0 turns the history off".to_owned()),
+        retention => Ok(retention),
+    }
 }
 
 fn ipv4_network(text: &str) -> Result<Network, &'static str> {
@@ -59,6 +71,7 @@ impl Settings {
             (NODE_GRACE, self.node_grace.map(|seconds| seconds.to_string())),
             (TOLERATION, self.unreachable_toleration.map(|seconds| seconds.to_string())),
             (HISTORY_SIZE, self.history_size.map(|size| size.to_string())),
+            (HISTORY_RETENTION, self.history_retention.map(duration::format)),
         ];
         all.into_iter().filter_map(|(flag, value)| Some((flag.to_owned(), value?))).collect()
     }
@@ -86,6 +99,9 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
     if let Some(size) = parse::<u16>(flags, HISTORY_SIZE)? {
         config.history_size_max = usize::from(size) << 20;
+    }
+    if let Some(text) = flags.get(HISTORY_RETENTION) {
+        config.history_retention = retention(text).map_err(|_| invalid(HISTORY_RETENTION))?;
     }
     Ok(())
 }

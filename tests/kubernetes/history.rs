@@ -146,3 +146,15 @@ fn the_history_keeps_its_size_and_survives_a_new_key() {
     assert_eq!(kubectl.field("secret/key", ".data.word"), "aG9yc2U=");
     dev.stop();
 }
+
+#[test]
+fn a_change_past_the_retention_is_neither_shown_nor_undone() {
+    let mut dev = Dev::start_by(Command::new(KONTIKI), 1, 0, &["--history-retention=1ms"]);
+    let (kubectl, admin) = (dev.kubectl(), dev.kubeconfig());
+    kubectl.run(&words("create secret generic key --from-literal=word=horse"));
+    kubectl.run(&words("delete secret key"));
+
+    wait_for("the records to expire", TIMEOUT, || changes(admin, "secret/key").is_empty().then_some(()));
+    run(admin, "undo secret/key --yes").unwrap_err();
+    dev.stop();
+}

@@ -12,7 +12,7 @@ use crate::history::{author, local, path, title};
 use crate::ui::item::Health;
 
 const CHANGES_MAX: usize = 200;
-const PERIODS: [(&str, &str); 3] = [("10m", "Last 10 minutes"), ("1h", "Last hour"), ("", "Last 24 hours")];
+const PERIODS: [(&str, &str); 3] = [("10m", "Last 10 minutes"), ("1h", "Last hour"), ("", "All")];
 const AUTHORS: [(&str, &str); 2] = [("", "By users"), ("all", "By users and controllers")];
 
 /// Rendered once for each answer, because diffs are too slow for each frame.

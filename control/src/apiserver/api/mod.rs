@@ -19,6 +19,7 @@ mod writes;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_schema::status::ApiError;
@@ -141,6 +142,7 @@ impl Api {
         ranges: Ranges,
         pod_security: pod_security::Settings,
         history_size_max: usize,
+        history_retention: Duration,
         tasks: Tasks,
     ) -> Self {
         let converter = Converter::new(storage.encryption().clone());
@@ -159,7 +161,7 @@ impl Api {
                 phases: OnceLock::new(),
                 fences: fence::Fences::default(),
                 recent_writes: guess::RecentWrites::default(),
-                recorder: recorder::Recorder::new(history_size_max),
+                recorder: recorder::Recorder::new(history_size_max, history_retention),
                 newest_record: next_record::NewestRecord::default(),
             }),
         };

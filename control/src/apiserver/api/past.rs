@@ -10,7 +10,6 @@ use kontiki_kinds::catalog::{Catalog, Kind};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use serde_json::Value;
 
-use super::recorder::oldest_kept_us;
 use super::{Api, ObjectKey};
 use crate::apiserver::etcd::Stored;
 use crate::history::record::{Pool, RecordKey};
@@ -39,7 +38,7 @@ impl Api {
     ) -> Result<Vec<Listed>, ApiError> {
         let mut listed = Vec::new();
         for pool in Pool::ALL {
-            let start = pool.start(since_us.max(oldest_kept_us()));
+            let start = pool.start(since_us.max(self.inner.recorder.oldest_kept_us()));
             for (key, version) in self.inner.storage.keys(pool.prefix(), &start).await? {
                 let record = RecordKey::decode(&key).filter(|record| is_wanted(&record.subject));
                 // A copy, which does not hold on to the whole response.

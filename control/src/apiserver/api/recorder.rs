@@ -3,6 +3,7 @@
 //! A write never fails for its record: one that is too large loses its content, and a full store deletes without one.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_schema::status::{ApiError, qualified_resource};
@@ -20,14 +21,19 @@ use crate::{clock, limits};
 pub(super) struct Recorder {
     /// Of each pool, in bytes. 0 keeps no history.
     pub budget: usize,
+    retention: Duration,
     /// What this server has added to each pool since it last trimmed it.
     added: [AtomicUsize; Pool::ALL.len()],
     has_grown: Notify,
 }
 
 impl Recorder {
-    pub(super) fn new(size_max: usize) -> Self {
-        Self { budget: size_max / Pool::ALL.len(), added: Default::default(), has_grown: Notify::new() }
+    pub(super) fn new(size_max: usize, retention: Duration) -> Self {
+        Self { budget: size_max / Pool::ALL.len(), retention, added: Default::default(), has_grown: Notify::new() }
+    }
+
+    pub(super) fn oldest_kept_us(&self) -> u64 {
+        clock::unix_us().saturating_sub(self.retention.as_micros().try_into().unwrap_or(u64::MAX))
     }
 
     fn is_due(&self, pool: Pool) -> bool {
@@ -123,17 +129,13 @@ impl Api {
     }
 
     async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
-        let storage = &self.inner.storage;
+        let (storage, recorder) = (&self.inner.storage, &self.inner.recorder);
         let keys = Vec::from_iter(storage.keys(pool.prefix(), pool.prefix()).await?.into_iter().map(|(key, _)| key));
-        match last_expired(&keys, oldest_kept_us(), self.inner.recorder.budget) {
+        match last_expired(&keys, recorder.oldest_kept_us(), recorder.budget) {
             Some(last) => storage.delete_through(pool.prefix(), last).await,
             None => Ok(()),
         }
     }
-}
-
-pub(super) fn oldest_kept_us() -> u64 {
-    clock::unix_us().saturating_sub(limits::RECORDS_AGE_MAX.as_secs() * 1_000_000)
 }
 
 /// Whether the store has refused a transaction that it may take without the record.

@@ -26,7 +26,7 @@ impl HttpServer {
     pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
         let text = |name| query.param(name).unwrap_or_default().to_owned();
         let mut subject = Subject { resource: text("resource"), namespace: text("namespace"), name: text("name") };
-        let since = query.param("since").map_or(Ok(limits::RECORDS_AGE_MAX), duration::parse);
+        let since = query.param("since").map_or(Ok(Duration::MAX), duration::parse);
         let since = since.map_err(|why| ApiError::bad_request(format!("since: {why}")))?;
         let limit = query.param("limit").map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
         let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;

@@ -3,6 +3,8 @@
 //! The server sends an ordinary PUT or POST to itself as the caller, so authorization, admission and audit apply. A
 //! client could not do this, because it never gets the past values of a Secret.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
@@ -18,7 +20,6 @@ use super::{HandlerResult, HttpServer, Peer, respond};
 use crate::auth::authorization::Attributes;
 use crate::history::delta::{essence, mask};
 use crate::history::{Subject, Undo, UndoRequest, Verb, restore};
-use crate::limits;
 
 /// The status of a busy object changes between the read and the write.
 const ATTEMPTS: usize = 4;
@@ -66,7 +67,7 @@ impl HttpServer {
             ApiError::new(409, "Conflict", format!("cannot undo {}/{}: {why}", subject.resource, subject.name))
         };
         // The read of the object below must not be ahead of the changes, so they are listed once more after it.
-        let list = || self.records_of(user, subject, limits::RECORDS_AGE_MAX);
+        let list = || self.records_of(user, subject, Duration::MAX);
         let changes = api.read_records(newest(&list().await?, usize::MAX)).await?;
         let Some(last) = changes.last() else {
             return Err(if is_served { refuse("it has no history") } else { unknown_kind(subject) });
