@@ -135,12 +135,12 @@ fn the_flags_of_every_recorded_release_are_accepted() {
             accepted.extend(names.map(|flag| format!("{name} --{flag}")));
         }
     }
-    for format in 1..=kontiki_data_dir::format::NEWEST {
-        let file = repository().join(format!("tests/compatibility/fixtures/format-{format}/flags.gz"));
+    for recording in std::fs::read_dir(repository().join("tests/compatibility/fixtures")).unwrap() {
+        let file = recording.unwrap().path().join("flags.gz");
         let mut recorded = String::new();
-        flate2::read::GzDecoder::new(std::fs::File::open(file).unwrap()).read_to_string(&mut recorded).unwrap();
-        assert!(recorded.contains("kontiki node-agent --data-dir\n"), "format {format} has no recorded flags");
+        flate2::read::GzDecoder::new(std::fs::File::open(&file).unwrap()).read_to_string(&mut recorded).unwrap();
+        assert!(recorded.contains("kontiki node-agent --data-dir\n"), "{file:?} has no flags");
         let gone = Vec::from_iter(recorded.lines().filter(|flag| !accepted.contains(*flag)));
-        assert!(gone.is_empty(), "format {format} has {gone:#?}");
+        assert!(gone.is_empty(), "{file:?} has {gone:#?}");
     }
 }

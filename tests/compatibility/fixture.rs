@@ -1,20 +1,57 @@
 //! Unpacks an archive that `record.sh` wrote, and compares today's answers with the recorded ones.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_data_dir::format::NEWEST;
 use kontiki_node_agent::runtime::unshare_mounts_of_thread;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{KONTIKI, Process, poll, succeed, text};
+use crate::support::{KONTIKI, Process, client, poll, succeed, text};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fields that change while a cluster runs, or with the member that answers.
 const VOLATILE: [&str; 6] = ["member_id", "raft_term", "ttl", "status", "resourceVersion", "managedFields"];
+
+const FIXTURES: &str = "tests/compatibility/fixtures";
+
+/// A folder of archives: `format-N` from the first program of a format, or `format-N-COMMIT` from a later release.
+pub struct Recording {
+    pub format: u16,
+    name: String,
+}
+
+impl Recording {
+    pub fn all() -> Vec<Self> {
+        let names = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut all = Vec::from_iter(names.map(|name| Self { format: format_of(&name), name }));
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+
+        for format in 1..=NEWEST {
+            assert!(all.iter().any(|recording| recording.format == format), "format {format} has no fixture");
+        }
+        all
+    }
+
+    /// Those that have this archive; there is at least one.
+    pub fn with(archive: &str) -> Vec<Self> {
+        let found = Vec::from_iter(Self::all().into_iter().filter(|recording| recording.archive(archive).exists()));
+        assert!(!found.is_empty(), "no fixture has the archive {archive}");
+        found
+    }
+
+    fn archive(&self, name: &str) -> PathBuf {
+        Path::new(FIXTURES).join(&self.name).join(format!("{name}.tar.gz"))
+    }
+}
+
+fn format_of(recording: &str) -> u16 {
+    recording.split('-').nth(1).unwrap().parse().unwrap()
+}
 
 /// An archive, mounted at `/srv` for this thread and its children.
 pub struct Fixture {
@@ -24,16 +61,17 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn unpack(format: u16, name: &str) -> Self {
+    pub fn unpack(recording: &Recording, name: &str) -> Self {
+        println!("opening {}/{name}", recording.name);
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("srv");
         fs::create_dir_all(data.join("tools")).unwrap();
         fs::copy("/bin/busybox", data.join("tools/busybox")).unwrap();
-        let archive = format!("tests/compatibility/fixtures/format-{format}/{name}.tar.gz");
-        succeed(Command::new("tar").args(["--extract", "--xattrs", "--file", &archive, "-C"]).arg(&data));
+        let archive = recording.archive(name);
+        succeed(Command::new("tar").args(["--extract", "--xattrs", "--file"]).arg(archive).arg("-C").arg(&data));
         unshare_mounts_of_thread().expect("these tests need root");
         succeed(Command::new("mount").arg("--bind").arg(&data).arg("/srv"));
-        Self { format, processes: Vec::new(), dir }
+        Self { format: recording.format, processes: Vec::new(), dir }
     }
 
     /// As in `record.sh`.
@@ -91,7 +129,7 @@ impl Drop for Fixture {
 }
 
 /// A later release may add fields, but loses and changes none.
-fn assert_kept(recorded: &Value, now: &Value, path: &str) {
+pub fn assert_kept(recorded: &Value, now: &Value, path: &str) {
     match (recorded, now) {
         (Value::Object(fields), Value::Object(_)) => {
             for (name, value) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
@@ -105,6 +143,17 @@ fn assert_kept(recorded: &Value, now: &Value, path: &str) {
         }
         _ => assert_eq!(now, recorded, "{path}"),
     }
+}
+
+pub fn kubectl(kubeconfig: &str, words: &str) -> Command {
+    let mut command = Command::new(client("kubectl"));
+    command.env("HOME", "/srv/home").args(["--kubeconfig", kubeconfig]).args(words.split_whitespace());
+    command
+}
+
+#[track_caller]
+pub fn output(mut command: Command) -> String {
+    text(&succeed(&mut command).stdout)
 }
 
 /// Repeats a client's command until it succeeds with an output that contains `expected`.

@@ -3,4 +3,6 @@
 mod fixture;
 mod newer_data;
 mod old_data;
+mod operated_cluster;
+mod rolling_upgrade;
 mod routes;

@@ -1,11 +1,11 @@
-//! Opens the data that the first release of each format wrote, compares its content, and uses it.
+//! Opens the data that earlier releases wrote, compares its content, and uses it.
 
 use std::fs;
 use std::process::Command;
 
-use kontiki_data_dir::format::{INITIAL, NEWEST};
+use kontiki_data_dir::format::INITIAL;
 
-use super::fixture::{Fixture, assert_has_format, await_output};
+use super::fixture::{Fixture, Recording, assert_has_format, await_output, kubectl, output};
 use crate::support::{KONTIKI, client, succeed, text};
 
 fn etcdctl(endpoint: &str, words: &str) -> Command {
@@ -14,20 +14,10 @@ fn etcdctl(endpoint: &str, words: &str) -> Command {
     command
 }
 
-fn kubectl(kubeconfig: &str, words: &str) -> Command {
-    let mut command = Command::new(client("kubectl"));
-    command.env("HOME", "/srv/home").args(["--kubeconfig", kubeconfig]).args(words.split_whitespace());
-    command
-}
-
-fn output(mut command: Command) -> String {
-    text(&succeed(&mut command).stdout)
-}
-
 #[test]
 fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
-    for format in 1..=NEWEST {
-        let mut fixture = Fixture::unpack(format, "store");
+    for recording in Recording::all() {
+        let mut fixture = Fixture::unpack(&recording, "store");
         let cluster = format!("m1={},m2={},m3={}", fixture.url(11), fixture.url(12), fixture.url(13));
         for i in 1..=3 {
             let (client, peer) = (fixture.url(i), fixture.url(10 + i));
@@ -51,8 +41,8 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
 
 #[test]
 fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
-    for format in 1..=NEWEST {
-        let mut fixture = Fixture::unpack(format, "server");
+    for recording in Recording::all() {
+        let (mut fixture, format) = (Fixture::unpack(&recording, "server"), recording.format);
         let authority = || fs::read_to_string("/srv/server/pki/ca.crt");
         let before = authority().or_else(|_| fs::read_to_string("/srv/server/control/pki/ca.crt")).unwrap();
         let (client, peer, api) = (fixture.url(21), fixture.url(22), fixture.port(23));
@@ -91,8 +81,8 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
 
 #[test]
 fn a_development_cluster_starts_again() {
-    for format in 1..=NEWEST {
-        let mut fixture = Fixture::unpack(format, "dev");
+    for recording in Recording::all() {
+        let (mut fixture, format) = (Fixture::unpack(&recording, "dev"), recording.format);
         fs::remove_file("/srv/dev/admin.kubeconfig").unwrap();
         let (client, api) = (fixture.port(30), fixture.port(40));
         fixture.start(&format!("dev --data-dir /srv/dev --agents 1 --client-port {client} --api-port {api}"));
@@ -104,7 +94,7 @@ fn a_development_cluster_starts_again() {
 }
 
 /// The objects are as recorded and can be changed, pods find their volumes, and a new pod runs the stored image.
-fn use_cluster(fixture: &Fixture, kubeconfig: &str) {
+pub fn use_cluster(fixture: &Fixture, kubeconfig: &str) {
     let kubectl = |words: &str| kubectl(kubeconfig, words);
     await_output(&mut kubectl("get --filename /srv/objects.yaml"), "settings");
     fixture.compare(|query| output(kubectl(query)));

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Records data directories that PROGRAM writes, and what it answers about them. `cargo xtask fixtures` runs it as root.
 #
-# usage: record.sh FORMAT PROGRAM
+# usage: record.sh FORMAT PROGRAM [FOLDER]
 #
 # Each archive unpacks to /srv, because volumes are stored with absolute paths. Its file `answers` has a line for each
 # query: the client's arguments, a tab, and the answer in JSON. Only flags that every release has may be used here.
 set -euo pipefail
 format=$1 program=$(realpath "$2") here=$(dirname "$(realpath "$0")")
-out=$here/fixtures/format-$format
+out=$here/fixtures/${3:-format-$format}
 
 if [ -z "${RECORDING:-}" ]; then
     [ ! -e "$out" ] || { echo "$out exists, and a recorded format never changes" >&2; exit 1; }
@@ -115,7 +115,7 @@ prepare_cluster() {
 has_written() { kubectl logs "$1" | grep wrote; }
 
 fill_cluster() {
-    await kubectl get serviceaccount/default node/node-1
+    await kubectl get serviceaccount/default "node/${1:-node-1}"
     # A custom resource needs its definition to be established.
     await kubectl apply --validate=false --filename /srv/objects.yaml
     for pod in $(kubectl get pods --selector keeps=data --output name); do await has_written "$pod"; done
@@ -166,4 +166,6 @@ record_flags() {
 record_store >/dev/null
 record_server
 record_dev
+# shellcheck source=tests/compatibility/record-cluster.sh
+[ "$format" -lt 3 ] || . "$here/record-cluster.sh"
 record_flags | grep -vE -- '--(help|version)$' | LC_ALL=C sort -u | gzip -9n >"$work/out/flags.gz"

@@ -1,16 +1,13 @@
 //! Follows `docs/operations.md` on three machines, from the first `up` to `reset`, while a client writes and a database
 //! runs.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
-
-use super::writer::Writer;
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
-use crate::support::{await_eq, poll, text, wait_for};
+use crate::support::writer::Writer;
+use crate::support::{await_eq, text, wait_for};
 
 const NAMES: [&str; 3] = ["first", "second", "third"];
 const PASSWORD: &str = "correct-horse-battery";
@@ -77,7 +74,8 @@ fn a_cluster_keeps_its_writes_and_its_database_from_up_to_reset() {
     cluster.configure(&busybox_image(dir.path()));
 
     cluster.start_and_join();
-    let writer = Writer::start(NAMES.map(|name| cluster.file(name, "lib/kontiki/server/admin.kubeconfig")).into());
+    let writer =
+        Writer::start("write", NAMES.map(|name| cluster.file(name, "lib/kontiki/server/admin.kubeconfig")).into());
     cluster.apply_manifests();
     cluster.restart_one_at_a_time(&writer);
     cluster.move_a_machine();
@@ -87,12 +85,7 @@ fn a_cluster_keeps_its_writes_and_its_database_from_up_to_reset() {
     cluster.back_up_and_restore(&writer);
 
     let first = &cluster.machines[0];
-    let written = writer.written();
-    drop(writer);
-    let stored = first.kubectl("get configmaps -o name");
-    let stored = BTreeSet::from_iter(stored.lines().filter_map(|line| line.strip_prefix("configmap/")));
-    let lost = Vec::from_iter(written.iter().filter(|name| !stored.contains(name.as_str())));
-    assert!(lost.is_empty(), "of {} acknowledged writes, these are lost: {lost:?}", written.len());
+    writer.assert_nothing_lost(&cluster.machines);
     assert_eq!(first.kubectl("exec db-0 -- cat /data/starts"), "started\n");
     assert_eq!(first.kubectl("get secret password -o 'go-template={{.data.password | base64decode}}'"), PASSWORD);
 
@@ -111,22 +104,10 @@ fn traces(machine: &Machine) -> String {
     ))
 }
 
-/// The exit code and the report of `kontiki status`.
-fn status(machine: &Machine) -> (Option<i32>, Value) {
-    let output = machine.run("kontiki status -o json");
-    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_else(|_| text(&output.stderr).into()))
-}
-
-#[track_caller]
-fn await_status(machine: &Machine, code: i32, is_right: impl Fn(&Value) -> bool) {
-    let is_reached = || Some(status(machine)).filter(|(found, report)| *found == Some(code) && is_right(report));
-    assert!(poll(TIMEOUT, is_reached).is_some(), "{:#}", status(machine).1);
-}
-
 /// Waits until these many servers and three nodes are there, without any problem.
 #[track_caller]
 fn await_health(machine: &Machine, servers: u64) {
-    await_status(machine, 0, |report| report["voters"] == servers && report["nodes"][2].is_object());
+    machine.await_status(0, |report| report["voters"] == servers && report["nodes"][2].is_object());
 }
 
 #[track_caller]
@@ -175,7 +156,7 @@ impl Cluster {
         second.spawn("up", &join);
         third.spawn("up", &join);
         await_health(first, 3);
-        assert_eq!(status(third).1["survivesFailures"], 1);
+        assert_eq!(third.status().1["survivesFailures"], 1);
         let address = second.kubectl("create service clusterip web --tcp 80 -o jsonpath={.spec.clusterIP}");
         assert!(address.starts_with("10.200."), "{address}");
         assert!(second.kubectl("get --raw /metrics").contains("\netcd_server_has_leader 1\n"));
@@ -186,7 +167,7 @@ impl Cluster {
         let file = self.file("first", "home/manifests/db.yaml");
         std::fs::create_dir(file.parent().unwrap()).unwrap();
         std::fs::write(&file, "kind: [").unwrap();
-        await_status(first, 1, |report| report["problems"].to_string().contains("db.yaml"));
+        first.await_status(1, |report| report["problems"].to_string().contains("db.yaml"));
         std::fs::write(&file, MANIFEST.replace("PASSWORD", PASSWORD)).unwrap();
         let kubectl =
             |arguments: &str| text(&first.run(&format!("KUBECONFIG={KUBECONFIG} kubectl {arguments}")).stdout);
@@ -215,7 +196,7 @@ impl Cluster {
         third.succeed(
             "ip address flush dev eth0 && ip address add 10.0.0.99/24 dev eth0 && ip route add default via 10.0.0.1",
         );
-        await_status(first, 0, |report| {
+        first.await_status(0, |report| {
             report["members"][2]["peerUrls"][0] == "https://10.0.0.99:2380"
                 && report["nodes"][2]["address"] == "10.0.0.99"
         });
@@ -224,7 +205,7 @@ impl Cluster {
     fn replace_a_machine(&self, writer: &Writer) {
         let [first, _, third] = &self.machines;
         third.kill_up();
-        await_status(first, 1, |report| report["problems"].to_string().contains("kontiki member remove third"));
+        first.await_status(1, |report| report["problems"].to_string().contains("kontiki member remove third"));
         writer.await_write();
         assert!(refusal(first, "kontiki member remove second --yes").contains("since third is down"));
         assert!(refusal(first, "kontiki member remove third").contains("nothing was changed"));
@@ -257,7 +238,7 @@ impl Cluster {
         // It needs the first server, which therefore has all earlier writes.
         writer.await_write();
         third.stop("up");
-        await_status(first, 2, |report| report["problems"][0].to_string().contains("kontiki recover"));
+        first.await_status(2, |report| report["problems"][0].to_string().contains("kontiki recover"));
         first.stop("up");
         first.succeed("kontiki recover --yes");
         self.up(0);
@@ -269,7 +250,7 @@ impl Cluster {
         // A restore undoes what was written after its backup.
         let paused = writer.pause();
         first.succeed("kontiki backup save");
-        assert!(status(first).1["lastBackup"].is_string());
+        assert!(first.status().1["lastBackup"].is_string());
         first.kubectl("delete secret password");
         first.stop("up");
         first.succeed("rm -r manifests && kontiki backup restore --yes");
@@ -289,7 +270,7 @@ impl Cluster {
         third.succeed("kontiki reset --yes");
         second.succeed("kontiki reset --yes");
         // They have left, so the first still has a quorum.
-        await_status(first, 0, |report| report["voters"] == 1 && report["nodes"][1].is_null());
+        first.await_status(0, |report| report["voters"] == 1 && report["nodes"][1].is_null());
         let asked = refusal(first, "kontiki reset");
         assert!(asked.contains("DELETE THE VOLUME") && asked.contains("DELETE THE CLUSTER"), "{asked}");
         first.kubectl("exec db-0 -- true");

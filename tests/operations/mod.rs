@@ -4,4 +4,3 @@ mod backup;
 mod keys;
 mod lifetime;
 mod lock_out;
-mod writer;

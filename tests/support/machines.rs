@@ -5,14 +5,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::dev::TIMEOUT;
-use super::{KONTIKI, Process, text, wait_for};
+use super::{KONTIKI, Process, poll, text, wait_for};
 
 use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
 
 /// On a server.
 pub const KUBECONFIG: &str = "/var/lib/kontiki/server/admin.kubeconfig";
+
+const NO_DISK_THRESHOLDS: &str = "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100";
 
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned processes.
 const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
@@ -62,6 +66,13 @@ impl Machine {
             init,
             _power: power,
         }
+    }
+
+    /// Replaces `kontiki`, as a package does. Running processes keep the old program.
+    pub fn install(&self, program: &Path) {
+        let link = self.dir.join("bin/kontiki");
+        std::fs::remove_file(&link).unwrap();
+        std::os::unix::fs::symlink(program, link).unwrap();
     }
 
     /// A shell command on this machine, with `kontiki` on its PATH.
@@ -133,6 +144,18 @@ impl Machine {
         self.kubectl(&format!("apply --server-side -f - <<'END'\n{manifest}\nEND"));
     }
 
+    /// The exit code and the report of `kontiki status`.
+    pub fn status(&self) -> (Option<i32>, Value) {
+        let output = self.run("kontiki status -o json");
+        (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_else(|_| text(&output.stderr).into()))
+    }
+
+    #[track_caller]
+    pub fn await_status(&self, code: i32, is_right: impl Fn(&Value) -> bool) {
+        let is_reached = || Some(self.status()).filter(|(found, report)| *found == Some(code) && is_right(report));
+        assert!(poll(TIMEOUT, is_reached).is_some(), "{:#}", self.status().1);
+    }
+
     /// On a server: waits until a node has joined and takes pods.
     pub fn await_node(&self, node: &str) {
         let taints = r#"{.spec.taints[?(@.effect!="PreferNoSchedule")]}"#;
@@ -142,10 +165,12 @@ impl Machine {
 
     /// Starts a `kontiki node-agent` command as `agent`. It ignores the shared disk, which may be almost full.
     pub fn spawn_agent(&self, line: &str) {
-        self.spawn_agent_with_thresholds(
-            line,
-            "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100",
-        );
+        self.spawn_agent_with_thresholds(line, NO_DISK_THRESHOLDS);
+    }
+
+    /// Starts a `kontiki up` command as `up`, which ignores the shared disk too.
+    pub fn spawn_up(&self, line: &str) {
+        self.spawn("up", &format!("{line} --cgroup-parent {} {NO_DISK_THRESHOLDS}", self.cgroup));
     }
 
     /// Kills the agent and leaves what a reboot would: no shims, containers, pod cgroups, links or run directory.

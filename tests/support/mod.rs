@@ -8,6 +8,7 @@ pub mod machines;
 pub mod memory;
 pub mod pki;
 pub mod store;
+pub mod writer;
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

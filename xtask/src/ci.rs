@@ -11,7 +11,7 @@ const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
 /// Add new scripts to these lists.
 const PYTHON_SCRIPTS: [&str; 4] = ["tests/conformance", "tests/containerd", "tests/soak", "tests/web_view"];
-const SHELL_SCRIPTS: [&str; 1] = ["xtask/src/vm/systemd.sh"];
+const SHELL_SCRIPTS: [&str; 2] = ["xtask/src/vm/systemd.sh", "tests/compatibility/record-cluster.sh"];
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;

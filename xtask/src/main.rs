@@ -21,6 +21,7 @@ mod oracle;
 mod pinned;
 mod process;
 mod programs;
+mod release;
 mod rootfs;
 mod runner;
 mod s3;
@@ -31,6 +32,7 @@ mod soak;
 mod suites;
 mod test;
 mod tiers;
+mod upgrade;
 mod vm;
 mod web_view;
 
@@ -48,6 +50,8 @@ cargo xtask <command>
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
   systemd-test     install, upgrade and remove the Debian package on Debian 13 in a virtual machine, with pods and a
                    reboot; takes a package or a program other than this tree's
+  upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
+                   another commit or program to start from
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
   s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
@@ -67,7 +71,7 @@ cargo xtask <command>
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
-           other than this tree's
+           other than this tree's or the commit of a release
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig
   schema-table  rewrite control/schema/src/table.txt from Kubernetes' Go types (needs Go)
   setup    only install what the build and the tests need
@@ -83,6 +87,7 @@ fn main() -> ExitCode {
         "clients" => test::command(&[tiers::CLIENTS.to_owned()]),
         "vm-test" => vm::test(&rest),
         "systemd-test" => vm::systemd::test(&rest),
+        "upgrade-test" => upgrade::test(&rest),
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),

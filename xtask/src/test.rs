@@ -67,6 +67,12 @@ impl Selection {
         Ok(Self { tests, variables, clients })
     }
 
+    /// Adds an environment variable for the tests.
+    pub fn with_variable(mut self, name: &'static str, value: PathBuf) -> Self {
+        self.variables.push((name, value));
+        self
+    }
+
     pub fn run(mut self) -> Report {
         let mut report = Report::default();
         self.tests.retain(|test| {

@@ -21,6 +21,8 @@ const SLOW: &[&str] = &[
     CLIENTS,
     BROWSER,
     // Whole clusters, except the one of `kubernetes::services`.
+    "e2e compatibility::operated_cluster::",
+    "e2e compatibility::rolling_upgrade::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
     "e2e kubernetes::devices::",

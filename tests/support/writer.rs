@@ -1,5 +1,6 @@
 //! A client that creates ConfigMaps without pause, at whichever server answers.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,8 +11,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use crate::support::dev::TIMEOUT;
-use crate::support::wait_for;
+use super::dev::TIMEOUT;
+use super::machines::Machine;
+use super::wait_for;
 
 /// Leaves the cores to the cluster.
 const PACE: Duration = Duration::from_millis(100);
@@ -28,13 +30,13 @@ pub struct Writer {
 
 impl Writer {
     /// The files are read again after each failure, since servers replace them.
-    pub fn start(kubeconfigs: Vec<PathBuf>) -> Self {
+    pub fn start(prefix: &'static str, kubeconfigs: Vec<PathBuf>) -> Self {
         let mut writer = Self { written: Arc::default(), turn: Arc::default(), must_end: Arc::default(), thread: None };
         let (written, turn, must_end) = (writer.written.clone(), writer.turn.clone(), writer.must_end.clone());
         writer.thread = Some(std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             let (mut files, mut api) = (kubeconfigs.iter().cycle(), None);
-            for name in (0..).map(|n| format!("write-{n}")).take_while(|_| !must_end.load(Ordering::Relaxed)) {
+            for name in (0..).map(|n| format!("{prefix}-{n}")).take_while(|_| !must_end.load(Ordering::Relaxed)) {
                 std::thread::sleep(PACE);
                 let _turn = turn.lock();
                 api = api.or_else(|| runtime.block_on(connect(files.next().unwrap())));
@@ -45,15 +47,30 @@ impl Writer {
         writer
     }
 
-    pub fn written(&self) -> Vec<String> {
-        self.written.lock().unwrap().clone()
+    fn count(&self) -> usize {
+        self.written.lock().unwrap().len()
+    }
+
+    /// Stops writing, and checks that each of these servers has all acknowledged writes.
+    #[track_caller]
+    pub fn assert_nothing_lost(self, servers: &[Machine]) {
+        let written = self.written.clone();
+        drop(self);
+        let written = written.lock().unwrap();
+
+        for server in servers {
+            let stored = server.kubectl("get configmaps -o name");
+            let stored = BTreeSet::from_iter(stored.lines().filter_map(|line| line.strip_prefix("configmap/")));
+            let lost = Vec::from_iter(written.iter().filter(|name| !stored.contains(name.as_str())));
+            assert!(lost.is_empty(), "of {} acknowledged writes, {} lacks {lost:?}", written.len(), server.address);
+        }
     }
 
     /// Waits for a write that begins after this call.
     #[track_caller]
     pub fn await_write(&self) {
-        let before = self.written().len();
-        wait_for("a write to be acknowledged", TIMEOUT, || (self.written().len() > before + 1).then_some(()));
+        let before = self.count();
+        wait_for("a write to be acknowledged", TIMEOUT, || (self.count() > before + 1).then_some(()));
     }
 
     pub fn pause(&self) -> MutexGuard<'_, ()> {

@@ -1,0 +1,19 @@
+//! `cargo xtask upgrade-test [COMMIT | PROGRAM]`: a rolling upgrade from a release to this tree.
+
+use crate::process::Failure;
+use crate::release;
+use crate::test::Selection;
+
+const TEST: &str = "e2e compatibility::rolling_upgrade::";
+
+pub fn test(arguments: &[String]) -> Result<(), Failure> {
+    let previous = match arguments {
+        [] => release::LATEST,
+        [name] if !name.starts_with('-') => name,
+        _ => return Err(Failure::new("usage: cargo xtask upgrade-test [COMMIT | PROGRAM]")),
+    };
+    let previous = release::resolve(previous)?;
+
+    let selection = Selection::prepare(|title| title.starts_with(TEST))?;
+    selection.with_variable("KONTIKI_PREVIOUS", previous.path).run().close()
+}
