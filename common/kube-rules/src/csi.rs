@@ -1,5 +1,6 @@
 //! Names of CSI volumes, on which the control plane, node agents and the sidecars of drivers agree.
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 /// The name of the VolumeAttachment.
@@ -17,5 +18,5 @@ pub fn unique_name(driver: &str, handle: &str) -> String {
 /// The SHA-256 of the concatenated parts, in hexadecimal.
 #[must_use]
 pub fn hash(parts: &[&str]) -> String {
-    format!("{:x}", Sha256::digest(parts.concat()))
+    HEXLOWER.encode(&Sha256::digest(parts.concat()))
 }

@@ -4,17 +4,20 @@
 
 use std::fmt;
 
-use aes::cipher::consts::U16;
-use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
+use aes::cipher::block_padding::Pkcs7;
+use aes::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _};
+use aes::cipher::{KeyInit, KeyIvInit as _};
 use aes::{Aes128, Aes192, Aes256};
+use crypto_secretbox::XSalsa20Poly1305;
+use crypto_secretbox::aead::{Aead as _, KeyInit as _};
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::secretbox;
-
 /// What every encrypted value starts with.
 pub(super) const ENCRYPTED: &str = "k8s:enc:";
-const BLOCK_BYTES: usize = 16;
+const CBC_IV_BYTES: usize = 16;
+const SECRETBOX_NONCE_BYTES: usize = 24;
+const SIZE_IS_CHECKED: &str = "`Key::new` has checked the size";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cipher {
@@ -91,15 +94,18 @@ impl Key {
                 [prefix, &nonce, &data].concat()
             }
             Cipher::AesCbc => {
-                let padding = BLOCK_BYTES - plain.len() % BLOCK_BYTES;
-                let (start, mut data) = (random::<BLOCK_BYTES>(), plain.to_vec());
-                data.resize(plain.len() + padding, u8::try_from(padding).expect("at most a block"));
-                self.cbc(Direction::Encrypt, start, &mut data);
-                [prefix, &start, &data].concat()
+                let encrypt = match self.secret.len() {
+                    16 => encrypt_cbc::<Aes128>,
+                    24 => encrypt_cbc::<Aes192>,
+                    _ => encrypt_cbc::<Aes256>,
+                };
+                let iv = random::<CBC_IV_BYTES>();
+                [prefix, &iv, &encrypt(&self.secret, &iv, plain)].concat()
             }
             Cipher::Secretbox => {
-                let nonce = random::<{ secretbox::NONCE_BYTES }>();
-                [prefix, &nonce, &secretbox::seal(self.box_key(), &nonce, plain)].concat()
+                let nonce = random::<SECRETBOX_NONCE_BYTES>();
+                let sealed = self.secretbox().encrypt(&nonce.into(), plain).expect("there is no associated data");
+                [prefix, &nonce, &sealed].concat()
             }
         }
     }
@@ -115,67 +121,41 @@ impl Key {
                 Some(data)
             }
             Cipher::AesCbc => {
-                let (start, data) = rest.split_first_chunk().filter(|(_, data)| data.len() % BLOCK_BYTES == 0)?;
-                let mut data = data.to_vec();
-                self.cbc(Direction::Decrypt, *start, &mut data);
-                let padding = *data.last().filter(|padding| **padding > 0)?;
-                let size = data.len().checked_sub(padding.into())?;
-                data.split_off(size).iter().all(|byte| *byte == padding).then_some(data)
+                let decrypt = match self.secret.len() {
+                    16 => decrypt_cbc::<Aes128>,
+                    24 => decrypt_cbc::<Aes192>,
+                    _ => decrypt_cbc::<Aes256>,
+                };
+                let (iv, data) = rest.split_first_chunk()?;
+                decrypt(&self.secret, iv, data)
             }
             Cipher::Secretbox => {
-                let (nonce, data) = rest.split_first_chunk()?;
-                secretbox::open(self.box_key(), nonce, data)
+                let (nonce, sealed) = rest.split_first_chunk::<SECRETBOX_NONCE_BYTES>()?;
+                self.secretbox().decrypt(nonce.into(), sealed).ok()
             }
         }
     }
 
     fn gcm(&self) -> LessSafeKey {
         let algorithm = if self.secret.len() == 16 { &AES_128_GCM } else { &AES_256_GCM };
-        LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).expect("the size has been checked"))
+        LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).expect(SIZE_IS_CHECKED))
     }
 
-    fn cbc(&self, direction: Direction, start: [u8; BLOCK_BYTES], data: &mut [u8]) {
-        match self.secret.len() {
-            16 => chain::<Aes128>(&self.secret, direction, start, data),
-            24 => chain::<Aes192>(&self.secret, direction, start, data),
-            _ => chain::<Aes256>(&self.secret, direction, start, data),
-        }
-    }
-
-    fn box_key(&self) -> &[u8; 32] {
-        self.secret.first_chunk().expect("the size has been checked")
+    fn secretbox(&self) -> XSalsa20Poly1305 {
+        XSalsa20Poly1305::new_from_slice(&self.secret).expect(SIZE_IS_CHECKED)
     }
 }
 
-#[derive(Clone, Copy)]
-enum Direction {
-    Encrypt,
-    Decrypt,
+fn encrypt_cbc<C: BlockCipherEncrypt + KeyInit>(secret: &[u8], iv: &[u8; CBC_IV_BYTES], plain: &[u8]) -> Vec<u8> {
+    cbc::Encryptor::<C>::new_from_slices(secret, iv).expect(SIZE_IS_CHECKED).encrypt_padded_vec::<Pkcs7>(plain)
 }
 
-/// Cipher block chaining: each block of plain text is masked with the preceding block of ciphertext.
-fn chain<C>(secret: &[u8], direction: Direction, mut previous: [u8; BLOCK_BYTES], data: &mut [u8])
-where
-    C: KeyInit + BlockCipherEncrypt<BlockSize = U16> + BlockCipherDecrypt,
-{
-    let cipher = C::new_from_slice(secret).expect("the size has been checked");
-    let masked = |block: [u8; BLOCK_BYTES], mask: [u8; BLOCK_BYTES]| -> [u8; BLOCK_BYTES] {
-        std::array::from_fn(|at| block[at] ^ mask[at])
-    };
-    for bytes in data.as_chunks_mut::<BLOCK_BYTES>().0 {
-        match direction {
-            Direction::Encrypt => {
-                let mut block = Array::<u8, U16>::from(masked(*bytes, previous));
-                cipher.encrypt_block(&mut block);
-                (*bytes, previous) = (block.0, block.0);
-            }
-            Direction::Decrypt => {
-                let mut block = Array::<u8, U16>::from(*bytes);
-                cipher.decrypt_block(&mut block);
-                (*bytes, previous) = (masked(block.0, previous), *bytes);
-            }
-        }
-    }
+fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
+    secret: &[u8],
+    iv: &[u8; CBC_IV_BYTES],
+    data: &[u8],
+) -> Option<Vec<u8>> {
+    cbc::Decryptor::<C>::new_from_slices(secret, iv).expect(SIZE_IS_CHECKED).decrypt_padded_vec::<Pkcs7>(data).ok()
 }
 
 fn random<const N: usize>() -> [u8; N] {

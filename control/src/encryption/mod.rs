@@ -7,7 +7,6 @@
 mod configuration;
 mod key;
 mod keyring;
-mod secretbox;
 #[cfg(test)]
 mod tests;
 

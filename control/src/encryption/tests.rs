@@ -1,5 +1,8 @@
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use kontiki_kinds::catalog::kind;
 
+use super::key::Cipher;
 use super::*;
 
 const PATH: &str = "/registry/secrets/default/a";
@@ -38,6 +41,24 @@ fn values_of_any_size_come_back_and_cut_ones_do_not() {
             assert_eq!(open(&keys, PATH, &value).unwrap(), plain);
             assert!((prefix.len()..value.len()).all(|end| open(&keys, PATH, &value[..end]).is_err()), "{cipher}");
         }
+    }
+}
+
+#[test]
+fn values_of_kube_apiserver_and_of_earlier_releases_are_decrypted() {
+    let lines = Vec::from_iter(include_str!("recorded.txt").lines().filter(|line| !line.starts_with('#')));
+    assert_eq!(lines.len(), 12);
+
+    for line in lines {
+        let [writer, provider, size, path, value] = Vec::from_iter(line.split(' '))[..] else { panic!("{line}") };
+        let cipher = [Cipher::AesGcm, Cipher::AesCbc, Cipher::Secretbox].into_iter().find(|it| it.name() == provider);
+        let secret = Vec::from_iter(0..size.parse().unwrap());
+        let key = Key::new(cipher.unwrap(), &format!("bytes{size}"), secret).unwrap();
+
+        let plain = key.decrypt(path.as_bytes(), &BASE64_STANDARD.decode(value).unwrap());
+        let plain = plain.unwrap_or_else(|| panic!("{writer}'s {provider} with {size} bytes"));
+        let object: serde_json::Value = serde_json::from_slice(&plain).unwrap();
+        assert_eq!(object["metadata"]["annotations"]["word"], "horse");
     }
 }
 

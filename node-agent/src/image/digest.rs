@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
+use data_encoding::HEXLOWER;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
@@ -48,7 +49,7 @@ impl TryFrom<String> for Digest {
 
 /// The digest of `bytes`.
 pub(crate) fn of(bytes: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(bytes))
+    format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(bytes)))
 }
 
 /// Hashes and counts the bytes that pass through it.
@@ -68,7 +69,7 @@ impl<R: Read> HashingReader<R> {
     /// Reads to the end and returns the digest and the number of bytes.
     pub(crate) fn finish(mut self) -> io::Result<(String, u64)> {
         io::copy(&mut self, &mut io::sink())?;
-        Ok((format!("sha256:{:x}", self.hash.finalize()), self.bytes))
+        Ok((format!("sha256:{}", HEXLOWER.encode(&self.hash.finalize())), self.bytes))
     }
 }
 

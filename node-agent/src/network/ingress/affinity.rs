@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use data_encoding::HEXLOWER;
 use http::header::{COOKIE, HeaderMap, HeaderValue};
 use kontiki_rules::ingress::AffinityCookie;
 use sha2::{Digest as _, Sha256};
@@ -42,7 +43,7 @@ pub(crate) fn set_cookie(cookie: &AffinityCookie, visit: &Visit, pod: SocketAddr
 }
 
 fn digest(pod: SocketAddr) -> String {
-    format!("{:.32x}", Sha256::digest(pod.to_string()))
+    HEXLOWER.encode(&Sha256::digest(pod.to_string())[..16])
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, SHA256, digest};
-use sha2::{Sha256, Sha512};
+use sha_crypt::Params;
 use subtle::ConstantTimeEq as _;
 
-use super::crypt::{SHA256_ORDER, SHA512_ORDER, md5_crypt, sha_crypt};
+use super::crypt::{md5_crypt, sha256_crypt, sha512_crypt};
 use crate::limits::{INGRESS_BCRYPT_COST_MAX, INGRESS_CRYPT_ROUNDS_MAX};
 
 const UNSUPPORTED: &str =
@@ -67,8 +67,8 @@ impl Hash {
             Scheme::Plain => digest(&SHA256, password).as_ref().to_vec(),
             Scheme::Sha1 => digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref().to_vec(),
             Scheme::Md5(prefix) => md5_crypt(prefix, password, salt),
-            Scheme::Sha256(rounds) => sha_crypt::<Sha256>(password, salt, *rounds, SHA256_ORDER),
-            Scheme::Sha512(rounds) => sha_crypt::<Sha512>(password, salt, *rounds, SHA512_ORDER),
+            Scheme::Sha256(rounds) => sha256_crypt(password, salt, *rounds),
+            Scheme::Sha512(rounds) => sha512_crypt(password, salt, *rounds),
             Scheme::Bcrypt(hash) => return bcrypt::verify(password, hash).unwrap_or(false),
         };
         found.ct_eq(&self.expected).into()
@@ -87,7 +87,13 @@ fn rounds(option: &[&str]) -> Result<u32, &'static str> {
         [option] => option.strip_prefix("rounds=").and_then(|count| count.parse().ok()).ok_or(UNSUPPORTED)?,
         _ => return Err(UNSUPPORTED),
     };
-    if rounds > INGRESS_CRYPT_ROUNDS_MAX { Err(TOO_SLOW) } else { Ok(rounds) }
+
+    match rounds {
+        // crypt(3) neither writes nor accepts such a hash.
+        ..Params::ROUNDS_MIN => Err(UNSUPPORTED),
+        Params::ROUNDS_MIN..=INGRESS_CRYPT_ROUNDS_MAX => Ok(rounds),
+        _ => Err(TOO_SLOW),
+    }
 }
 
 fn bcrypt_scheme(text: &str) -> Result<Scheme, &'static str> {
@@ -108,6 +114,7 @@ mod tests {
             (long, "$apr1$x$kJamd3j09Zdppv8/r7AuD/"),
             ("sesame", "$1$abcdefgh$5XhrJpGu.bBXAZh4lT8oY/"),
             ("sesame", "$5$rounds=1000$abc$jX8XTqyQhvSfDomOuUN2Co5aLqzPh6MYHxEjQL6zvlA"),
+            ("sesame", "$5$a_b#c$uuFuZ3/ZYnB5tUC5P.PWsiv.cA1OKsbZ1lwsv3NsGTA"),
             (long, "$5$x$eXtNH/oDR6DbBqIWA.sVq5L8mwdJb2GpjGqRmGJ/.gC"),
             (long, "$6$x$TEsoY0mMi3T/SpBS1OshUmYKSRvNU4PxisenG2n92X9d3PVL7sD6emWwiDo9KSX/Tls51AWnxokMo/KqMRD.40"),
             ("sesame", "$2y$04$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW"),
@@ -129,6 +136,7 @@ mod tests {
             ("$apr1$abcdefgh$", UNSUPPORTED),
             ("{SHA}", UNSUPPORTED),
             ("$y$j9T$abc$def", UNSUPPORTED),
+            ("$5$rounds=999$abc$jX8XTqyQhvSfDomOuUN2Co5aLqzPh6MYHxEjQL6zvlA", UNSUPPORTED),
             ("$2y$31$abcdefghijklmnopqrstuuinwY/tkBVrn3xrxQI/TgnMHhkvl85RW", TOO_SLOW),
             ("$5$rounds=999999999$abc$jX8XTqyQhvSfDomOuUN2Co5aLqzPh6MYHxEjQL6zvlA", TOO_SLOW),
         ] {
