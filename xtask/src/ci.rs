@@ -9,6 +9,8 @@ use crate::{setup, suites, web_view};
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
+/// Packages that write committed files.
+const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
 const PYTHON_SCRIPTS: [&str; 4] = ["tests/conformance", "tests/containerd", "tests/soak", "tests/web_view"];
 const SHELL_SCRIPTS: [&str; 2] = ["xtask/src/vm/systemd.sh", "tests/compatibility/record-cluster.sh"];
@@ -19,7 +21,9 @@ pub fn run_all() -> Result<(), Failure> {
     lint_scripts()?;
     web_view::check_script()?;
     timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;
-    timed("generated code", cargo("run").args(["--quiet", "--package=kontiki-api-generator", "--", "--check"]))?;
+    for generator in GENERATORS {
+        timed(generator, cargo("run").args(["--quiet", "--package", generator, "--", "--check"]))?;
+    }
     deny()?;
     let both_tiers = Selection::prepare(|_| true)?;
     let (mut report, documented) = std::thread::scope(|scope| {

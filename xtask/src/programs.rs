@@ -8,9 +8,19 @@ use std::process::Command;
 
 use crate::process::{Failure, cargo, output, workspace};
 
-/// The packages with tests. The other two would turn on features of shared dependencies, so that the tests could not
+/// The packages with tests. The others would turn on features of shared dependencies, so that the tests could not
 /// reuse the build of the program.
-pub const TESTED: [&str; 3] = ["--workspace", "--exclude=kontiki-api-generator", "--exclude=kontiki-microbench"];
+pub const TESTED: [&str; 4] = [
+    "--workspace",
+    "--exclude=kontiki-api-generator",
+    "--exclude=kontiki-openapi-generator",
+    "--exclude=kontiki-microbench",
+];
+
+/// The arguments that make openraft check its state at every access, in a cargo profile.
+pub fn with_raft_checks(profile: &str) -> [String; 2] {
+    ["--config".to_owned(), format!("profile.{profile}.package.validit.debug-assertions=true")]
+}
 
 /// A program that cargo has built.
 pub struct Program {

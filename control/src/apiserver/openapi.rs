@@ -6,6 +6,7 @@
 //! to find merge keys. Documents are built on first use and cached compressed: the core group takes about 100 KB, but
 //! tens of megabytes as a JSON tree.
 
+mod built_in;
 mod components;
 mod custom;
 mod gnostic;

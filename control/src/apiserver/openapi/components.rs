@@ -5,39 +5,9 @@ use std::collections::BTreeMap;
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::Gvk;
 use kontiki_schema::table::{Patch, Strategy, Table};
-use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use super::custom;
-
-/// The types of each API group and version.
-mod types {
-    pub(crate) use k8s_openapi::api::admissionregistration::v1 as admissionregistration;
-    pub(crate) use k8s_openapi::api::apps::v1 as apps;
-    pub(crate) use k8s_openapi::api::authentication::v1 as authentication;
-    pub(crate) use k8s_openapi::api::authorization::v1 as authorization;
-    pub(crate) use k8s_openapi::api::autoscaling::v1 as autoscaling;
-    pub(crate) use k8s_openapi::api::autoscaling::v2 as autoscaling_v2;
-    pub(crate) use k8s_openapi::api::batch::v1 as batch;
-    pub(crate) use k8s_openapi::api::certificates::v1 as certificates;
-    pub(crate) use k8s_openapi::api::coordination::v1 as coordination;
-    pub(crate) use k8s_openapi::api::core::v1 as core;
-    pub(crate) use k8s_openapi::api::discovery::v1 as discovery;
-    pub(crate) use k8s_openapi::api::events::v1 as events;
-    pub(crate) use k8s_openapi::api::flowcontrol::v1 as flowcontrol;
-    pub(crate) use k8s_openapi::api::networking::v1 as networking;
-    pub(crate) use k8s_openapi::api::node::v1 as node;
-    pub(crate) use k8s_openapi::api::policy::v1 as policy;
-    pub(crate) use k8s_openapi::api::rbac::v1 as rbac;
-    pub(crate) use k8s_openapi::api::resource::v1 as resource;
-    pub(crate) use k8s_openapi::api::scheduling::v1 as scheduling;
-    pub(crate) use k8s_openapi::api::storage::v1 as storage;
-    pub(crate) use k8s_openapi::api::storagemigration::v1 as storagemigration;
-    pub(crate) use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1 as apiextensions;
-    pub(crate) use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-    pub(crate) use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 as apiregistration;
-}
+use super::{built_in, custom};
 
 pub(super) const REFERENCE: &str = "#/components/schemas/";
 
@@ -59,12 +29,11 @@ impl Components {
 
 /// Schemas of these kinds, of the bodies of their subresources, and of all types they refer to.
 pub(super) fn of(kinds: &[&Kind]) -> Components {
-    let mut generator = SchemaSettings::openapi3().into_generator();
     let mut names = BTreeMap::new();
     let mut add = |group: &str, version: &str, kind: &str| {
         let gvk = Gvk::new(group, version, kind);
-        if let Some(name) = describe(&gvk, &mut generator) {
-            names.insert(gvk, name);
+        if let Some(name) = built_in::schema_name(&gvk) {
+            names.insert(gvk, name.to_owned());
         }
     };
     for kind in kinds {
@@ -76,10 +45,8 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
     add("", "v1", "DeleteOptions");
     add("", "v1", "Status");
     let custom: Vec<_> = kinds.iter().filter_map(|kind| Some((kind.gvk(), custom::schema(kind)?))).collect();
-    if !custom.is_empty() {
-        generator.subschema_for::<types::meta::ObjectMeta>();
-    }
-    let mut schemas = generator.take_definitions(true);
+    let metadata = (!custom.is_empty()).then_some(built_in::OBJECT_META);
+    let mut schemas = built_in::schemas(names.values().map(String::as_str).chain(metadata));
     for (name, schema) in &mut schemas {
         decorate_fields(name, schema);
         wrap_references(schema);
@@ -100,55 +67,6 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
         }
     }
     Components { schemas, names }
-}
-
-/// Adds a kind to the generator. Returns its schema name; `None` for a kind without a schema.
-fn describe(gvk: &Gvk, generator: &mut SchemaGenerator) -> Option<String> {
-    fn of<T: JsonSchema>(generator: &mut SchemaGenerator) -> String {
-        generator.subschema_for::<T>();
-        T::schema_name().into_owned()
-    }
-    macro_rules! describe {
-        ($($group:literal $version:literal $module:ident: $($kind:ident)*;)*) => {
-            match (gvk.group.as_str(), gvk.version.as_str(), gvk.kind.as_str()) {
-                $($(($group, $version, stringify!($kind)) => Some(of::<types::$module::$kind>(generator)),)*)*
-                _ => None,
-            }
-        };
-    }
-    describe! {
-        "" "v1" core: Binding ComponentStatus ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolume
-            PersistentVolumeClaim Pod PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount;
-        "apiregistration.k8s.io" "v1" apiregistration: APIService;
-        "apps" "v1" apps: ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet;
-        "events.k8s.io" "v1" events: Event;
-        "authentication.k8s.io" "v1beta1" authentication: SelfSubjectReview;
-        "authentication.k8s.io" "v1" authentication: SelfSubjectReview TokenRequest TokenReview;
-        "authorization.k8s.io" "v1" authorization: LocalSubjectAccessReview SelfSubjectAccessReview
-            SelfSubjectRulesReview SubjectAccessReview;
-        "autoscaling" "v2" autoscaling_v2: HorizontalPodAutoscaler;
-        "autoscaling" "v1" autoscaling: HorizontalPodAutoscaler Scale;
-        "batch" "v1" batch: CronJob Job;
-        "certificates.k8s.io" "v1" certificates: CertificateSigningRequest ClusterTrustBundle PodCertificateRequest;
-        "networking.k8s.io" "v1" networking: IPAddress Ingress IngressClass NetworkPolicy ServiceCIDR;
-        "policy" "v1" policy: Eviction PodDisruptionBudget;
-        "rbac.authorization.k8s.io" "v1" rbac: ClusterRole ClusterRoleBinding Role RoleBinding;
-        "storage.k8s.io" "v1" storage: CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment
-            VolumeAttributesClass;
-        "admissionregistration.k8s.io" "v1" admissionregistration: MutatingAdmissionPolicy
-            MutatingAdmissionPolicyBinding MutatingWebhookConfiguration ValidatingAdmissionPolicy
-            ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration;
-        "apiextensions.k8s.io" "v1" apiextensions: CustomResourceDefinition;
-        "scheduling.k8s.io" "v1" scheduling: PriorityClass;
-        "coordination.k8s.io" "v1" coordination: Lease;
-        "node.k8s.io" "v1" node: RuntimeClass;
-        "discovery.k8s.io" "v1" discovery: EndpointSlice;
-        "resource.k8s.io" "v1" resource: DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate
-            ResourceSlice;
-        "flowcontrol.apiserver.k8s.io" "v1" flowcontrol: FlowSchema PriorityLevelConfiguration;
-        "storagemigration.k8s.io" "v1" storagemigration: StorageVersionMigration;
-        "" "v1" meta: DeleteOptions Status;
-    }
 }
 
 /// Adds `x-kubernetes-patch-strategy` and `-merge-key` from the table.

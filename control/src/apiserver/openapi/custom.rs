@@ -3,9 +3,8 @@
 use kontiki_kinds::catalog::Kind;
 use serde_json::{Map, Value, json};
 
+use super::built_in::OBJECT_META;
 use super::components::REFERENCE;
-
-const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The schema of a custom kind and its name; `None` for a built-in one.
 pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
