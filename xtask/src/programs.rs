@@ -1,4 +1,4 @@
-//! Builds all test programs with one cargo command.
+//! Builds all test programs with two cargo commands for the whole workspace.
 //!
 //! `cargo test -p` selects the features of dependencies for that package, so testing the packages one by one would compile
 //! most dependencies several times.
@@ -33,7 +33,9 @@ pub struct Program {
 
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
-    let programs = built(cargo("test").args(TESTED).arg("--no-run"))?;
+    // The store's unit tests, and so its simulator, have openraft's checks. They would slow the program down too much.
+    let mut programs = built(cargo("test").args(TESTED).args(["--no-run", "--lib"]).args(with_raft_checks("dev")))?;
+    programs.extend(built(cargo("test").args(TESTED).args(["--no-run", "--bins", "--test=*"]))?);
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),

@@ -1,7 +1,7 @@
 //! `cargo xtask simulate` runs the store in its simulator, which is part of the store's unit tests.
 
 use crate::process::{Failure, cargo, run, step};
-use crate::setup;
+use crate::{programs, setup};
 
 const TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 
@@ -18,5 +18,6 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     // With `kontiki`, which has no library, the dependencies get the features of a release and share its build.
     let mut test = cargo("test");
     test.args(["--release", "--package=kontiki", "--package=kontiki-store", "--lib"]);
+    test.args(programs::with_raft_checks("release"));
     run(test.args(["--", "--exact", TEST, "--nocapture"]).env("KONTIKI_SIMULATE", arguments))
 }
