@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
-use crate::test::{self, Selection};
+use crate::test::Everything;
 use crate::{setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
@@ -25,12 +25,11 @@ pub fn run_all() -> Result<(), Failure> {
         timed(generator, cargo("run").args(["--quiet", "--package", generator, "--", "--check"]))?;
     }
     deny()?;
-    let both_tiers = Selection::prepare(|_| true)?;
-    let (mut report, documented) = std::thread::scope(|scope| {
+    let everything = Everything::prepare()?;
+    let (report, documented) = std::thread::scope(|scope| {
         let documentation = scope.spawn(documentation);
-        (both_tiers.run(), documentation.join().expect("running cargo does not panic"))
+        (everything.run(), documentation.join().expect("running cargo does not panic"))
     });
-    test::on_other_systems(&mut report);
     report.close().and(documented)
 }
 

@@ -18,6 +18,7 @@ mod documents;
 mod first_build;
 mod fixtures;
 mod oracle;
+mod passed;
 mod pinned;
 mod process;
 mod programs;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::clients::{self, Clients};
+use crate::passed::{self, Check};
 use crate::process::{Failure, step};
 use crate::runner::report::{Report, Verdict};
 use crate::runner::{self, Test};
@@ -22,23 +23,44 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     if filters.iter().any(|filter| filter.starts_with('-')) {
         return Err(Failure::new("usage: cargo xtask test [--all] [FILTER…]"));
     }
-    let selection = if filters.is_empty() {
-        Selection::prepare(|title| is_all || !tiers::is_slow(title))?
-    } else {
-        Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?
+    let report = match (filters.is_empty(), is_all) {
+        (true, true) => Everything::prepare()?.run(),
+        (true, false) => Selection::prepare(|title| !tiers::is_slow(title))?.run(),
+        (false, _) => Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?.run(),
     };
-    let mut report = selection.run();
-    if is_all && filters.is_empty() {
-        on_other_systems(&mut report);
-    }
     report.close()
 }
 
-/// Installs the packages in a fresh Debian, checks the node agent for aarch64, and runs its suites in the virtual machine.
-pub fn on_other_systems(report: &mut Report) {
-    report.run("packages", dist::test);
-    report.run("aarch64", aarch64::check);
-    report.run(vm::TITLE, vm::test_where_possible);
+/// Both tiers, and the checks on other systems. Long checks that have [`passed`] with the same inputs are left out.
+pub struct Everything {
+    selection: Selection,
+    third_party: Check,
+}
+
+impl Everything {
+    pub fn prepare() -> Result<Self, Failure> {
+        let third_party = Check::new("clients", passed::PROGRAM);
+        // The clients are prepared in any case, because other tests use their kubectl.
+        Ok(Self { selection: Selection::prepare(|_| true)?, third_party })
+    }
+
+    pub fn run(self) -> Report {
+        let Self { mut selection, third_party } = self;
+        let is_left_out = third_party.has_passed();
+        selection.tests.retain(|test| !(is_left_out && tiers::has_third_party_client(&test.title)));
+
+        let mut report = selection.run();
+        if is_left_out {
+            report.run("third-party clients", || Ok(Verdict::Unchanged));
+        } else if report.have_passed(tiers::has_third_party_client) {
+            third_party.remember().unwrap_or_else(|failure| eprintln!("xtask: warning: {failure}"));
+        }
+
+        report.run("packages", || Check::new("packages", passed::PROGRAM).run(dist::test));
+        report.run("aarch64", || Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check));
+        report.run(vm::TITLE, || Check::new(vm::TITLE, passed::NODE_AGENT).run(vm::test_where_possible));
+        report
+    }
 }
 
 impl Selection {

@@ -95,6 +95,10 @@ pub fn is_slow(title: &str) -> bool {
     SLOW.iter().any(|pattern| title.starts_with(pattern))
 }
 
+pub fn has_third_party_client(title: &str) -> bool {
+    [ETCD_CLIENT, PYTHON, CLIENTS].iter().any(|pattern| title.starts_with(pattern))
+}
+
 pub fn runs_alone(title: &str) -> bool {
     ALONE.iter().any(|pattern| title.starts_with(pattern))
 }

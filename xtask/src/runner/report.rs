@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use crate::process::Failure;
-use crate::vm;
+use crate::{passed, vm};
 
 const SLOWEST_SHOWN: usize = 10;
 /// Faster tests that pass are only counted.
@@ -13,6 +13,8 @@ const WORTH_A_LINE: Duration = Duration::from_millis(500);
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
     Passed,
+    /// Not run, because it has passed with the same inputs; see [`passed`].
+    Unchanged,
     /// With the reason.
     Skipped(String),
     /// With the test's output.
@@ -31,6 +33,7 @@ impl Outcome {
         match &self.verdict {
             Verdict::Passed if self.time < WORTH_A_LINE => {}
             Verdict::Passed => eprintln!("    passed  {line}"),
+            Verdict::Unchanged => eprintln!("    left out {}: it has passed with these inputs", self.title),
             Verdict::Skipped(reason) => eprintln!("    skipped {line}: {reason}"),
             Verdict::Failed(output) => eprintln!("{output}\n    FAILED  {line}"),
         }
@@ -54,6 +57,11 @@ impl Report {
         self.0.push(outcome);
     }
 
+    /// Whether all tests with such titles have run and passed.
+    pub fn have_passed(&self, is_meant: impl Fn(&str) -> bool) -> bool {
+        self.0.iter().filter(|outcome| is_meant(&outcome.title)).all(|outcome| outcome.verdict == Verdict::Passed)
+    }
+
     /// Prints the summary, and fails if a test has.
     pub fn close(self) -> Result<(), Failure> {
         let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
@@ -70,19 +78,25 @@ impl Report {
             text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
         }
         // No single kernel runs every test of the node agent. Those that name the virtual machine cannot skip there.
-        let vm_has_passed =
-            self.0.iter().any(|outcome| outcome.title == vm::TITLE && outcome.verdict == Verdict::Passed);
+        let vm = self.0.iter().find(|outcome| outcome.title == vm::TITLE);
+        let vm_has_passed = vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
         let may_skip = |reason: &str| !is_ci || (vm_has_passed && reason.contains(vm::TITLE));
-        let (mut skipped, mut failed) = (Vec::new(), Vec::new());
+        let (mut left_out, mut skipped, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for Outcome { title, verdict, .. } in &self.0 {
             match verdict {
                 Verdict::Passed => {}
+                Verdict::Unchanged => left_out.push(title.as_str()),
                 Verdict::Skipped(reason) if may_skip(reason) => skipped.push(format!("skipped {title}: {reason}\n")),
                 Verdict::Skipped(reason) => failed.push(format!("FAILED {title}: CI allows no skip: {reason}\n")),
                 Verdict::Failed(_) => failed.push(format!("FAILED {title}\n")),
             }
         }
-        let passed = self.0.len() - skipped.len() - failed.len();
+        if !left_out.is_empty() {
+            let (titles, records) = (left_out.join(", "), passed::records());
+            text += &format!("Left out, having passed on this machine with the same inputs: {titles}\n");
+            text += &format!("To run them, remove {}\n", records.display());
+        }
+        let passed = self.0.len() - left_out.len() - skipped.len() - failed.len();
         let counts = format!("{passed} passed, {} failed, {} skipped\n", failed.len(), skipped.len());
         (text + &skipped.concat() + &failed.concat() + &counts, failed.len())
     }
@@ -106,6 +120,7 @@ mod tests {
         assert_eq!(last_line(true, ("a", Verdict::Passed), in_vm), "1 passed, 1 failed, 0 skipped");
         assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), "no Go"), "1 passed, 1 failed, 0 skipped");
         assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), in_vm), "1 passed, 0 failed, 1 skipped");
+        assert_eq!(last_line(true, (vm::TITLE, Verdict::Unchanged), in_vm), "0 passed, 0 failed, 1 skipped");
         let no_vm = (vm::TITLE, Verdict::Skipped("no kernel".to_owned()));
         assert_eq!(last_line(true, no_vm, in_vm), "0 passed, 2 failed, 0 skipped");
     }

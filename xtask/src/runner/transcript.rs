@@ -95,6 +95,7 @@ mod tests {
             Verdict::Passed => format!("passed {}", time.as_secs()),
             Verdict::Skipped(reason) => format!("skipped {}: {reason}", time.as_secs()),
             Verdict::Failed(why) => format!("failed {}: {}", time.as_secs(), why.lines().next().unwrap()),
+            Verdict::Unchanged => unreachable!("no test program says so"),
         };
         let verdicts = transcript.verdicts(failure.map(str::to_owned), now);
         assert_eq!(Vec::from_iter(verdicts.into_iter().map(describe)), expected);
