@@ -1,14 +1,15 @@
 //! Sends the same requests to etcd and to Kontiki, and compares the responses field by field.
 //!
 //! Cluster IDs, member IDs and Raft terms are excluded. Everything else must match: revisions, counts, order, and the
-//! codes and messages of errors. Kontiki follows etcd 3.7; requests that Debian's etcd 3.4 handles differently are
-//! skipped, with a comment. Features that are new in 3.7 are tested if that version is in `KONTIKI_TOOLS`.
+//! codes and messages of errors. Kontiki follows etcd 3.7, which the slow tier builds. The quick tier compares with
+//! Debian's etcd 3.4, without the requests that it handles differently.
 
 mod call;
 mod random;
 mod script;
 mod watches;
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -27,11 +28,11 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start() -> Self {
+    async fn start(etcd: PathBuf) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ports = free_ports(2);
         let urls = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect::<Vec<_>>();
-        let mut command = Command::new(client("etcd"));
+        let mut command = Command::new(etcd);
         command.arg("--data-dir").arg(dir.path().join("etcd")).args(["--name", "m0", "--log-level", "error"]);
         command.args(["--listen-client-urls", &urls[0], "--advertise-client-urls", &urls[0]]);
         command.args(["--listen-peer-urls", &urls[1], "--initial-advertise-peer-urls", &urls[1]]);
@@ -67,34 +68,77 @@ impl Pair {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scripted_requests_match_etcd() {
-    let pair = Pair::start().await;
+/// The tests of one version. `$pair` is a future of a [`Pair`], or of `None` to skip.
+macro_rules! compare_with {
+    ($version:ident, $pair:expr) => {
+        mod $version {
+            use super::*;
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn scripted_requests_match() {
+                let Some(pair) = $pair.await else { return };
+                compare_scripted_requests(&pair).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn random_requests_match() {
+                let Some(pair) = $pair.await else { return };
+                compare_random_requests(&pair).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            async fn watches_match() {
+                let Some(pair) = $pair.await else { return };
+                compare_watches(&pair).await;
+            }
+        }
+    };
+}
+
+compare_with!(etcd_3_4, with_pinned_etcd());
+compare_with!(etcd_3_7, with_current_etcd());
+
+async fn with_pinned_etcd() -> Option<Pair> {
+    Some(Pair::start(client("etcd")).await)
+}
+
+async fn with_current_etcd() -> Option<Pair> {
+    let Some(program) = std::env::var_os("KONTIKI_ETCD_3_7") else {
+        println!("skipped: `cargo xtask test etcd_3_7` builds etcd 3.7 if Go is installed");
+        return None;
+    };
+
+    let pair = Pair::start(program.into()).await;
+    let version = pair.etcd.version().await;
+    assert!(version.starts_with("3.7."), "KONTIKI_ETCD_3_7 is etcd {version}");
+    Some(pair)
+}
+
+async fn compare_scripted_requests(pair: &Pair) {
     for (number, request) in script::steps().iter().enumerate() {
         pair.call(&format!("step {number}"), request).await;
     }
-    if pair.etcd.version().await.starts_with("3.7.") {
+
+    if !pair.is_3_4 {
         for (number, request) in script::steps_of_3_7().iter().enumerate() {
             pair.call(&format!("step {number} of 3.7"), request).await;
         }
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_requests_match_etcd() {
+async fn compare_random_requests(pair: &Pair) {
     let seed = std::env::var("KONTIKI_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
     println!("KONTIKI_SEED={seed}");
-    let pair = Pair::start().await;
+
     let mut requests = random::Requests::new(seed);
     for number in 0..3000 {
         pair.call(&format!("KONTIKI_SEED={seed}, request {number}"), &requests.next()).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_match_etcd() {
-    let pair = Pair::start().await;
-    for case in watches::cases() {
+async fn compare_watches(pair: &Pair) {
+    let of_3_7 = if pair.is_3_4 { Vec::new() } else { watches::cases_of_3_7() };
+    for case in watches::cases().into_iter().chain(of_3_7) {
         let etcd = watches::run(&pair.etcd, &case).await;
         let kontiki = watches::run(&pair.kontiki, &case).await;
         pair.compare(case.name, &format!("{:?}", case.requests), &etcd.join("\n"), &kontiki.join("\n"));

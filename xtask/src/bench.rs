@@ -2,7 +2,6 @@
 //!
 //! The history is a file of JSON lines in the target directory, because results of different machines are not comparable.
 
-mod etcd;
 mod figures;
 
 use std::fs;
@@ -12,7 +11,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::process::{Failure, cargo, output, read, run, step, target_dir, workspace};
-use crate::setup;
+use crate::{etcd, setup};
 use figures::{Figure, from_criterion, from_kontiki_bench};
 
 const HISTORY: &str = "bench-history.jsonl";

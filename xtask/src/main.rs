@@ -14,6 +14,7 @@ mod containerd;
 mod dist;
 #[cfg(test)]
 mod documents;
+mod etcd;
 #[cfg(test)]
 mod first_build;
 mod fixtures;

@@ -25,8 +25,8 @@ struct Pinned {
     name: &'static str,
 }
 
-/// The version of etcd that `cargo xtask bench` builds from its Go module.
-pub const ETCD_FOR_BENCHMARKS: &str = "3.7.4";
+/// The version of etcd that the slow tier and `cargo xtask bench` build from its Go module.
+pub const CURRENT_ETCD: &str = "3.7.4";
 
 /// kubectl 1.32.
 pub const DEBIAN_13: Release =

@@ -7,7 +7,7 @@ use crate::passed::{self, Check};
 use crate::process::{Failure, step};
 use crate::runner::report::{Report, Verdict};
 use crate::runner::{self, Test};
-use crate::{aarch64, dist, setup, suites, tiers, vm, web_view};
+use crate::{aarch64, dist, etcd, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -83,6 +83,9 @@ impl Selection {
         }
         if has(tiers::BROWSER) {
             variables.push(web_view::browser()?);
+        }
+        if has(tiers::CURRENT_ETCD) {
+            variables.extend(etcd::variable()?);
         }
         let clients = has(tiers::CLIENTS).then(clients::prepare).transpose()?;
         variables.extend(clients.as_ref().map(Clients::variable));

@@ -13,6 +13,8 @@ pub const PYTHON: &str = "e2e program::python_clients::";
 pub const CLIENTS: &str = "e2e kubernetes::clients::";
 /// Tests that need Chromium.
 pub const BROWSER: &str = "e2e kubernetes::web_view::";
+/// Tests that need etcd 3.7, which has to be built first.
+pub const CURRENT_ETCD: &str = "e2e store::conformance::etcd_3_7::";
 
 const SLOW: &[&str] = &[
     // Third-party clients.
@@ -20,6 +22,7 @@ const SLOW: &[&str] = &[
     PYTHON,
     CLIENTS,
     BROWSER,
+    CURRENT_ETCD,
     // Whole clusters, except the one of `kubernetes::services`.
     "e2e compatibility::operated_cluster::",
     "e2e compatibility::rolling_upgrade::",

@@ -40,6 +40,12 @@ pub fn steps_of_3_7() -> Vec<Call> {
     ] {
         steps.extend([Call::RangeStream(request.clone()), Call::Range(request)]);
     }
+
+    let backwards = authpb::Permission { key: "z".into(), range_end: "y".into(), ..Default::default() };
+    steps.extend([
+        Call::RoleAdd(pb::AuthRoleAddRequest { name: "backwards".into() }),
+        Call::RoleGrant(pb::AuthRoleGrantPermissionRequest { name: "backwards".into(), perm: Some(backwards) }),
+    ]);
     steps
 }
 
@@ -103,7 +109,6 @@ fn ranges() -> Vec<Call> {
         steps.push(Call::Range(pb::RangeRequest { sort_order, sort_target, ..all.clone() }));
         steps.push(Call::Range(pb::RangeRequest { sort_order, sort_target, limit: 2, ..all.clone() }));
     }
-    // Skipped: invalid sort orders and targets. 3.4 accepts any number, 3.6 rejects them ("invalid sort option").
     for request in [
         pb::RangeRequest { count_only: true, ..all.clone() },
         pb::RangeRequest { count_only: true, limit: 1, ..all.clone() },
@@ -355,7 +360,6 @@ fn roles_and_users() -> Vec<Call> {
         grant("reader", permission(Readwrite, "a", "")),
         grant("reader", permission(Write, "b", "c")),
         grant("reader", permission(Read, "x", "\0")),
-        // Skipped: a range that ends before it starts. 3.4 grants it, 3.6 rejects it ("invalid auth management").
         role_get("reader"),
         revoke("reader", "nothing", ""),
         revoke("reader", "a", ""),

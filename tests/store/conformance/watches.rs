@@ -102,6 +102,12 @@ fn remove(key: &'static str, end: &'static str) -> Step {
 }
 
 /// Each case uses separate keys. Revisions continue from one case to the next.
+/// Requests that 3.4 handles differently.
+pub fn cases_of_3_7() -> Vec<Case> {
+    let negative = pb::WatchCreateRequest { start_revision: -1, ..create("n", "") };
+    vec![Case { name: "a negative start revision", requests: vec![watch(negative), Step::Receive(1)] }]
+}
+
 pub fn cases() -> Vec<Case> {
     vec![
         Case {
@@ -151,7 +157,6 @@ pub fn cases() -> Vec<Case> {
         },
         Case {
             name: "rejected at creation",
-            // Skipped: a negative start revision. 3.4 ignores it, 3.6 cancels the watcher.
             requests: vec![watch(create("z", "y")), watch(create("z", "z")), Step::Receive(2)],
         },
         Case {

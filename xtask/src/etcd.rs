@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::pinned::ETCD_FOR_BENCHMARKS;
+use crate::pinned::CURRENT_ETCD;
 use crate::process::{Failure, cache, create_dir, on_path, run, step, write};
 
 const MODULE: &str = "go.etcd.io/etcd/server/v3";
@@ -21,9 +21,14 @@ import (
 func main() { etcdmain.Main(os.Args) }
 "#;
 
+/// The variable that tells `tests/store/conformance.rs` where it is. Without Go there is none, and those tests skip.
+pub fn variable() -> Result<Option<(&'static str, PathBuf)>, Failure> {
+    on_path("go").map(|_| Ok(("KONTIKI_ETCD_3_7", ensure()?))).transpose()
+}
+
 /// Builds it once per machine, with Go's usual optimisations.
 pub fn ensure() -> Result<PathBuf, Failure> {
-    let home = cache().join(format!("suites/etcd-{ETCD_FOR_BENCHMARKS}"));
+    let home = cache().join(format!("suites/etcd-{CURRENT_ETCD}"));
     let program = home.join("etcd");
     if program.is_file() {
         return Ok(program);
@@ -31,12 +36,12 @@ pub fn ensure() -> Result<PathBuf, Failure> {
     if on_path("go").is_none() {
         return Err(Failure::new("building etcd needs Go 1.26; or name a program with --etcd-bin"));
     }
-    step(&format!("building etcd {ETCD_FOR_BENCHMARKS} (once per machine)"));
+    step(&format!("building etcd {CURRENT_ETCD} (once per machine)"));
     create_dir(&home)?;
     write(&home.join("go.mod"), "module etcd\n")?;
     write(&home.join("main.go"), MAIN)?;
     let go = |words: &[&str]| run(Command::new("go").current_dir(&home).env("CGO_ENABLED", "0").args(words));
-    go(&["get", &format!("{MODULE}/etcdmain@v{ETCD_FOR_BENCHMARKS}")])?;
+    go(&["get", &format!("{MODULE}/etcdmain@v{CURRENT_ETCD}")])?;
     go(&["build", "-trimpath", "-buildvcs=false", "-o", "etcd", "."])?;
     Ok(program)
 }
