@@ -1,11 +1,11 @@
 //! Pods on a whole cluster: kubectl, three servers, two node agents.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use crate::support::dev::{Dev, Kubectl, TIMEOUT, signal};
+use crate::support::footprint::{Footprint, links};
 use crate::support::{KONTIKI, wait_for};
 
 fn pod(name: &str, spec: &str) -> String {
@@ -24,7 +24,7 @@ fn once(name: &str, line: &str) -> String {
 
 #[test]
 fn pods_behave_as_in_kubernetes() {
-    let before = Leftovers::now();
+    let links = links();
     let mut dev = Dev::start(3, 2);
     let kubectl = dev.kubectl();
     the_example(&kubectl);
@@ -38,14 +38,22 @@ fn pods_behave_as_in_kubernetes() {
     graceful_end(&kubectl);
     resize(&kubectl);
     explanation(&dev, &kubectl);
+
+    // Shows that leftovers would be found. A pod's mounts are in its own namespace.
+    kubectl.file("apply", &once("resident", "exec sleep 100000"));
+    kubectl.await_field("pod/resident", ".status.phase", "Running");
+    let running = Footprint::of(&dev, &links);
+    let has_process = |line: &str| running.processes.iter().any(|process| process.contains(line));
+    assert!(["kontiki shim", "node-agent", "sleep 100000"].into_iter().all(has_process), "{running:#?}");
+    assert!(!running.cgroups.is_empty() && !running.links.is_empty(), "{running:#?}");
+
     dev.stop();
-    let after = Leftovers::now();
-    assert_eq!(after.minus(&before), Leftovers::default(), "resources were left behind");
+    assert_eq!(Footprint::of(&dev, &links), Footprint::default(), "resources were left behind");
 }
 
 #[test]
 fn pods_survive_a_killed_agent() {
-    let before = Leftovers::now();
+    let links = links();
     let mut dev = Dev::start(1, 1);
     let kubectl = dev.kubectl();
     kubectl.file("apply", &once("survivor", "echo started; sleep 3; echo finished; exit 7"));
@@ -58,7 +66,7 @@ fn pods_survive_a_killed_agent() {
     kubectl.run(&["delete", "pod", "survivor"]);
     assert!(agent.terminate(Duration::from_secs(20)).success());
     dev.stop();
-    assert_eq!(Leftovers::now().minus(&before), Leftovers::default(), "resources were left behind");
+    assert_eq!(Footprint::of(&dev, &links), Footprint::default(), "resources were left behind");
 }
 
 /// Only the cgroup of the pods is short of memory, never this machine.
@@ -313,54 +321,4 @@ fn graceful_end(kubectl: &Kubectl) {
         "the container exits on SIGTERM, before the grace period ends"
     );
     assert!(kubectl.refused(&["get", "pod", "graceful"]).contains("pods \"graceful\" not found"));
-}
-
-/// Resources that a pod may leave behind.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Leftovers {
-    processes: BTreeSet<String>,
-    mounts: BTreeSet<String>,
-    cgroups: BTreeSet<String>,
-    links: BTreeSet<String>,
-}
-
-impl Leftovers {
-    fn now() -> Self {
-        let lines = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let mounts = lines("/proc/self/mounts");
-        let mounts = mounts.lines().filter_map(|line| line.split_whitespace().nth(1).map(str::to_owned));
-        let links = std::fs::read_dir("/sys/class/net").unwrap().map(|entry| entry.unwrap().file_name());
-        let links = links.map(|name| name.to_string_lossy().into_owned());
-        let mut cgroups = BTreeSet::new();
-        for hierarchy in std::fs::read_dir("/sys/fs/cgroup").into_iter().flatten().filter_map(Result::ok) {
-            for group in std::fs::read_dir(hierarchy.path()).into_iter().flatten().filter_map(Result::ok) {
-                if group.file_name().to_string_lossy().starts_with("kontiki") {
-                    cgroups.insert(group.path().display().to_string());
-                }
-            }
-        }
-        Self { processes: processes(), mounts: mounts.collect(), cgroups, links: links.collect() }
-    }
-
-    fn minus(self, before: &Self) -> Self {
-        let new = |now: BTreeSet<String>, before: &BTreeSet<String>| now.difference(before).cloned().collect();
-        Self {
-            processes: new(self.processes, &before.processes),
-            mounts: new(self.mounts, &before.mounts),
-            cgroups: new(self.cgroups, &before.cgroups),
-            links: new(self.links, &before.links),
-        }
-    }
-}
-
-/// Command lines of Kontiki's processes, with their IDs.
-fn processes() -> BTreeSet<String> {
-    let all = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
-    all.filter_map(|entry| {
-        let line = std::fs::read(entry.path().join("cmdline")).ok()?;
-        let words: Vec<String> = line.split(|byte| *byte == 0).map(crate::support::text).collect();
-        let ours = words.first()?.contains("kontiki") || words.get(1).is_some_and(|word| word == "shim");
-        ours.then(|| format!("{} {}", entry.file_name().to_string_lossy(), words.join(" ")))
-    })
-    .collect()
 }

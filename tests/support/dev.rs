@@ -61,6 +61,11 @@ impl Dev {
         Self { child, ready: serde_json::from_str(&line).unwrap(), dir, restarted: RefCell::default(), stopped: false }
     }
 
+    /// The process ID of `kontiki dev`.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn kubeconfig(&self) -> &Path {
         Path::new(self.ready["kubeconfig"].as_str().unwrap())
     }

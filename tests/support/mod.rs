@@ -1,6 +1,7 @@
 //! Shared by the suites: child processes that are killed on drop, free ports, polling with a deadline.
 
 pub mod dev;
+pub mod footprint;
 pub mod images;
 pub mod kubectls;
 pub mod load;

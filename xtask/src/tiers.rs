@@ -78,12 +78,11 @@ const SLOW: &[&str] = &[
     "store/kontiki_store simulation::",
 ];
 
-/// Tests that measure time, or check that the whole machine is as it was.
+/// Tests that measure time.
 const ALONE: &[&str] = &[
     "control/server controllers::a_pending_pod_is_bound_without_delay",
     "e2e kubernetes::failover::a_killed_leader_",
     "e2e kubernetes::failover::a_leader_transfers_",
-    "e2e kubernetes::pods::pods_",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
     // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other tests.
