@@ -5,14 +5,17 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use futures::FutureExt;
 use kontiki_api::etcdserverpb as pb;
+use tokio::io::AsyncReadExt as _;
 
 use crate::auth::Caller;
 use crate::bolt::{self, Db, Writer, schema};
 use crate::command::Command;
+use crate::config::url::{self, Address, Url};
 use crate::consensus::requests::{self, Requests};
 use crate::consensus::types::{AppendEntriesRequest, Entry, Payload, Vote, VoteRequest, log_id};
 use crate::consensus::{codec, wire};
 use crate::ids::MemberId;
+use crate::io::authority::{PREFACE, UrlAuthority};
 use crate::io::peer::frame::FrameReader;
 use crate::mvcc::record::{Kind, Stamp};
 use crate::wal_format::frame::{FRAME_HEADER, FrameBuilder};
@@ -44,6 +47,18 @@ pub const BOLT: Target = (bolt, || {
     let measured = fill(Writer::measuring(io::sink()));
     let written = measured.and_then(|(layout, _)| fill(Writer::writing(Vec::new(), layout)?));
     vec![written.expect("memory accepts writes").1]
+});
+pub const AUTHORITY: Target = (authority, || {
+    let settings = b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\x40\0";
+    // `:method: POST`, `:scheme: http` and `:authority: http://127.0.0.1:2379`.
+    let headers =
+        b"\0\0\x13\x01\x04\0\0\0\x01\x83\x86\x41\x8f\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f";
+    vec![[PREFACE, settings, headers].concat(), headers.to_vec()]
+});
+pub const FLAG_URL: Target = (flag_url, || {
+    let seeds =
+        ["http://127.0.0.1:2379, https://localhost:1", "https://[::1]:2380,http://a.test:1", "unix:///a,unixs:b"];
+    seeds.map(Into::into).into()
 });
 
 const ID: EntryId = EntryId { term: 1, leader: 1, index: 2 };
@@ -114,9 +129,54 @@ fn fill<W: Write>(mut writer: Writer<W>) -> io::Result<(bolt::Layout, W)> {
     writer.finish()
 }
 
+/// The input as the start of a connection. Accepted means repaired.
+fn authority(data: &[u8]) -> bool {
+    let whole = read_in_two(data, data.len());
+    let changed = data.iter().zip(&whole).filter(|(sent, read)| sent != read).count();
+    assert!(whole.len() == data.len() && changed <= 1, "a repair changes one byte");
+
+    // A cut may prevent the repair, but must not cause another. `h2` closes a connection that repeats its preface.
+    for cut in (1..data.len().min(100)).filter(|cut| !data[*cut..].starts_with(PREFACE)) {
+        let read = read_in_two(data, cut);
+        assert!(read == whole || read == data, "a cut at {cut} causes no other change");
+    }
+
+    changed == 1
+}
+
+/// What the server reads if `sent` arrives in two pieces.
+fn read_in_two(sent: &[u8], cut: usize) -> Vec<u8> {
+    let mut connection = UrlAuthority::new(sent);
+    let mut read = vec![0; sent.len()];
+
+    let (first, second) = read.split_at_mut(cut);
+    for piece in [first, second] {
+        let result = connection.read_exact(piece).now_or_never();
+        assert!(matches!(result, Some(Ok(_))), "every byte that was sent is read");
+    }
+    read
+}
+
+/// The input as the value of a flag such as `--listen-client-urls`.
+fn flag_url(data: &[u8]) -> bool {
+    let Ok(urls) = Url::parse_list(&String::from_utf8_lossy(data)) else { return false };
+
+    // Members publish their URLs as text.
+    let printed = url::strings(&urls).join(",");
+    assert_eq!(Url::parse_list(&printed).as_ref(), Ok(&urls), "what is printed parses to the same URLs");
+
+    for url in &urls {
+        assert!(url.is_same_endpoint(url), "a URL names its own endpoint");
+        if let Ok(Address::Tcp(address)) = url.bind() {
+            assert!(url.host() == "localhost" || url.host().parse() == Ok(address.ip()), "it binds to its host");
+        }
+    }
+    true
+}
+
 #[test]
 fn each_target_accepts_its_seeds_and_survives_their_prefixes() {
-    for (run, seeds) in [WAL, PEER, BOLT] {
+    for (run, seeds) in [WAL, PEER, BOLT, AUTHORITY, FLAG_URL] {
         for seed in seeds() {
             assert!(run(&seed), "{}", seed.escape_ascii());
             (0..seed.len()).step_by(1 + seed.len() / 200).for_each(|length| _ = run(&seed[..length]));

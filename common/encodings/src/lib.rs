@@ -4,6 +4,8 @@
 
 pub mod bytes;
 pub mod duration;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod jwt;
 pub mod metrics;
 pub mod text;

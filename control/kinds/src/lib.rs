@@ -7,6 +7,8 @@
 
 pub mod admission;
 pub mod catalog;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod limits;
 pub mod time;
 pub mod verbs;

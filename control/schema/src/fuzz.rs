@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 
 use crate::apply::{self, Writer};
 use crate::cel::{self, Budget, Place, Program};
+use crate::structural::Columns;
+use crate::table::Table;
 use crate::types::TypeRef;
-use crate::{Gvk, patch, protobuf, strict};
+use crate::{Gvk, patch, protobuf, stored, strict};
 
 /// A parser, which returns whether it accepts its input, and valid inputs to start from.
 pub type Target = (fn(&[u8]) -> bool, fn() -> Vec<Vec<u8>>);
@@ -31,6 +33,28 @@ pub const PATCH: Target = (patch, || {
         r#"{"metadata":{"$deleteFromPrimitiveList/finalizers":["a/b"]},"spec":{"$setElementOrder/containers":[{"name":"d"},{"name":"c"}],"containers":[{"name":"d"},{"name":"c","env":[{"name":"E","$patch":"delete"}]}],"volumes":[{"name":"v","$retainKeys":["name"]}]}}"#,
         &pod().to_string(),
     ])
+});
+pub const JSON_PATH: Target = (json_path, || {
+    let paths = [
+        r#".status.conditions[?(@.type=="Ready")].status"#,
+        r".status.conditions[?(@.n >= -1.5)]['none','type']",
+        ".status.conditions[?(@.ok!=false)].*",
+        "$.status.conditions[?(@.n)]..n",
+        r".status['a\.b'][-3:3:2,0]",
+        r".status.a\.b..[-1]",
+        r".status.a\.b[*]",
+    ];
+    let conditions = json!([{"type": "Synced", "ok": false}, {"type": "Ready", "status": "True", "n": 3, "ok": true}]);
+    let object = json!({"status": {"conditions": conditions, "a.b": ["2020-02-29T00:00:00Z", 1.5, null]}});
+    paths.map(|path| format!("{path}\n{object}").into()).into()
+});
+pub const STORED: Target = (stored, || {
+    texts(&[concat!(
+        r#"{"kind":"Pod","apiVersion":"v1","metadata":{"creationTimestamp":"2020-02-29T00:00:00Z","generation":1,"#,
+        r#""labels":{"a":"b\"é"},"managedFields":[{"fieldsV1":{"f:spec":{".":[-1,null,true]}}}],"name":"p","uid":"u"},"#,
+        r#""spec":{"containers":[{"args":["a\n"],"livenessProbe":{"tcpSocket":{"port":80}},"#,
+        r#""resources":{"limits":{"cpu":"1m"}}}],"hostPID":false,"nodeName":"n","priority":1},"status":{}}"#,
+    )])
 });
 
 fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -94,9 +118,41 @@ fn patch(data: &[u8]) -> bool {
     accepted
 }
 
+/// The first line as the path of a printer column of each type, and the rest as the object.
+fn json_path(data: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(data);
+    let (path, object) = text.split_once('\n').unwrap_or((&text, ""));
+    let object = serde_json::from_str(object).unwrap_or_else(|_| pod());
+
+    let types = ["string", "integer", "number", "boolean", "date"];
+    let columns = types.map(|type_| json!({"name": "c", "type": type_, "jsonPath": path}));
+    let columns = Columns::new(&json!({"additionalPrinterColumns": columns}));
+
+    let cells = columns.cells(&object, str::to_owned);
+    assert_eq!(cells.len(), columns.definitions().count(), "each column has a cell");
+    cells.iter().any(|cell| !cell.is_null())
+}
+
+/// The input as a stored pod, for the fast check and for the parser that decides otherwise.
+fn stored(data: &[u8]) -> bool {
+    let message = Table::get().named("core.v1.Pod").expect("Pod is built in");
+    let checked = stored::parse(data).filter(|object| stored::check_types(TypeRef::Message(message), object).is_ok());
+    let Some(outline) = stored::outline(message, data, &["spec.nodeName", "status"]) else { return false };
+
+    let object = checked.expect("the fast check accepts only what the parser accepts");
+    for pointer in ["/kind", "/metadata/name", "/metadata/labels", "/spec/nodeName", "/status"] {
+        assert_eq!(outline.head.pointer(pointer), object.pointer(pointer), "both read the same {pointer}");
+    }
+
+    let (before, after) = data.split_at(outline.version_at);
+    let served = stored::parse(&[before, br#","resourceVersion":"7""#, after].concat());
+    assert!(served.is_some_and(|served| served["metadata"]["resourceVersion"] == "7"), "the version fits in");
+    true
+}
+
 #[test]
 fn each_target_accepts_its_seeds_and_survives_their_prefixes() {
-    for (run, seeds) in [CEL, STRICT, PROTOBUF, PATCH] {
+    for (run, seeds) in [CEL, STRICT, PROTOBUF, PATCH, JSON_PATH, STORED] {
         let refused = seeds().into_iter().filter(|seed| !run(seed)).map(|seed| seed.escape_ascii().to_string());
         assert_eq!(refused.collect::<Vec<_>>(), [""; 0]);
         for seed in seeds() {

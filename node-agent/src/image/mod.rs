@@ -23,7 +23,7 @@ mod limits;
 mod oci;
 pub mod pinned_images;
 mod platform;
-mod registry;
+pub(crate) mod registry;
 mod resolve;
 
 use std::collections::BTreeSet;

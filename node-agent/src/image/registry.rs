@@ -9,7 +9,7 @@ pub(super) mod config;
 pub(super) mod connector;
 pub(super) mod proxy;
 
-mod challenge;
+pub(crate) mod challenge;
 mod embargoes;
 mod response;
 mod tls;

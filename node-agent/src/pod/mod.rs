@@ -21,7 +21,7 @@ mod go_duration;
 mod mirror;
 pub mod name_resolution;
 pub(crate) mod probe;
-mod probe_url;
+pub(crate) mod probe_url;
 pub mod pull_secrets;
 pub(crate) mod quantity;
 pub(crate) mod references;

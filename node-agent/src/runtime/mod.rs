@@ -20,7 +20,7 @@ mod protocol;
 mod shim;
 
 mod cgroup;
-mod container;
+pub(crate) mod container;
 pub(crate) mod network;
 mod sys;
 

@@ -8,7 +8,7 @@ const QUERY_VALUE: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':').remove(b'/').remove(b',');
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Challenge {
+pub(crate) enum Challenge {
     Basic,
     /// The URL of a token.
     Bearer(String),
@@ -16,7 +16,7 @@ pub(super) enum Challenge {
 
 impl Challenge {
     /// `asked` is the URL that the header is a response to.
-    pub(super) fn parse(header: &str, asked: &Uri) -> Option<Self> {
+    pub(crate) fn parse(header: &str, asked: &Uri) -> Option<Self> {
         let (scheme, mut rest) = header.split_once(' ').unwrap_or((header, ""));
         if scheme.eq_ignore_ascii_case("basic") {
             return Some(Self::Basic);

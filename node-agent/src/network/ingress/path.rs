@@ -27,7 +27,7 @@ pub(super) const IN_PATH: &AsciiSet = &CONTROLS
 pub(crate) struct AmbiguousPath(pub &'static str);
 
 /// `sent` is as the client has sent it. The result need not be UTF-8.
-pub(super) fn normalise(sent: &str) -> Result<Vec<u8>, AmbiguousPath> {
+pub(crate) fn normalise(sent: &str) -> Result<Vec<u8>, AmbiguousPath> {
     if sent.contains("%00") {
         return Err(AmbiguousPath("the path has a null byte"));
     }
@@ -48,7 +48,7 @@ pub(super) fn normalise(sent: &str) -> Result<Vec<u8>, AmbiguousPath> {
     Ok(path)
 }
 
-pub(super) fn escape(path: &[u8]) -> String {
+pub(crate) fn escape(path: &[u8]) -> String {
     percent_encode(path, IN_PATH).to_string()
 }
 

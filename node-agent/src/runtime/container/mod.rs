@@ -14,7 +14,7 @@ mod pod_mounts;
 mod prepare;
 mod seccomp;
 mod streams;
-mod user;
+pub(crate) mod user;
 mod users;
 mod volumes;
 

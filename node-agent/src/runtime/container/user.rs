@@ -82,7 +82,7 @@ fn open_merged(layers: &[PathBuf]) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, UserError> {
+pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, UserError> {
     let (user_part, group_part) = match spec.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (spec, None),

@@ -1,0 +1,3 @@
+#![no_main]
+
+kontiki_fuzz::fuzz!(kontiki_kinds::fuzz::SELECTOR);
