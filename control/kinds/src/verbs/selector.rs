@@ -105,7 +105,7 @@ fn label_term(term: &str) -> Option<LabelTerm> {
         return make(key, LabelTest::Absent);
     }
     if let Some(open) = term.find('(') {
-        let list = term[open + 1..].strip_suffix(')')?.split(',').map(|v| v.trim().to_owned()).collect();
+        let list = term[open + 1..].strip_suffix(')')?.split(',').map(label_value).collect::<Option<_>>()?;
         let mut words = term[..open].split_whitespace();
         let (key, operator) = (words.next()?, words.next()?);
         if words.next().is_some() {
@@ -146,11 +146,7 @@ impl FieldSelector {
             if term.is_empty() {
                 continue;
             }
-            let (field, equal, value) = if let Some((field, value)) = term.split_once("!=") {
-                (field, false, value)
-            } else if let Some((field, value)) = term.split_once("==").or_else(|| term.split_once('=')) {
-                (field, true, value)
-            } else {
+            let Some((field, equal, value)) = split_operator(term) else {
                 let why = format!("invalid selector: '{text}'; can't understand '{term}'");
                 return Err(ApiError::bad_request(why));
             };
@@ -200,6 +196,15 @@ fn split_escaped(text: &str) -> Vec<&str> {
     terms
 }
 
+/// The field, whether it must be equal, and the value. As upstream, splits at the first operator.
+fn split_operator(term: &str) -> Option<(&str, bool, &str)> {
+    let (before, after) = term.split_once('=')?;
+    Some(match before.strip_suffix('!') {
+        Some(field) => (field, false, after),
+        None => (before, true, after.strip_prefix('=').unwrap_or(after)),
+    })
+}
+
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
@@ -244,6 +249,22 @@ mod tests {
         assert_eq!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX + 1)).unwrap_err().code, 400);
         for wrong in ["app in web", "a b", "app=a b", "=x", "app like (a)"] {
             assert_eq!(LabelSelector::parse(wrong).unwrap_err().code, 400, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_set_holds_only_label_values() {
+        assert!(labels("app in (web,)", &[("app", "")]));
+
+        for wrong in ["app in (a b)", "app notin (a,-)", "app in ((a),b)", "app in (a) b in (c)"] {
+            assert_eq!(LabelSelector::parse(wrong).unwrap_err().code, 400, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_field_ends_at_the_first_operator() {
+        for (selector, value) in [("f=a!=b", "a!=b"), ("f=a==b", "a==b"), ("f==a=b", "a=b"), (r"f=\==", "==")] {
+            assert_eq!(FieldSelector::parse(selector).unwrap().pinned("f"), Some(value), "{selector}");
         }
     }
 

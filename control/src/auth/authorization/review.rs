@@ -48,7 +48,7 @@ impl<'a> AccessReview<'a> {
 
 /// The equalities of a review's field selector. Dropping other requirements is safe: they only narrow the selection.
 fn selector(selector: &Value) -> FieldSelector {
-    let escaped = |value: &str| value.replace('\\', "\\\\").replace(',', "\\,");
+    let escaped = |value: &str| value.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
     let equality = |requirement: &Value| match (text(requirement, "/operator"), items(requirement, "/values")) {
         ("In", [value]) => Some(format!("{}={}", text(requirement, "/key"), escaped(value.as_str()?))),
         _ => None,
@@ -137,6 +137,7 @@ mod tests {
             (requirement("In", &["a", "b"]), false),
             (requirement("NotIn", &["a"]), false),
             (requirement("In", &["b"]), false),
+            (requirement("In", &["=a"]), false),
             (Value::Null, false),
         ] {
             let spec = json!({"resourceAttributes": {"verb": "list", "resource": "pods", "fieldSelector": selector}});
