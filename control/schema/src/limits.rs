@@ -32,6 +32,9 @@ pub(crate) const CEL_TYPE_PARTS_MAX: usize = 256;
 pub(crate) const CEL_MESSAGE_SIZE_MAX: usize = 5 << 10;
 /// Counting the size of a value stops here. Handling such a value costs more than an expression may.
 pub(crate) const CEL_VALUE_SIZE_MAX: usize = 20_000_000;
+/// What the JSONPath of a printer column may cost for one object: values visited, and bytes of names and strings
+/// compared. With more, the cell is empty.
+pub(crate) const COLUMN_COST_MAX: usize = 1_000_000;
 /// Values that the JSONPath of a printer column may find on its way. With more, the cell is empty.
 pub(crate) const COLUMN_VALUES_MAX: usize = 10_000;
 /// Field errors that the validation of a custom resource collects. It then still finds out whether there are others,

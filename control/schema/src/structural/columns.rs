@@ -83,12 +83,12 @@ impl Column {
 
     fn cell(&self, object: &Value, age: impl Fn(&str) -> String) -> Value {
         let Some(value) = self.path.first(object) else { return Value::Null };
-        match (self.type_, value.as_ref()) {
+        match (self.type_, value) {
             (ColumnType::String, value) => text(value).into(),
             (ColumnType::Integer, Value::Number(number)) => {
                 number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
             }
-            (ColumnType::Number, Value::Number(_)) | (ColumnType::Boolean, Value::Bool(_)) => value.into_owned(),
+            (ColumnType::Number, Value::Number(_)) | (ColumnType::Boolean, Value::Bool(_)) => value.clone(),
             (ColumnType::Date, Value::String(text)) => match text.parse::<jiff::Timestamp>() {
                 Ok(_) => age(text).into(),
                 Err(_) => "<invalid>".into(),

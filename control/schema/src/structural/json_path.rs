@@ -1,6 +1,5 @@
 //! kubectl's JSONPath, as far as printer columns use it: `.status.conditions[?(@.type=="Ready")].status`.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use serde_json::Value;
@@ -43,7 +42,18 @@ enum Comparison {
     GreaterOrEqual,
 }
 
-type Found<'v> = Vec<Cow<'v, Value>>;
+type Found<'v> = Vec<&'v Value>;
+
+/// What an evaluation may still cost. Unions and filters multiply the work, so a short path can ask for a lot.
+struct Budget(usize);
+
+impl Budget {
+    fn spend(&mut self, cost: usize) -> Option<()> {
+        let left = self.0.checked_sub(cost);
+        self.0 = left.unwrap_or(0);
+        left.map(drop)
+    }
+}
 
 impl JsonPath {
     pub(super) fn parse(text: &str) -> Option<Self> {
@@ -88,23 +98,32 @@ impl JsonPath {
     }
 
     /// The first value found.
-    pub(super) fn first<'v>(&self, value: &'v Value) -> Option<Cow<'v, Value>> {
-        self.find(vec![Cow::Borrowed(value)])?.into_iter().next()
+    pub(super) fn first<'v>(&'v self, value: &'v Value) -> Option<&'v Value> {
+        let mut budget = Budget(limits::COLUMN_COST_MAX);
+        let found = self.find(&[value], &mut budget)?;
+
+        // A filter that only tests for existence ignores failures, including that of the budget.
+        budget.spend(1)?;
+        found.first().copied()
     }
 
-    /// `None` if the path does not fit the value, or finds too much.
-    fn find<'v>(&self, from: Found<'v>) -> Option<Found<'v>> {
-        self.0.iter().try_fold(from, |found, step| {
+    /// `None` if the path does not fit the value, finds too much or costs too much.
+    fn find<'v>(&'v self, from: &[&'v Value], budget: &mut Budget) -> Option<Found<'v>> {
+        budget.spend(from.len() + self.0.len())?;
+
+        self.0.iter().try_fold(from.to_vec(), |found, step| {
             let mut next = Vec::new();
             match step {
                 Step::Union(paths) => {
                     for path in paths {
-                        next.extend(path.find(found.clone())?);
+                        next.extend(path.find(&found, budget)?);
                     }
                 }
                 _ => {
                     for value in found {
-                        step.apply(value, &mut next)?;
+                        let count_before = next.len();
+                        step.apply(value, &mut next, budget)?;
+                        budget.spend(1 + next.len() - count_before)?;
                     }
                 }
             }
@@ -114,14 +133,15 @@ impl JsonPath {
 }
 
 impl Step {
-    fn apply<'v>(&self, value: Cow<'v, Value>, next: &mut Found<'v>) -> Option<()> {
-        // Literals have no parts, and everything else is borrowed.
-        let Cow::Borrowed(value) = value else { return None };
+    fn apply<'v>(&'v self, value: &'v Value, next: &mut Found<'v>, budget: &mut Budget) -> Option<()> {
         match self {
-            Self::Field(name) => next.extend(value.get(name).map(Cow::Borrowed)),
-            Self::Children => next.extend(children(value).map(Cow::Borrowed)),
-            Self::Descendants => descendants(value, next)?,
-            Self::Literal(literal) => next.push(Cow::Owned(literal.clone())),
+            Self::Field(name) => {
+                budget.spend(name.len())?;
+                next.extend(value.get(name));
+            }
+            Self::Children => next.extend(children(value)),
+            Self::Descendants => descendants(value, next, budget)?,
+            Self::Literal(literal) => next.push(literal),
             Self::Slice { .. } | Self::Filter { .. } if value.is_null() => {}
             Self::Slice { from, to, by } => {
                 let items = value.as_array()?;
@@ -130,13 +150,14 @@ impl Step {
                 let (from, to) = (absolute(*from), to.map_or(count, absolute));
                 if from != to {
                     let items = items.get(usize::try_from(from).ok()?..usize::try_from(to).ok()?)?;
-                    next.extend(items.iter().step_by(*by).map(Cow::Borrowed));
+                    next.extend(items.iter().step_by(*by));
                 }
             }
             Self::Filter { left, right } => {
                 for item in value.as_array()? {
-                    if is_selected(item, left, right.as_ref())? {
-                        next.push(Cow::Borrowed(item));
+                    budget.spend(1)?;
+                    if is_selected(item, left, right.as_ref(), budget)? {
+                        next.push(item);
                     }
                 }
             }
@@ -155,26 +176,38 @@ fn children(value: &Value) -> Box<dyn Iterator<Item = &Value> + '_> {
 }
 
 /// The value and all in it that have parts.
-fn descendants<'v>(value: &'v Value, next: &mut Found<'v>) -> Option<()> {
+fn descendants<'v>(value: &'v Value, next: &mut Found<'v>, budget: &mut Budget) -> Option<()> {
+    budget.spend(1)?;
+
     let mut parts = children(value).peekable();
     if parts.peek().is_some() {
-        next.push(Cow::Borrowed(value));
+        next.push(value);
     }
     if next.len() > limits::COLUMN_VALUES_MAX {
         return None;
     }
-    parts.try_for_each(|part| descendants(part, next))
+    parts.try_for_each(|part| descendants(part, next, budget))
 }
 
-fn is_selected(item: &Value, left: &JsonPath, right: Option<&(Comparison, JsonPath)>) -> Option<bool> {
+fn is_selected(
+    item: &Value,
+    left: &JsonPath,
+    right: Option<&(Comparison, JsonPath)>,
+    budget: &mut Budget,
+) -> Option<bool> {
     let Some((comparison, right)) = right else {
-        return Some(left.find(vec![Cow::Borrowed(item)]).is_some_and(|found| !found.is_empty()));
+        return Some(left.find(&[item], budget).is_some_and(|found| !found.is_empty()));
     };
-    let left = left.find(vec![Cow::Borrowed(item)])?;
-    let right = right.find(vec![Cow::Borrowed(item)])?;
+    let left = left.find(&[item], budget)?;
+    let right = right.find(&[item], budget)?;
+
     match (left.as_slice(), right.as_slice()) {
         ([], _) | (_, []) => Some(false),
-        ([left], [right]) => comparison.holds(left, right),
+        ([left], [right]) => {
+            let size = |value: &Value| value.as_str().map_or(0, str::len);
+            budget.spend(size(left).min(size(right)))?;
+            comparison.holds(left, right)
+        }
         _ => None,
     }
 }
@@ -233,7 +266,7 @@ fn brackets(text: &str) -> Option<Vec<Step>> {
     let to = match parts.next() {
         // `[-1]` is the last item, up to the end.
         None if from == -1 => None,
-        None => Some(from + 1),
+        None => Some(from.saturating_add(1)),
         Some(to) => number(to)?,
     };
     let by = parts.next().map_or(Some(None), number)?.unwrap_or(1);
@@ -312,15 +345,32 @@ mod tests {
             (".status.hosts[1:]", Some(json!("b"))),
             (".status.hosts[*]", Some(json!("a"))),
             (".status.hosts[5]", None),
+            (".status.hosts[9223372036854775807]", None),
             (".status['none','hosts']", Some(json!(["a", "b", "c"]))),
             (".status..n", Some(json!(3))),
             (".status.none.deeper", None),
         ] {
             let parsed = JsonPath::parse(path).unwrap_or_else(|| panic!("{path} should be valid"));
-            assert_eq!(parsed.first(&object).map(Cow::into_owned), expected, "{path}");
+            assert_eq!(parsed.first(&object).cloned(), expected, "{path}");
         }
         for invalid in [".a[b]", ".a[?(@.b]", ".a....b", "{.a}"] {
             assert_eq!(JsonPath::parse(invalid), None, "{invalid}");
         }
+    }
+
+    #[test]
+    fn a_path_that_costs_too_much_finds_nothing() {
+        let object = json!([[vec![0; 1000]]]);
+        let repeated = |count: usize| format!("[{}]", vec!["0"; count].join(","));
+        let finds = |path: String| JsonPath::parse(&path).unwrap().first(&object).is_some();
+
+        // Each finds few values, but visits the innermost list once for each member of the union.
+        for rest in ["..", "[?(@..)]", "[?(@[*])]"] {
+            assert!(finds(format!("{}{rest}", repeated(10))), "{rest}");
+            assert!(!finds(format!("{}{rest}", repeated(2000))), "{rest}");
+        }
+
+        // Without a budget, these two unions would collect a billion values.
+        assert!(!finds(format!("{}{}", repeated(10_000), repeated(100_000))));
     }
 }
