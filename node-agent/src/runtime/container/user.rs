@@ -125,8 +125,13 @@ impl<'a> PasswdEntry<'a> {
     }
 
     fn matches(&self, wanted: &str) -> bool {
-        self.name == wanted || wanted.parse() == Ok(self.uid)
+        is_named(self.name, self.uid, wanted)
     }
+}
+
+/// A number is never a name, as in runc. Otherwise an entry `1000:x:0:0` would make `USER 1000` root.
+fn is_named(name: &str, id: u32, wanted: &str) -> bool {
+    wanted.parse().map_or(name == wanted, |number: u32| number == id)
 }
 
 /// (name, gid, comma-separated members) of a line of `etc/group`.
@@ -149,8 +154,7 @@ fn memberships(group: &str, user: &str) -> Vec<u32> {
 }
 
 fn find_group(group: &str, wanted: &str) -> Result<u32, UserError> {
-    let found =
-        group.lines().filter_map(parse_group).find(|(name, gid, _)| *name == wanted || wanted.parse() == Ok(*gid));
+    let found = group.lines().filter_map(parse_group).find(|(name, gid, _)| is_named(name, *gid, wanted));
     match (found, wanted.parse()) {
         (Some((_, gid, _)), _) | (None, Ok(gid)) => Ok(gid),
         (None, Err(_)) => Err(UserError::UnknownGroup(wanted.to_owned())),
@@ -202,6 +206,12 @@ mod tests {
         check("1000", 1000, 0, &[], None);
         check("web:logs", 33, 40, &[41], Some("/var/www"));
         check("1000:1001", 1000, 1001, &[], None);
+    }
+
+    #[test]
+    fn a_number_is_never_a_name() {
+        let user = resolve("1000:x:0:0::/root\n", "1001:x:0:\n", "1000:1001").unwrap();
+        assert_eq!(user, User { uid: 1000, gid: 1001, groups: Vec::new(), home: None });
     }
 
     #[test]
