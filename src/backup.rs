@@ -37,6 +37,7 @@ use save::Order;
 pub use schedule::Schedule;
 pub use settings::Destination;
 use settings::Record;
+pub use settings::{Destination, RECORD};
 pub use swap::finish_restore;
 
 #[derive(clap::Args, Clone, Debug)]

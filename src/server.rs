@@ -4,6 +4,7 @@
 //! it through the same gRPC services as remote clients, but in process.
 
 mod encryption;
+mod founding;
 mod manifests;
 mod member_hooks;
 mod member_thread;

@@ -14,6 +14,7 @@ use kontiki_control::pki::{ServerKeys, private_folder, write_private};
 use kontiki_data_dir::{durable, format};
 use kontiki_store::config::values::Values;
 
+use super::founding;
 use super::settings::{self, Uncertified};
 use crate::control::FORMAT_1_KEYS;
 use crate::joining::{Join, retry};
@@ -88,6 +89,9 @@ pub async fn establish(
         // Resumes an earlier attempt that was admitted but never started its member. Needs no token.
         if let Ok(cluster) = fs::read_to_string(&invitation) {
             settings::join_existing(values, &cluster);
+        }
+        if values.text("initial-cluster-state") != "existing" {
+            founding::ensure_first_start(&data_dir, values.text("name"))?;
         }
     }
     link_wal_dir(values, &data_dir).with_context(|| format!("--data-dir {}", data_dir.display()))?;
