@@ -50,13 +50,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = local::lock(dir)?;
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let up = Up { arguments, server: Part::new(dir, SERVER)?, agent: Part::new(dir, AGENT)? };
+        let is_first_start = !dir.join(SERVER).join("member").exists();
+        let up = Up { arguments, is_first_start, server: Part::new(dir, SERVER)?, agent: Part::new(dir, AGENT)? };
         up.supervise(&shutdown).await
     })
 }
 
 struct Up<'a> {
     arguments: &'a Arguments,
+    /// The server has no data yet.
+    is_first_start: bool,
     server: Part,
     agent: Part,
 }
@@ -114,7 +117,8 @@ impl Up<'_> {
         }
     }
 
-    /// Fails only if the agent never starts.
+    /// Fails only if the agent does not start on a new machine. Later the cluster depends on the server, and the cause
+    /// may pass: after a restore, the Node's name is taken until it becomes NotReady, which needs a running server.
     async fn keep_agent(&self, stop: &CancellationToken) -> Result<()> {
         let credentials = self.arguments.data_dir.join(AGENT).join(crate::node_agent::CREDENTIALS);
         // With credentials it starts at once, since other servers may be there before this one.
@@ -149,7 +153,10 @@ impl Up<'_> {
                         return Ok(());
                     }
                 }
-                Some(status) if must_join => bail!("the node agent did not start ({status}), for the reason above"),
+                Some(status) if must_join && self.is_first_start => {
+                    bail!("the node agent did not start ({status}), for the reason above")
+                }
+                Some(status) if must_join => self.agent.pause_after(status, stop).await,
                 // Its certificate is revoked, or may have expired.
                 None | Some(_) => (must_join, is_checked) = (true, true),
             }
