@@ -65,6 +65,7 @@ impl Schedule {
             member: Some(name.clone()),
             interval_s: (!interval.is_zero()).then_some(interval.as_secs()),
             last_error: before.last_error.clone().filter(|_| !interval.is_zero()),
+            first_start_unix_s: if before.member.is_some() { before.first_start_unix_s } else { catalog::now_s() },
         };
         if record != before {
             store(&record, data_dir);
@@ -123,8 +124,13 @@ impl Runner {
     }
 
     fn last(&self) -> Option<Name> {
-        let names = catalog::in_directory(&self.directory()).ok()?;
+        let names = self.since_first_start(catalog::in_directory(&self.directory()).ok()?);
         catalog::last_scheduled(&names, &self.name, catalog::now_s()).cloned()
+    }
+
+    fn since_first_start(&self, mut names: Vec<Name>) -> Vec<Name> {
+        names.retain(|name| name.unix_s >= self.record.first_start_unix_s);
+        names
     }
 
     fn due_after(&self, last: &Name) -> SystemTime {
@@ -138,7 +144,8 @@ impl Runner {
             Some(last) => last,
             None => self.take(&directory).await?,
         };
-        for old in catalog::expired(catalog::in_directory(&directory)?, &latest, self.retention) {
+        for old in catalog::expired(self.since_first_start(catalog::in_directory(&directory)?), &latest, self.retention)
+        {
             let file = directory.join(old.to_string());
             std::fs::remove_file(&file).with_context(|| format!("cannot prune {}", file.display()))?;
         }
@@ -147,7 +154,7 @@ impl Runner {
         bucket.upload(&directory.join(&name), &name, Progress::default()).await?;
         tracing::info!(url = bucket.url(&name), "uploaded a backup");
         let uploaded = bucket.list().await?.into_iter().map(|(name, _)| name).collect();
-        for old in catalog::expired(uploaded, &latest, self.retention) {
+        for old in catalog::expired(self.since_first_start(uploaded), &latest, self.retention) {
             bucket.delete(&old.to_string()).await?;
         }
         Ok(())
@@ -232,6 +239,39 @@ mod tests {
         let summary = crate::backup::summary(dir.path());
         assert!(summary.last_error.is_none() && summary.newest_unix_s >= Some(started), "{summary:?}");
         member.shutdown().await;
+    }
+
+    #[tokio::test]
+    async fn backups_from_before_the_first_start_are_pruned_only_after_an_upgrade() {
+        for (record, is_kept) in [(None, true), (Some(r#"{"member": "a"}"#), false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let (member, backups) = (crate::backup::tests::member(dir.path()).await, dir.path().join("backups"));
+            let old = backups.join("scheduled-a-20200101T000000Z.backup");
+            std::fs::create_dir(&backups).unwrap();
+            std::fs::write(&old, "").unwrap();
+            if let Some(record) = record {
+                std::fs::write(dir.path().join(crate::backup::RECORD), record).unwrap();
+            }
+
+            // The second start must not move the time. Neither takes a backup by itself.
+            let schedule =
+                Schedule { backup_interval: Duration::ZERO, backup_retention: 1, destination: Destination::default() };
+            for _ in 0..2 {
+                drop(schedule.start(&member, dir.path()));
+            }
+            let runner = Runner {
+                member: member.clone(),
+                name: "a".into(),
+                data_dir: dir.path().into(),
+                interval: Duration::from_secs(3600),
+                retention: 1,
+                record: Record::load(dir.path()).unwrap(),
+            };
+            runner.catch_up().await.unwrap();
+
+            assert_eq!((old.exists(), catalog::files(&backups).unwrap().len()), (is_kept, 1 + usize::from(is_kept)));
+            member.shutdown().await;
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::credentials;
 use super::s3::{self, Bucket};
 
-const RECORD: &str = "backup.json";
+pub const RECORD: &str = "backup.json";
 
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[group(skip)]
@@ -103,6 +103,10 @@ pub struct Record {
     pub member: Option<String>,
     pub interval_s: Option<u64>,
     pub last_error: Option<String>,
+    /// When a server first ran in this directory; 0 if that was a release without this field. Earlier backups with its
+    /// name are a predecessor's, and may be all that is left of a lost cluster.
+    #[serde(default)]
+    pub first_start_unix_s: u64,
 }
 
 impl Record {
