@@ -21,6 +21,9 @@ use crate::{backup, local, net};
 pub use leftover_flag::{force_only_once, record_forcing};
 use stopped::Stopped;
 
+/// The warning about a server that [`listens`].
+pub const STILL_RUNNING: &str = "STILL RUNNING: stop it first, or there may be two clusters";
+
 /// How long another member's peer port gets to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member that is alone gets to elect itself and write.
@@ -89,8 +92,9 @@ impl Arguments {
             own.pop().context("this server is not a member: it has been removed, or has never finished joining")?;
         let revision = member.reader().revision();
         let mut plan = format!("This makes {} the only member, and removes for good:\n", escaped(&own.name));
-        for (other, is_up) in others.iter().zip(futures::future::join_all(others.iter().map(listens)).await) {
-            let state = if is_up { "STILL RUNNING: stop it first, or there may be two clusters" } else { "no answer" };
+        let answers = futures::future::join_all(others.iter().map(|other| listens(&other.peer_ur_ls))).await;
+        for (other, is_up) in others.iter().zip(answers) {
+            let state = if is_up { STILL_RUNNING } else { "no answer" };
             let (name, urls) = (escaped(&other.name), other.peer_ur_ls.join(","));
             plan += &format!("  {name} ({:x}) at {}: {state}\n", other.id, escaped(&urls));
         }
@@ -110,9 +114,9 @@ fn is_alone(member: &Member) -> bool {
     matches!(&member.members()[..], [only] if only.id == id && !only.is_learner)
 }
 
-/// Whether something accepts connections at one of the member's peer URLs.
-async fn listens(member: &pb::Member) -> bool {
-    for url in member.peer_ur_ls.iter().filter(|url| Url::parse(url).is_ok_and(|url| !url.scheme().is_unix())) {
+/// Whether something accepts connections at one of a member's peer URLs.
+pub async fn listens(peer_urls: &[String]) -> bool {
+    for url in peer_urls.iter().filter(|url| Url::parse(url).is_ok_and(|url| !url.scheme().is_unix())) {
         let address = url.split_once("://").map_or("", |(_, address)| address);
         if matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
             return true;

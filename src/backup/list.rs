@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use kontiki_rules::text::escaped;
 use serde::Serialize;
 
@@ -87,6 +87,24 @@ pub fn local(directory: &Path) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
+/// The backup that a restore takes from `entries` of [`local`], if there is any.
+///
+/// Servers may share a directory, and one that was cut off saves old data under a new time. Revisions are no safer
+/// guide, since they may be of different clusters, so the user has to decide if the two disagree.
+pub fn newest(entries: &[Entry]) -> Result<Option<&Entry>> {
+    let (Some(latest), Some(highest)) = (entries.last(), entries.iter().max_by_key(|entry| entry.revision)) else {
+        return Ok(None);
+    };
+
+    if let (Some(low), Some(high)) = (latest.revision, highest.revision)
+        && low < high
+    {
+        let (latest, highest) = (escaped(&latest.location), escaped(&highest.location));
+        bail!("the latest backup, {latest}, has revision {low}, but {highest} has {high}: name the one to restore");
+    }
+    Ok(Some(latest))
+}
+
 async fn remote(bucket: Option<Bucket>) -> Result<Vec<Entry>> {
     let Some(bucket) = bucket else { return Ok(Vec::new()) };
     let entry = |(name, bytes): (Name, u64)| Entry { location: bucket.url(&name.to_string()), bytes, ..named(&name) };
@@ -110,4 +128,24 @@ fn table(entries: &[Entry]) -> String {
         text += &line([&entry.time, &size(entry.bytes), &revision, encrypted, &format!("{}{error}", entry.location)]);
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(revisions: &[Option<i64>]) -> Result<Option<String>, String> {
+        let entry = |(at, revision)| Entry { location: format!("backup-{at}"), revision, ..Entry::default() };
+        let entries = Vec::from_iter(revisions.iter().copied().enumerate().map(entry));
+        newest(&entries).map(|entry| Some(entry?.location.clone())).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn the_latest_backup_is_not_taken_unasked_if_another_has_newer_data() {
+        assert_eq!(chosen(&[]), Ok(None));
+        assert_eq!(chosen(&[Some(5), None, Some(7), Some(7)]), Ok(Some("backup-3".to_owned())));
+
+        let refusal = "the latest backup, backup-2, has revision 6, but backup-1 has 7: name the one to restore";
+        assert_eq!(chosen(&[Some(5), Some(7), Some(6)]), Err(refusal.to_owned()));
+    }
 }

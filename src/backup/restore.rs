@@ -13,7 +13,7 @@ use kontiki_rules::text::escaped;
 use kontiki_store::bolt::{Db, Source, trailer};
 use kontiki_store::config::identity;
 use kontiki_store::config::url::Url;
-use kontiki_store::io::engine;
+use kontiki_store::io::{engine, member_list};
 use kontiki_store::restore::{Restore, restore_from};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
@@ -24,6 +24,7 @@ use super::s3::{self, Bucket};
 use super::settings::{Destination, Record};
 use super::{Progress, list, swap};
 use crate::confirm::Confirm;
+use crate::recover::{STILL_RUNNING, listens};
 use crate::server::{ADDRESS_FILE, PEER_PORT};
 use crate::{local, machine, net};
 
@@ -79,7 +80,7 @@ impl Arguments {
             // The keys stay, and may be of a later format.
             let data_format = if data_dir.join("format").exists() { format::open(data_dir)? } else { format::INITIAL };
             let input = Input { snapshot: &file, keys: None, data_format, title };
-            return self.restore(&input, data_dir, held);
+            return self.restore(&input, data_dir, held).await;
         }
         let backup = Backup::open(file, || destination.passphrase()).context(location.clone())?;
         let (manifest, contents) = (&backup.manifest, backup.contents());
@@ -91,9 +92,10 @@ impl Arguments {
         let keys = Some(contents.keys().context(location.clone())?);
         let title = format!("{location}, taken on {member} at {}", catalog::timestamp(manifest.unix_s));
         self.restore(&Input { snapshot: &contents, keys, data_format: manifest.data_format, title }, data_dir, held)
+            .await
     }
 
-    fn restore(&self, input: &Input<'_>, data_dir: &Path, held: Option<File>) -> Result<()> {
+    async fn restore(&self, input: &Input<'_>, data_dir: &Path, held: Option<File>) -> Result<()> {
         let name = self.name.clone().map_or_else(net::host_name, Ok)?;
         let address = self.address.or_else(|| recorded_address(data_dir)).unwrap_or_else(machine::primary_address);
         let derived = format!("https://{}", SocketAddr::new(address, PEER_PORT));
@@ -103,7 +105,7 @@ impl Arguments {
         let peers = identity::initial_peers(&name, &parsed, "")?;
         eprintln!("Verifying {}", escaped(&input.title));
         let revision = verify_snapshot(input.snapshot).with_context(|| format!("cannot use {}", input.title))?;
-        let plan = plan(input, revision, &format!("{name} ({urls})"), data_dir);
+        let plan = plan(input, revision, &format!("{name} ({urls})"), data_dir) + &running_servers(data_dir).await;
         // On a new machine, there is nothing to lose.
         if data_dir.join("member").exists() || data_dir.join("pki").exists() {
             self.confirm.ask(&plan)?;
@@ -166,6 +168,20 @@ fn plan(input: &Input<'_>, revision: i64, member: &str, data_dir: &Path) -> Stri
     plan
 }
 
+/// A line for each server that this machine knows of and that still answers.
+async fn running_servers(data_dir: &Path) -> String {
+    // The restore may be the cure for a damaged list.
+    let known = member_list::load(&data_dir.join("member")).ok().flatten();
+    let members = known.map(|list| list.members).unwrap_or_default();
+    let answers = futures::future::join_all(members.iter().map(|member| listens(&member.peer_urls))).await;
+
+    let mut lines = String::new();
+    for (member, _) in members.iter().zip(answers).filter(|(_, is_up)| *is_up) {
+        lines += &format!("  {} at {}: {STILL_RUNNING}\n", escaped(&member.name), escaped(&member.peer_urls.join(",")));
+    }
+    lines
+}
+
 fn build(order: &Restore, input: &Input<'_>, address: IpAddr) -> Result<()> {
     restore_from(order, input.snapshot).context("cannot restore")?;
     // The server starts at this address, and knows that it may change its peer URL if it is given another.
@@ -207,7 +223,7 @@ async fn find(wanted: Option<&str>, destination: &Destination, data_dir: &Path) 
     };
     let path = if path.is_dir() || wanted.is_none() {
         let missing = || format!("no backups in {}: name a file or an s3:// URL", path.display());
-        path.join(list::local(&path)?.pop().with_context(missing)?.name)
+        path.join(&list::newest(&list::local(&path)?)?.with_context(missing)?.name)
     } else {
         path
     };
