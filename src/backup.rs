@@ -93,6 +93,11 @@ pub fn summary(data_dir: &Path) -> Summary {
     Summary { newest_unix_s, interval_s: record.interval_s, last_error: record.last_error }
 }
 
+/// The directory that the server has saved its backups to, if `--backup-dir` has named one.
+pub fn named_directory(data_dir: &Path) -> Option<PathBuf> {
+    Record::load(data_dir).ok()?.destination.backup_dir
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (runtime, server) = (net::current_thread()?, &arguments.server);
     match &arguments.command {

@@ -4,6 +4,7 @@
 //! server that starts with half its data, and the next one finishes the job.
 
 mod leave;
+mod spared;
 mod stop;
 
 use std::ffi::OsStr;
@@ -145,8 +146,10 @@ impl Arguments {
             }
         }
         if let Some(dir) = found.server.as_ref().filter(|_| !self.keep_data) {
-            let backups = entries(&dir.join("backups")).len();
+            let (spared, backups) = (spared::of_server(dir), dir.join("backups"));
+            let backups = if spared.contains(&backups) { 0 } else { entries(&backups).len() };
             steps.push(format!("Delete everything in {}: the store, the keys, and backups ({backups})", dir.display()));
+            steps.extend(spared.iter().map(|kept| format!("Keep {}, a mount point or --backup-dir", kept.display())));
             let wal_dir = fs::read_link(dir.join(crate::server::WAL_LINK));
             steps.extend(wal_dir.map(|dir| format!("Delete the store's log in {}", dir.display())));
             steps.extend(leaving.is_none().then(|| leave::consequence(dir)));
@@ -164,9 +167,10 @@ fn delete(dir: &Path, role: &str) -> Result<()> {
     // A mistyped --wal-dir is linked too, and has somebody else's files.
     let is_log = |file: &PathBuf| file.file_name().and_then(OsStr::to_str).is_some_and(wal::is_log_file);
     wal_dir.iter().flat_map(|dir| entries(dir)).filter(is_log).try_for_each(|file| erase::remove(&file))?;
-    // The footprint is needed to resume.
-    let last = [dir.join(footprint::FILE), mark];
-    let files = entries(dir).into_iter().filter(|path| !last.contains(path));
+    let spared = if role == up::SERVER { spared::of_server(dir) } else { Vec::new() };
+    // The footprint and the record of --backup-dir are needed to resume.
+    let last = [dir.join(footprint::FILE), dir.join(crate::backup::RECORD), mark];
+    let files = entries(dir).into_iter().filter(|path| !last.contains(path) && !spared.contains(path));
     files.chain(last.clone()).try_for_each(|path| erase::remove(&path))?;
     remove_if_empty(Some(dir));
     Ok(())
@@ -207,6 +211,20 @@ mod tests {
         std::os::unix::fs::symlink(outside.path(), server.path().join(crate::server::WAL_LINK)).unwrap();
         delete(server.path(), up::SERVER).unwrap();
         assert_eq!((entries(outside.path()), server.path().exists()), (files[2..].to_vec(), false));
+    }
+
+    #[test]
+    fn a_backup_directory_stays_also_inside_the_data_directory() {
+        let server = tempfile::tempdir().unwrap();
+        let named = server.path().join("kept/backups");
+        for dir in [&named, &server.path().join("backups"), &server.path().join("member")] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        let record = serde_json::json!({"backup_dir": named});
+        fs::write(server.path().join(crate::backup::RECORD), record.to_string()).unwrap();
+
+        delete(server.path(), up::SERVER).unwrap();
+        assert_eq!((entries(server.path()), named.is_dir()), (vec![server.path().join("kept")], true));
     }
 
     #[test]
