@@ -35,7 +35,6 @@ pub use file::is_backup;
 use limits::LARGE_BYTES;
 use save::Order;
 pub use schedule::Schedule;
-pub use settings::Destination;
 use settings::Record;
 pub use settings::{Destination, RECORD};
 pub use swap::finish_restore;
@@ -120,6 +119,9 @@ impl Save {
             _ => directory.join(name.to_string()),
         };
         ensure!(!file.starts_with("s3:"), "{} is not a file: pass it as --backup-s3", file.display());
+        // The finished backup is renamed to this name, which would replace a pipe, a device or a link to one.
+        let is_special = file.symlink_metadata().is_ok_and(|found| !found.is_file());
+        ensure!(!is_special, "{} is not a regular file: a backup is read back before it gets its name", file.display());
         if file.exists() {
             self.confirm.ask(&format!("This replaces {}.", file.display()))?;
         }

@@ -1,7 +1,7 @@
 //! Issues a kubeconfig, and registers it in the store.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -118,12 +118,21 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
         }
     }
     match &arguments.out {
+        // A rename would replace a pipe, or a link such as /dev/stdout.
+        Some(path) if path.metadata().is_ok_and(|found| !found.is_file()) || is_open_descriptor(path) => {
+            std::fs::write(path, &text).with_context(|| format!("cannot write {}", path.display()))
+        }
         Some(path) => write_private(path, &text).with_context(|| format!("cannot write {}", path.display())),
         None => {
             print!("{text}");
             Ok(())
         }
     }
+}
+
+/// Whether the path is a link to one of this process's descriptors, which may lead to a regular file.
+fn is_open_descriptor(path: &Path) -> bool {
+    path.starts_with("/dev/fd") || std::fs::read_link(path).is_ok_and(|target| target.starts_with("/proc/self/fd"))
 }
 
 /// The store, and the epoch of the node's name.
