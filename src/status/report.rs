@@ -19,6 +19,9 @@ const FIRST_BACKUP_S: i64 = 3600;
 const DAY_S: i64 = 24 * 3600;
 /// Further ones are only counted.
 const NAMES_MAX: usize = 5;
+/// Conditions of a Node, and what it is short of.
+const PRESSURES: [(&str, &str); 3] =
+    [("DiskPressure", "disk space"), ("MemoryPressure", "memory"), ("PIDPressure", "process IDs")];
 /// Shown for a member that has no overview.
 const OLDER: &str = "older";
 
@@ -83,6 +86,8 @@ pub struct NodeRow {
     pub name: String,
     pub address: Option<String>,
     pub is_ready: bool,
+    /// Those of `DiskPressure`, `MemoryPressure` and `PIDPressure` that it reports.
+    pub pressures: Vec<String>,
     /// `None` for another kubelet than Kontiki's.
     pub release: Option<String>,
 }
@@ -186,7 +191,7 @@ impl Report {
             problems.extend(problems_of_member(member, &asked.answer, &quorum, now));
         }
         match &nodes {
-            Ok(nodes) => problems.extend(unready(nodes)),
+            Ok(nodes) => problems.extend(unready(nodes).into_iter().chain(under_pressure(nodes))),
             Err(why) if quorum.has_quorum => {
                 problems.push(critical(format!("no API server answers: {why}"), "read the servers' logs"));
             }
@@ -288,6 +293,18 @@ fn unready(nodes: &[NodeRow]) -> Option<Problem> {
     Some(warning(format!("nodes that are not ready: {names}"), remedy))
 }
 
+fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
+    PRESSURES.into_iter().filter_map(|(condition, resource)| {
+        // The other conditions of a silent node are stale.
+        let short = nodes.iter().filter(|node| node.is_ready && node.pressures.iter().any(|it| it == condition));
+        let names = listed(short.map(|node| node.name.as_str()))?;
+        Some(warning(
+            format!("nodes that evict pods for lack of {resource}: {names}"),
+            format!("free {resource} there"),
+        ))
+    })
+}
+
 fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
     let servers = members.iter().filter_map(|member| Some((&member.name, member.release.as_ref()?)));
     let mut all =
@@ -316,12 +333,14 @@ impl NodeRow {
     fn of(node: &Node) -> Self {
         let status = node.status.as_ref();
         let mut addresses = status.and_then(|status| status.addresses.as_ref()).into_iter().flatten();
-        let mut conditions = status.and_then(|status| status.conditions.as_ref()).into_iter().flatten();
+        let conditions = status.and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        let holds = |name: &str| conditions.iter().any(|it| it.type_ == name && it.status == "True");
         let runtime = status.and_then(|status| status.node_info.as_ref()).map(|info| &info.container_runtime_version);
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             address: addresses.find(|address| address.type_ == "InternalIP").map(|address| address.address.clone()),
-            is_ready: conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True"),
+            is_ready: holds("Ready"),
+            pressures: PRESSURES.iter().filter(|(name, _)| holds(name)).map(|(name, _)| (*name).to_owned()).collect(),
             release: runtime.and_then(|runtime| runtime.strip_prefix("kontiki://")).map(str::to_owned),
         }
     }

@@ -169,3 +169,19 @@ fn each_problem_has_its_remedy() {
     "#]],
     );
 }
+
+#[test]
+fn a_node_that_evicts_pods_is_a_problem() {
+    let mut full = serde_json::to_value(node("a", "True", "10.0.0")).unwrap();
+    full["status"]["conditions"] = json!([
+        {"type": "Ready", "status": "True"},
+        {"type": "DiskPressure", "status": "True"},
+        {"type": "MemoryPressure", "status": "False"},
+    ]);
+    let nodes = vec![serde_json::from_value(full).unwrap(), node("b", "True", "10.0.0")];
+
+    let report = Report::new(&servers(3), Ok(nodes), None, Timestamp::from_second(NOW_S).unwrap());
+    let messages = Vec::from_iter(report.problems.iter().map(|problem| problem.message.as_str()));
+    assert_eq!(messages, ["nodes that evict pods for lack of disk space: a"]);
+    assert_eq!(report.status, Severity::Warning);
+}
