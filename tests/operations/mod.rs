@@ -4,3 +4,4 @@ mod backup;
 mod keys;
 mod lifetime;
 mod lock_out;
+mod lost_store;
