@@ -101,8 +101,10 @@ async fn a_leader_transfers_leadership_on_sigterm() {
     // Like etcd, the member exits with the signal.
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(15), "{status}");
     assert_eq!(seen.errors, 0);
-    // Shorter than any election, so leadership was transferred.
-    assert!(seen.gap < Duration::from_millis(200), "{seen:?}");
+    // The gap cannot show this: an election may be quicker than one slow fsync.
+    let log = std::fs::read_to_string(cluster.log(leader)).unwrap();
+    assert!(log.contains("transferred leadership"), "{log}");
+    assert!(seen.gap < Duration::from_secs(1), "{seen:?}");
 }
 
 /// Members stopped with SIGSTOP, which look partitioned to the others.
