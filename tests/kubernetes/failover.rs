@@ -104,7 +104,7 @@ async fn a_leader_transfers_leadership_on_sigterm() {
     // The gap cannot show this: an election may be quicker than one slow fsync.
     let log = std::fs::read_to_string(cluster.log(leader)).unwrap();
     assert!(log.contains("transferred leadership"), "{log}");
-    assert!(seen.gap < Duration::from_secs(1), "{seen:?}");
+    assert!(seen.gap < Duration::from_millis(200), "{seen:?}");
 }
 
 /// Members stopped with SIGSTOP, which look partitioned to the others.
