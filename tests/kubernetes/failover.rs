@@ -89,6 +89,9 @@ async fn a_killed_leader_causes_a_gap_below_one_second() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_transfers_leadership_on_sigterm() {
+    // Writeback of what a build or an earlier test has left could stall an fsync for longer than the gap may be.
+    rustix::fs::sync();
+
     let mut cluster = StoreCluster::start(3).await;
     let leader = cluster.leader().await;
     let load = Load::start(cluster.channel((leader + 1) % 3));
