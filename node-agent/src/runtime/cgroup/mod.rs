@@ -165,18 +165,23 @@ fn make_directory(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether the cgroup does not exist. kernfs answers ENODEV if another process removes it after the path was resolved.
+fn is_gone(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
+}
+
 /// Removes a cgroup and its descendants, deepest first. Succeeds if it does not exist.
 fn remove_tree(path: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(path) {
         Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if is_gone(&error) => return Ok(()),
         Err(error) => return Err(error),
     };
     for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
         remove_tree(&entry.path())?;
     }
     match std::fs::remove_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(error) if !is_gone(&error) => Err(error),
         _ => Ok(()),
     }
 }
@@ -207,6 +212,23 @@ mod tests {
         let child = |path: &str| child_in(Path::new("kontiki/podu/c0"), &format!("1:cpu:/c0/v1\n0::{path}\n"));
         assert_eq!(child("/docker/kontiki/podu/c0/a/init.scope"), Some("kontiki/podu/c0/a/init.scope".into()));
         assert_eq!(["/kontiki/podu/c0", "/kontiki/podu/c01/a", "/"].map(child), [None, None, None]);
+    }
+
+    /// A shim that exits and the agent both remove the pod's cgroup.
+    #[test]
+    fn two_processes_may_remove_a_cgroup_at_once() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: cgroups need root");
+        }
+        let driver = detect().unwrap();
+        let path = PathBuf::from(format!("kontiki-test-{}-removal", std::process::id()));
+        let remove = || kill_and_remove(driver.as_ref(), &path, Duration::from_secs(60));
+
+        for _ in 0..200 {
+            driver.create(&path.join("container"), &CgroupLimits::default()).unwrap();
+            let removals = std::thread::scope(|scope| [scope.spawn(remove), scope.spawn(remove)].map(|it| it.join()));
+            removals.into_iter().for_each(|removal| removal.unwrap().unwrap());
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, keyed_value, make_directory, open, remove_tree, set};
+use super::{CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 use crate::runtime::sys;
 
@@ -141,7 +141,7 @@ impl CgroupDriver for V1 {
         if let Some(unified) = &self.mounts.unified {
             match std::fs::write(unified.join(path).join("cgroup.kill"), "1") {
                 Ok(()) => return Ok(()),
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                Err(error) if !is_gone(&error) => return Err(error),
                 // The kernel is older than 5.14, or the cgroup does not exist.
                 Err(_) => {}
             }

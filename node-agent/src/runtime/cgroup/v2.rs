@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, keyed_value, make_directory, open, remove_tree, set, weight_from_shares};
+use super::{CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set, weight_from_shares};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
@@ -174,8 +174,7 @@ impl CgroupDriver for V2 {
 
     fn kill(&self, path: &Path) -> io::Result<()> {
         match std::fs::write(self.root.join(path).join("cgroup.kill"), "1") {
-            // The cgroup does not exist, or was removed between open and write.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(()),
+            Err(error) if is_gone(&error) => Ok(()),
             result => result,
         }
     }
