@@ -170,6 +170,9 @@ pub const APPEND_ENTRIES_MAX: u64 = 4096;
 pub const PROPOSALS_MAX: usize = 16_384;
 /// Timeout of an empty member's question to its peers whether it has been a member before.
 pub const IS_KNOWN_TIMEOUT: Duration = Duration::from_millis(500);
+/// For this long after it has founded a cluster alone, a member believes a caller without a certificate that another
+/// cluster has the same id, and exits. Later it only refuses the caller.
+pub const DUPLICATE_CHECK_TIME: Duration = Duration::from_secs(300);
 /// Learners per cluster; more fail with `etcdserver: too many learner members in cluster`. etcd's default.
 pub const MAX_LEARNERS: u32 = 1;
 /// Silence after which a member is inactive. A disconnected member is inactive at once.

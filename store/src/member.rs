@@ -47,6 +47,7 @@ mod identity;
 mod leadership;
 mod leases;
 mod log_compaction;
+mod lost_log;
 mod member_list;
 mod membership_changes;
 mod moves;

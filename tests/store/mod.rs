@@ -13,6 +13,7 @@ mod gateway;
 mod heavy_requests;
 mod kube_pattern;
 mod large_store;
+mod lost_log;
 mod membership;
 mod peer_authentication;
 mod quota;

@@ -54,6 +54,7 @@ const SLOW: &[&str] = &[
     "e2e program::memory::",
     "e2e store::heavy_requests::",
     "e2e store::large_store::",
+    "e2e store::lost_log::",
     "e2e store::membership::no_acknowledged_write_",
     "e2e store::rolling_restart::",
     "e2e store::snapshots::",

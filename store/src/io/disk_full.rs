@@ -6,7 +6,7 @@
 //! it. An incoming snapshot is only rejected: its partial files are removed, and the leader sends it again.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -21,15 +21,7 @@ pub fn exit_if_full(error: &io::Error, dir: &Path, what: &str) {
     if !is_full(error) {
         return;
     }
-    let reason = format!("{} has no space for {what}; free some space and restart this member", describe(dir));
-    tracing::error!(target: crate::config::logs::FATAL, "{reason}");
-    #[cfg(test)]
-    crate::simulation::exit_if_running();
-    // A closed standard error cannot be reported anywhere.
-    let _ = writeln!(io::stderr(), "kontiki: {reason}");
-    // Not `abort`, because a core dump would need disk space, and not `std::process::exit`, because destructors would
-    // race with running threads.
-    signal_hook::low_level::exit(1);
+    super::exit(&format!("{} has no space for {what}; free some space and restart this member", describe(dir)));
 }
 
 /// `no space left on /dev/vda1, mounted at /var: /var/lib/kontiki`.

@@ -28,11 +28,22 @@ pub(crate) mod worker;
 
 /// Aborts the process and prints the reason to standard error, regardless of the log configuration.
 pub(crate) fn abort(reason: &str) -> ! {
+    report_fatal(reason);
+    std::process::abort()
+}
+
+/// Like [`abort`], for what an operator has to mend: a core dump would not help, and would need disk space.
+pub(crate) fn exit(reason: &str) -> ! {
+    report_fatal(reason);
+    // Not `std::process::exit`, because destructors would race with running threads.
+    signal_hook::low_level::exit(1)
+}
+
+fn report_fatal(reason: &str) {
     use std::io::Write;
     tracing::error!(target: crate::config::logs::FATAL, "{reason}");
     #[cfg(test)]
     crate::simulation::exit_if_running();
     // Not `eprintln`, which test harnesses capture. Ignore errors: standard error may be closed.
     let _ = writeln!(std::io::stderr(), "kontiki: {reason}");
-    std::process::abort()
 }

@@ -155,6 +155,11 @@ pub trait Service: Send + Sync + 'static {
     /// change that added it.
     fn is_removed(&self, member: MemberId) -> bool;
 
+    /// Whether `member` cannot belong to this cluster, although it has its id.
+    fn is_of_duplicate_cluster(&self, _member: MemberId, _is_certified: bool) -> bool {
+        false
+    }
+
     /// The peer URLs that the cluster has for `member`, or for all members.
     fn peer_urls(&self, member: Option<MemberId>) -> BoxFuture<'static, Vec<String>>;
 

@@ -23,7 +23,7 @@ use crate::limits;
 use crate::metrics::PeerTraffic;
 
 /// What a member knows of another member's past.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Standing {
     Unknown,
     Joined,
@@ -38,13 +38,17 @@ impl Service for PeerService {
         let Some(shared) = self.0.upgrade() else {
             return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
         };
-        // Frequent calls have small futures of their own; the shared one is as large as its largest branch.
-        match kind {
-            Kind::Append => async move { Some(shared.append(body).await) }.boxed(),
-            Kind::Heartbeat => async move { Some(shared.heartbeat(body).await) }.boxed(),
-            Kind::Propose => async move { shared.propose_for(body, deferred).await }.boxed(),
-            _ => async move { Some(shared.call(from, kind, body).await) }.boxed(),
+        if !shared.origin.is_unconfirmed() || !is_of_raft(kind) {
+            return dispatch(shared, from, kind, body, deferred);
         }
+
+        async move {
+            match shared.screen(from, kind).await {
+                Ok(()) => dispatch(shared, from, kind, body, deferred).await,
+                Err(reason) => Some(Err(reason)),
+            }
+        }
+        .boxed()
     }
 
     fn connected(&self, member: MemberId) {
@@ -69,6 +73,10 @@ impl Service for PeerService {
         shared.reader.members().is_removed(member) && !shared.is_in_raft(member)
     }
 
+    fn is_of_duplicate_cluster(&self, member: MemberId, is_certified: bool) -> bool {
+        self.0.upgrade().is_some_and(|shared| shared.detect_duplicate(member, is_certified))
+    }
+
     fn peer_urls(&self, member: Option<MemberId>) -> BoxFuture<'static, Vec<String>> {
         let shared = self.0.upgrade();
         async move {
@@ -87,6 +95,27 @@ impl Service for PeerService {
     fn traffic(&self, member: MemberId) -> PeerTraffic {
         self.0.upgrade().map_or_else(PeerTraffic::default, |shared| shared.metrics.peers.peer(member))
     }
+}
+
+fn dispatch(
+    shared: Arc<Shared>,
+    from: MemberId,
+    kind: Kind,
+    body: Bytes,
+    deferred: Deferred,
+) -> BoxFuture<'static, Option<Answer>> {
+    // Frequent calls have small futures of their own; the shared one is as large as its largest branch.
+    match kind {
+        Kind::Append => async move { Some(shared.append(body).await) }.boxed(),
+        Kind::Heartbeat => async move { Some(shared.heartbeat(body).await) }.boxed(),
+        Kind::Propose => async move { shared.propose_for(body, deferred).await }.boxed(),
+        _ => async move { Some(shared.call(from, kind, body).await) }.boxed(),
+    }
+}
+
+/// Whether the answer counts for a quorum, or the call changes the log.
+fn is_of_raft(kind: Kind) -> bool {
+    matches!(kind, Kind::Vote | Kind::PreVote | Kind::Heartbeat | Kind::Append | Kind::SnapshotBegin)
 }
 
 fn text(error: impl Display) -> String {
@@ -120,7 +149,7 @@ impl Shared {
 
     async fn call(self: Arc<Self>, from: MemberId, kind: Kind, body: Bytes) -> Answer {
         match kind {
-            Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `PeerService::call`"),
+            Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
             Kind::Vote => {
                 let request = codec::decode(&body).map_err(text)?;
                 Ok(encoded(&self.raft.handle_vote(request).await.map_err(text)?))

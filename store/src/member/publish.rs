@@ -6,6 +6,7 @@ use kontiki_api::etcdserverpb as pb;
 
 use super::shared::Shared;
 use crate::command::Command;
+use crate::limits::JOIN_PAUSE;
 
 impl Shared {
     pub(super) async fn publish(self: Arc<Self>) {
@@ -15,7 +16,7 @@ impl Shared {
             return;
         }
         loop {
-            if self.read_barrier().await.is_ok() {
+            if self.read_barrier().await.is_ok() && self.confirm_or_pause().await {
                 if self.reader.member_attributes(self.config.id).as_ref() == Some(&me) {
                     return;
                 }
@@ -36,5 +37,13 @@ impl Shared {
                 return;
             }
         }
+    }
+
+    async fn confirm_or_pause(&self) -> bool {
+        let Err(error) = self.confirm_log().await else { return true };
+
+        tracing::warn!(%error, "cannot record that this member is confirmed, retrying");
+        self.pause(JOIN_PAUSE).await;
+        false
     }
 }

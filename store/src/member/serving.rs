@@ -20,6 +20,12 @@ pub(super) struct Serving {
     ended: CancellationToken,
 }
 
+impl Serving {
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.is_cancelled()
+    }
+}
+
 impl Shared {
     pub(super) async fn begin_serving(self: Arc<Self>) {
         tokio::select! {

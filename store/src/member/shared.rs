@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::authenticator::Authenticator;
 use super::leadership::Contact;
 use super::leases::Leases;
+use super::lost_log::Origin;
 use super::raft_config::Reconfiguration;
 use super::read_index::Outcome;
 use super::serving::Serving;
@@ -38,6 +39,7 @@ use crate::state::{Reader, State, Storage};
 
 pub(super) struct Shared {
     pub(super) config: MemberConfig,
+    pub(super) origin: Origin,
     pub(super) raft: Raft,
     pub(super) reader: Arc<Reader>,
     pub(super) storage: Storage,

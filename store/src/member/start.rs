@@ -10,7 +10,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -21,7 +20,8 @@ use super::force_new_cluster::append_configuration;
 use super::identity::{StartMode, identify};
 use super::leadership::{self, Contact};
 use super::leases::Leases;
-use super::peer_service::{PeerService, Standing};
+use super::lost_log::{self, Origin};
+use super::peer_service::PeerService;
 use super::quota;
 use super::recovery::{self, Others, Recovered};
 use super::serving::Serving;
@@ -30,11 +30,11 @@ use super::{Leadership, MemberConfig, StartError};
 use crate::cluster::versions::Versions;
 use crate::config::gates;
 use crate::config::url::Address as ListenAddress;
+use crate::consensus::StateMachine;
 use crate::consensus::raft::{Raft, RaftOptions};
 use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Machine;
 use crate::consensus::types::Address;
-use crate::consensus::{StateMachine, codec};
 use crate::ids::MemberId;
 use crate::io::clock::SystemClock;
 use crate::io::essential;
@@ -46,7 +46,7 @@ use crate::io::peer::dial::Dialer;
 use crate::io::peer::fetch::Outgoing;
 use crate::io::peer::keys::Keyring;
 use crate::io::peer::snapshot::Receiver;
-use crate::io::peer::{Identity, Kind, Lane, server};
+use crate::io::peer::{Identity, server};
 use crate::io::random::{Random, SystemRandom};
 use crate::io::task::Tasks;
 use crate::io::time::Instant;
@@ -77,6 +77,7 @@ pub(super) async fn start_on(
         tasks.spawn(essential::task("peer port", server::serve(listener, admission.clone(), stop.clone())));
     }
     let mode = identify(&mut config, &dialer).await?;
+    let origin = Origin::examine(&config).await?;
     let metrics = Arc::new(Metrics::new());
     for (name, stage, _) in gates::KNOWN {
         metrics.server.features.with_label_values(&[name, stage]).set(config.gates.is_enabled(name).into());
@@ -93,8 +94,8 @@ pub(super) async fn start_on(
     if config.force_new_cluster && !is_log_empty {
         append_configuration(&wal, state.applied(), &config).await.map_err(|error| data(&config.data_dir, &error))?;
     }
-    if is_log_empty && mode == StartMode::NewCluster {
-        refuse_lost_data(&config, &clients).await?;
+    if origin.is_unconfirmed() && mode == StartMode::NewCluster {
+        lost_log::refuse_if_known(&config, &clients).await?;
     }
     let machine =
         Machine::new(state, checkpoints.clone(), requests.clone()).map_err(|error| data(&config.data_dir, &error))?;
@@ -128,6 +129,7 @@ pub(super) async fn start_on(
         stop,
         tasks,
         config,
+        origin,
         raft,
         reader,
         storage,
@@ -220,30 +222,6 @@ fn refuse_etcd_data(dir: &Path) -> Result<(), StartError> {
     Err(StartError::Data { dir: dir.to_owned(), reason })
 }
 
-/// Rejects a member that has lost its data directory. Under its old id, it could vote twice in a term and would count
-/// for entries that it no longer has. The other members remember it.
-async fn refuse_lost_data(config: &MemberConfig, clients: &Clients) -> Result<(), StartError> {
-    let others = config.peers.iter().filter(|(id, _)| **id != config.id).map(|(id, peer)| {
-        let client = clients.get(*id, &Address { peer_urls: peer.peer_urls.clone() }, Lane::Control);
-        async move {
-            let answer = client.call(Kind::IsKnown, Bytes::new(), limits::IS_KNOWN_TIMEOUT).await;
-            answer.map_or(Standing::Unknown, |answer| codec::decode(&answer).unwrap_or(Standing::Unknown))
-        }
-    });
-    let standings = futures::future::join_all(others).await;
-    if standings.contains(&Standing::Removed) || clients.removed().is_cancelled() {
-        return Err(StartError::Removed(config.id));
-    }
-    match standings.contains(&Standing::Joined) || clients.has_other_key() {
-        true => Err(StartError::Config(format!(
-            "member {} has already been bootstrapped, but its data directory is empty: remove it from the cluster and \
-             add it again as a new member",
-            config.id
-        ))),
-        false => Ok(()),
-    }
-}
-
 fn data(dir: &Path, error: &io::Error) -> StartError {
     StartError::Data { dir: dir.to_owned(), reason: error.to_string() }
 }
@@ -270,6 +248,7 @@ fn run_tasks(shared: &Arc<Shared>, leadership: watch::Sender<Leadership>, discon
         ("serving", shared.clone().begin_serving().boxed()),
         ("publication", shared.clone().publish().boxed()),
         ("reconfiguration", shared.clone().run_reconfiguration().boxed()),
+        ("lost log", shared.clone().ask_while_unconfirmed().boxed()),
         ("removal", shared.clone().watch_removal().boxed()),
         ("member list", shared.clone().save_member_list().boxed()),
         ("alarms", shared.clone().follow_agreed().boxed()),

@@ -23,6 +23,7 @@ const RARE_PATHS: &[&str] = &[
     "finished scheduled compaction",
     "joining an existing cluster",
     "log damaged",
+    "log lost",
     "member removed",
     "power lost with unsynced writes",
     "removed unsynced frames from the end of the log",
@@ -69,6 +70,18 @@ fn planted_bugs_are_found() {
     for bug in [Bug::StaleRead, Bug::ProgressAheadOfEvents] {
         assert!((0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()), "{bug:?}");
     }
+}
+
+#[test]
+fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
+    let plan = |seed| Plan { damages_files: true, ..short(seed) };
+    let is_found = |seed: u64| {
+        let run = simulate(plan(seed), None);
+        assert!(run.failure.is_none(), "{}", report(seed, &run));
+        run.timeline.counts.contains_key("log lost")
+            && simulate(plan(seed), Some(Bug::LostLogTrusted)).failure.is_some()
+    };
+    assert!((0..100).any(is_found));
 }
 
 /// A debug build is slower than real time.

@@ -2,6 +2,7 @@
 //!
 //! A second change or a second damaged disk could cost the quorum for good, which no store survives.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::cluster::{Cluster, Machine, POLL};
 use super::executor::{below, between, millis, now, one_in};
 use super::network::url;
 use super::time::{sleep, timeout};
-use super::timeline::{count, note};
+use super::timeline::{count, fail, note};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::member::Member;
@@ -26,7 +27,11 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
         sleep(between(plan.calm, 4 * plan.calm)).await;
         let (size, machine) = (cluster.machines().len(), cluster.any());
         if plan.damages_files && (!plan.changes_members || one_in(2)) {
-            if one_in(2) { damage_state(&machine).await } else { damage_log(&cluster, &machine).await }
+            match below(3) {
+                0 => damage_state(&machine).await,
+                1 => damage_log(&cluster, &machine).await,
+                _ => lose_log(&cluster, &machine).await,
+            }
         } else if size == 3 || (size == 4 && one_in(2)) {
             add(&cluster).await;
         } else {
@@ -130,4 +135,48 @@ async fn damage_log(cluster: &Rc<Cluster>, machine: &Machine) {
     remove(cluster, machine).await;
     add(cluster).await;
     count("log damaged");
+}
+
+/// The member starts with its old flags, perhaps while it cannot ask anybody. It must never take part, and is replaced.
+async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
+    // A member that has not heard of another one cannot give it away.
+    for other in cluster.machines() {
+        while !knows_name(&other, machine.number).await {
+            sleep(5 * POLL).await;
+        }
+    }
+
+    // With its key, it gets past the handshake, as it does with a certificate.
+    let choices: [&[&str]; 3] = [&["log"], &["log", "state", "members"], &[""]];
+    let lost = choices[below(3) as usize];
+    let wipe = async {
+        note(format_args!("m{} loses {lost:?} of its directory", machine.number));
+        machine.is_damaged.set(true);
+        machine.disk.lose_power();
+        lost.iter().for_each(|name| machine.disk.erase(&Path::new("/data/member").join(name)));
+    };
+    machine.hold(wipe).await;
+    cluster.switch.block(&machine.links().concat(), millis(0, 2000)).await;
+
+    let end = now() + 2 * PATIENCE;
+    while now() < end {
+        if let Some(read) = machine.call(async |serving| serving.member.read_barrier().await)
+            && let Ok(Ok(Ok(()))) = timeout(PATIENCE, read).await
+        {
+            fail(format!("m{} takes part after it has lost its log", machine.number));
+        }
+        sleep(5 * POLL).await;
+    }
+
+    remove(cluster, machine).await;
+    add(cluster).await;
+    count("log lost");
+}
+
+async fn knows_name(asked: &Machine, machine: usize) -> bool {
+    let is_named = move |one: &pb::Member| one.peer_ur_ls == [url(machine)] && !one.name.is_empty();
+    let Some(call) = asked.call(async move |serving| serving.member.members().iter().any(is_named)) else {
+        return false;
+    };
+    matches!(timeout(PATIENCE, call).await, Ok(Ok(true)))
 }

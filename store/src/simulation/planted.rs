@@ -20,6 +20,7 @@ listed! {
         LeaseKeysNotLoaded,
         RetryWithoutBackoff,
         JoinerForgetsMembers,
+        LostLogTrusted,
         StaleRead,
         ReadWithoutQuorum,
         ReadBeforeApply,

@@ -205,6 +205,14 @@ impl SimulatedDisk {
         device.journal.durable.files[inode][offset] ^= 1;
     }
 
+    /// Removes a file or a tree behind the back of any process.
+    pub fn erase(&self, tree: &Path) {
+        let journal = &mut self.device.lock().journal;
+        for names in [&mut journal.cached.names, &mut journal.durable.names] {
+            names.retain(|path, _| !path.starts_with(tree));
+        }
+    }
+
     /// The paths of all files, in order.
     pub fn paths(&self) -> Vec<PathBuf> {
         let device = self.device.lock();

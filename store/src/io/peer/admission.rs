@@ -93,6 +93,9 @@ impl Admission {
         if service.is_removed(member) {
             return Err(Refusal::Removed);
         }
+        if service.is_of_duplicate_cluster(member, is_certified) {
+            return Err(Refusal::OtherCluster);
+        }
         if is_certified {
             return Ok(endpoint);
         }

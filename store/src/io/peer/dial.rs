@@ -63,6 +63,8 @@ impl Dialer {
         let greeting = greet(&mut stream, self.versions()).await?;
         let is_by_key = to != ANY_MEMBER && !self.network.is_certified(url);
         if is_by_key && self.keys.check(to, &greeting.key) == KeyStatus::Mismatch {
+            // If it is that member after the loss of its data, this is how it learns of its cluster.
+            let _ = handshake::introduce(&mut stream, &greeting, &self.keys, (me, to, lane)).await;
             let reason = format!("the process at {url} does not have the key of member {to}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }

@@ -1,0 +1,210 @@
+//! Keeps a member that has lost its log from taking part under its old id.
+//!
+//! It could vote twice in a term, and would count for entries that it no longer has. etcd's ids follow from the flags,
+//! so a first start and a start after the loss look the same, and only the other members can tell them apart:
+//!
+//! - A member with a new log is *unconfirmed*. It asks whoever wants its vote or sends it entries whether it has
+//!   published its name before, and exits if so. A leader's "no" confirms it. It publishes only once it is confirmed.
+//! - A member that founds a cluster alone has nobody to ask. The members that it once added give it away: they call it
+//!   with its own cluster's id.
+//!
+//! Both findings are files in `member/`, so that a restart does not undo them.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use super::member_list::load_peers;
+use super::peer_service::Standing;
+use super::shared::Shared;
+use super::{MemberConfig, StartError};
+use crate::consensus::codec;
+use crate::consensus::types::Address;
+use crate::ids::MemberId;
+use crate::io::disk::disk;
+use crate::io::offload::blocking;
+use crate::io::peer::client::Clients;
+use crate::io::peer::{Kind, Lane};
+use crate::io::{exit, wal};
+use crate::limits::{DUPLICATE_CHECK_TIME, IS_KNOWN_TIMEOUT, REMOVAL_CHECK_INTERVAL};
+
+const UNCONFIRMED: &str = "unconfirmed";
+const DUPLICATE: &str = "duplicate-cluster";
+
+/// What a member knows about the origin of its log.
+pub(super) struct Origin {
+    /// This process has created it.
+    is_new: bool,
+    is_unconfirmed: AtomicBool,
+}
+
+impl Origin {
+    /// Must precede the creation of the log.
+    pub(super) async fn examine(config: &MemberConfig) -> Result<Self, StartError> {
+        let saved = load_peers(config).await.unwrap_or_default();
+        let has_run = saved.get(&config.id).is_some_and(|own| !own.name.is_empty());
+
+        let config = config.clone();
+        let dir = config.data_dir.clone();
+        let examined = blocking(move || Self::on_disk(&config, has_run)).await;
+        examined.map_err(|error| StartError::Data { dir, reason: error.to_string() })
+    }
+
+    fn on_disk(config: &MemberConfig, has_run: bool) -> io::Result<Self> {
+        if present(disk().stat(&file(config, DUPLICATE)))?.is_some() {
+            return Err(io::Error::other(duplicate(config)));
+        }
+
+        let names = present(disk().list(&config.log_dir()))?.unwrap_or_default();
+        let is_new = !names.iter().any(|name| wal::is_log_file(name));
+        if is_new && has_run {
+            return Err(io::Error::other(format!(
+                "member {} has run here, but its log is missing from {}: mount that disk, or remove the member from \
+                 the cluster and add it again with an empty data directory",
+                config.id,
+                config.log_dir().display(),
+            )));
+        }
+
+        let marker = file(config, UNCONFIRMED);
+        if is_new && config.peers.len() > 1 && !planted!(LostLogTrusted) {
+            disk().replace(&marker, b"")?;
+        }
+        Ok(Self { is_new, is_unconfirmed: AtomicBool::new(present(disk().stat(&marker))?.is_some()) })
+    }
+
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Acquire)
+    }
+}
+
+/// At the start, so that the usual case ends with an error instead of an exit.
+pub(super) async fn refuse_if_known(config: &MemberConfig, clients: &Clients) -> Result<(), StartError> {
+    match ask(config, clients, None).await {
+        Some(Standing::Removed) => Err(StartError::Removed(config.id)),
+        Some(Standing::Joined) => Err(StartError::Config(bootstrapped(config.id))),
+        Some(Standing::Unknown) | None => Ok(()),
+    }
+}
+
+/// The gravest answer of the other members, or of `only` one; `None` if none answers.
+async fn ask(config: &MemberConfig, clients: &Clients, only: Option<MemberId>) -> Option<Standing> {
+    let is_asked = |id: &MemberId| *id != config.id && only.is_none_or(|only| only == *id);
+    let calls = config.peers.iter().filter(|(id, _)| is_asked(id)).map(|(id, peer)| {
+        let client = clients.get(*id, &Address { peer_urls: peer.peer_urls.clone() }, Lane::Control);
+        async move { codec::decode(&client.call(Kind::IsKnown, Bytes::new(), IS_KNOWN_TIMEOUT).await.ok()?).ok() }
+    });
+    let answers: Vec<Option<Standing>> = futures::future::join_all(calls).await;
+
+    // A refused connection is an answer too.
+    let removed = clients.removed().is_cancelled().then_some(Standing::Removed);
+    let has_other_key = clients.has_other_key().then_some(Standing::Joined);
+    answers.into_iter().chain([removed, has_other_key]).max().flatten()
+}
+
+impl Shared {
+    /// Without certificates, members that know another key never call this one. So it asks them.
+    pub(super) async fn ask_while_unconfirmed(self: Arc<Self>) {
+        while self.origin.is_unconfirmed() && self.pause(REMOVAL_CHECK_INTERVAL).await {
+            self.exit_if_known(None).await;
+        }
+    }
+
+    /// Decides whether an unconfirmed member may handle a message of Raft.
+    pub(super) async fn screen(&self, from: MemberId, kind: Kind) -> Result<(), String> {
+        // One that has joined after these flags were written has no known address.
+        let only = self.config.peers.contains_key(&from).then_some(from);
+        if self.exit_if_known(only).await.is_none() {
+            return Err("this member has a new log, and cannot ask the caller about its past".to_owned());
+        }
+
+        // A candidate's word confirms nothing, since it may have lost its log too.
+        if !matches!(kind, Kind::Vote | Kind::PreVote) {
+            self.confirm_log().await.map_err(|error| error.to_string())?;
+        }
+
+        match kind {
+            Kind::Vote | Kind::PreVote | Kind::Heartbeat => Ok(()),
+            // Later messages of its stream may have overtaken it meanwhile.
+            _ => Err("this member has just been confirmed: send it again".to_owned()),
+        }
+    }
+
+    async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
+        let standing = ask(&self.config, &self.clients, only).await;
+
+        // The name may be the one that this very process has published since it asked.
+        if standing == Some(Standing::Joined) && self.origin.is_unconfirmed() {
+            exit(&bootstrapped(self.config.id));
+        }
+        standing
+    }
+
+    /// Must be durable before this member publishes its name.
+    pub(super) async fn confirm_log(&self) -> io::Result<()> {
+        if !self.origin.is_unconfirmed() {
+            return Ok(());
+        }
+
+        let (marker, dir) = (file(&self.config, UNCONFIRMED), self.config.data_dir.join("member"));
+        blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir))).await?;
+        self.origin.is_unconfirmed.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Whether `caller`, which has this cluster's id, belongs to a second cluster with that id. This member then exits.
+    pub(super) fn detect_duplicate(self: &Arc<Self>, caller: MemberId, is_certified: bool) -> bool {
+        let me = self.config.id;
+        let table = self.reader.members();
+        let has_only_me = table.iter().all(|(id, _)| id == me) && table.removed().next().is_none();
+        if caller == me || !has_only_me || !self.raft.state().membership.nodes().map(|(id, _)| *id).eq([me]) {
+            return false;
+        }
+
+        // Anybody can claim an id without a certificate, so that counts only right after a founding.
+        let is_credible = is_certified || (self.origin.is_new && self.started.elapsed() < DUPLICATE_CHECK_TIME);
+        // Until then, the table may lack a member that was added just before a restart.
+        if is_credible && self.serving.has_begun() {
+            let (marker, reason) = (file(&self.config, DUPLICATE), duplicate(&self.config));
+            self.tasks.spawn(async move {
+                // If this fails, the next start is found out again.
+                let _ = blocking(move || disk().replace(&marker, b"")).await;
+                exit(&reason);
+            });
+        }
+        true
+    }
+}
+
+/// Starts with etcd's words.
+fn bootstrapped(member: MemberId) -> String {
+    format!(
+        "member {member} has already been bootstrapped, but its data directory is empty: remove it from the cluster and \
+         add it again as a new member"
+    )
+}
+
+fn duplicate(config: &MemberConfig) -> String {
+    format!(
+        "member {} has already been bootstrapped: it has founded a cluster alone, but other members have the same \
+         cluster id. It must have lost its data directory. Remove it from their cluster, and add it again with an empty \
+         one. To keep this cluster instead, stop the others and delete {}",
+        config.id,
+        file(config, DUPLICATE).display(),
+    )
+}
+
+fn file(config: &MemberConfig, name: &str) -> PathBuf {
+    config.data_dir.join("member").join(name)
+}
+
+/// `None` only for what does not exist, and never for what cannot be read.
+fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
