@@ -108,6 +108,12 @@ impl ClusterKeys {
 
     /// Stores these keys unless the store already has some, and returns the stored ones.
     pub(super) async fn store_if_absent<T: StoreTransport>(self, mut store: KvClient<T>) -> Result<Self, PkiError> {
+        // Read first: a full store refuses every transaction that may write.
+        match stored_keys(store.txn(TxnRequest { success: reads(), ..TxnRequest::default() }).await?.into_inner()) {
+            Err(PkiError::Incomplete(CA_CERT)) => {}
+            stored => return stored,
+        }
+
         let answer = store.txn(self.create_if_absent()).await?.into_inner();
         if answer.succeeded { Ok(self) } else { stored_keys(answer) }
     }

@@ -140,7 +140,7 @@ impl Api {
 
 /// Whether the store has refused a transaction that it may take without the record.
 fn is_for_size(failure: &StoreFailure, deletes: bool) -> bool {
-    matches!(failure, StoreFailure::TooLarge(_)) || (deletes && failure.is_out_of_space())
+    matches!(failure, StoreFailure::TooLarge(_)) || (deletes && *failure == StoreFailure::NoSpace)
 }
 
 /// The record's content, and the newest state of the object. `None` if the history leaves the write out.
