@@ -289,6 +289,12 @@ impl Running {
         self.member.map_or_else(|| self.pki.issue_admin(), |member| self.pki.issue_member_admin(member))
     }
 
+    /// Why this server cannot decrypt objects: one reason for each such resource that has been read.
+    #[must_use]
+    pub fn undecryptable(&self) -> Vec<String> {
+        self.registration.api.undecryptable()
+    }
+
     /// Lets `source` add to each page of `/metrics`. It must not block.
     pub fn add_metrics(&self, source: impl Fn(&mut Page) + Send + Sync + 'static) {
         self.http.add_metrics(Arc::new(source));

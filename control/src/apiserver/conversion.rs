@@ -47,14 +47,20 @@ impl Converter {
     /// # Errors
     /// If it cannot be decrypted, or its webhook fails.
     pub(crate) async fn decode(&self, kind: &Kind, stored: &Stored) -> Result<Option<Value>, StoreFailure> {
-        let plain = self.encryption.open(kind, stored).map_err(|why| {
-            StoreFailure::Undecryptable(format!("cannot read {}: {why}", String::from_utf8_lossy(&stored.key)))
-        })?;
+        let plain = self.decrypt(kind, stored)?;
         let Some(mut object) = parse(&plain) else { return Ok(None) };
         if let Some(webhook) = webhook(kind) {
             self.convert(kind, webhook, &kind.api_version(), std::slice::from_mut(&mut object)).await?;
         }
         Ok(Some(complete(kind, object, stored.mod_revision)))
+    }
+
+    /// # Errors
+    /// If its key is missing or wrong.
+    pub(crate) fn decrypt(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, StoreFailure> {
+        self.encryption.open(kind, stored).map_err(|why| {
+            StoreFailure::Undecryptable(format!("cannot read {}: {why}", String::from_utf8_lossy(&stored.key)))
+        })
     }
 
     /// Decodes objects for a cache or a list. One that clients could not decode is `None`.

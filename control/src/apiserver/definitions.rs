@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, ObjectKey, WriteOptions, definition_kind};
+use super::api::{Api, ObjectKey, Undecryptable, WriteOptions, definition_kind};
 use super::watch_cache::Watcher;
 use crate::auth::authentication::user::APISERVER;
 use crate::tasks::contained_async;
@@ -152,7 +152,7 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
         at: At::Latest,
         continue_token: None,
     };
-    let objects = api.list(&kind, None, &everything).await?.items;
+    let objects = api.list(&kind, None, &everything, Undecryptable::Fail).await?.items;
     if objects.is_empty() {
         return Ok(true);
     }

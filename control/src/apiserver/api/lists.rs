@@ -28,6 +28,14 @@ pub(crate) struct WatchStart {
     pub initial: Vec<Arc<Entry>>,
 }
 
+/// What a list does about objects that cannot be decrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Undecryptable {
+    /// Clients take what a list lacks for deleted.
+    Fail,
+    Omit,
+}
+
 impl Api {
     /// Lists objects.
     pub(crate) async fn list(
@@ -35,13 +43,16 @@ impl Api {
         kind: &Arc<Kind>,
         namespace: Option<&str>,
         options: &ListOptions,
+        undecryptable: Undecryptable,
     ) -> Result<List, ApiError> {
         let cache = self.cache(kind);
         match (&options.continue_token, options.at) {
             (Some(token), _) if token.revision > 0 => {
-                return self.list_at(kind, namespace, options, &token.start, token.revision).await;
+                return self.list_at(kind, namespace, options, &token.start, token.revision, undecryptable).await;
             }
-            (None, At::Exact(revision)) => return self.list_at(kind, namespace, options, "", revision).await,
+            (None, At::Exact(revision)) => {
+                return self.list_at(kind, namespace, options, "", revision, undecryptable).await;
+            }
             (Some(_), _) | (None, At::Latest) => {
                 cache.wait_ready().await?;
                 if let Err(error) = cache.wait_for_latest().await {
@@ -50,13 +61,14 @@ impl Api {
                     }
                     // The cache lags and does not catch up, so fall back to the store.
                     let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
-                    return self.list_at(kind, namespace, options, start, 0).await;
+                    return self.list_at(kind, namespace, options, start, 0, undecryptable).await;
                 }
             }
             (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await?,
             (None, At::Any) => cache.wait_ready().await?,
         }
         let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+        cache.check_decryptable(|key| undecryptable == Undecryptable::Fail && filter.may_accept(key))?;
         let start = options.continue_token.as_ref().map_or("", |token| token.start.as_str());
         let limit = usize::try_from(options.limit).unwrap_or(0);
         let snapshot = cache.snapshot(&filter, start, limit);
@@ -78,6 +90,7 @@ impl Api {
         options: &ListOptions,
         start: &str,
         revision: i64,
+        undecryptable: Undecryptable,
     ) -> Result<List, ApiError> {
         let prefix = self.cache(kind).prefix();
         let scope = namespace.map(|n| format!("{prefix}{n}/")).unwrap_or_else(|| prefix.clone());
@@ -104,7 +117,11 @@ impl Api {
             let entries = self.inner.converter.entries(kind, &page.items).await?;
             let mut stored = page.items.into_iter().zip(entries);
             for (stored, entry) in stored.by_ref() {
-                from = format!("{}\0", String::from_utf8_lossy(&stored.key));
+                let key = String::from_utf8_lossy(&stored.key);
+                if entry.is_none() && undecryptable == Undecryptable::Fail && filter.may_accept(&key[prefix.len()..]) {
+                    self.inner.converter.decrypt(kind, &stored)?;
+                }
+                from = format!("{key}\0");
                 list.items.extend(entry.filter(|e| filter.accepts(e)).map(Arc::new));
                 if limit > 0 && list.items.len() == limit {
                     break;
@@ -129,6 +146,7 @@ impl Api {
         kind: &Arc<Kind>,
         namespace: Option<&str>,
         options: &WatchOptions,
+        undecryptable: Undecryptable,
     ) -> Result<WatchStart, ApiError> {
         let cache = self.cache(kind);
         cache.wait_ready().await?;
@@ -136,6 +154,11 @@ impl Api {
             At::Latest => cache.wait_for_latest().await?,
             At::NotOlderThan(revision) | At::Exact(revision) => cache.wait_for(revision).await?,
             At::Any => {}
+        }
+        // Its initial events are a list.
+        if options.after.is_none() && undecryptable == Undecryptable::Fail {
+            let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
+            cache.check_decryptable(|key| filter.may_accept(key))?;
         }
         let (labels, fields) = (options.labels.clone(), options.fields.clone());
         let namespace = namespace.map(str::to_owned);

@@ -28,7 +28,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use definitions::definition_kind;
-pub(crate) use lists::List;
+pub(crate) use lists::{List, Undecryptable};
 pub(crate) use past::Listed;
 pub(crate) use webhooks::Webhooks;
 pub(crate) use writes::{Removed, WriteOptions};

@@ -1,7 +1,8 @@
 //! Stored objects that clients could not decode, because something other than this API server wrote them, or
 //! because their encryption key is missing.
 //!
-//! One of them would fail every list of its kind, so lists and watches leave them out. They can be read by name if they
+//! A malformed one would fail every list of its kind for good, so lists and watches leave it out. A missing key fails
+//! them, because the object is intact and its pod or its dependents must stay. Such objects can be read by name if they
 //! are JSON, repaired by a write, and deleted. A deletion removes them at once: no controller or agent sees them, so
 //! nobody would end their grace period or remove their finalizers.
 
@@ -45,6 +46,14 @@ impl Api {
         let (resource, keys) = (&kind.resource, keys.join(", "));
         (count > 0)
             .then(|| format!("{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"))
+    }
+
+    /// One reason for each watch cache that has objects without a key.
+    #[must_use]
+    pub(crate) fn undecryptable(&self) -> Vec<String> {
+        let caches = self.inner.caches.read();
+        let failures = caches.values().flatten().filter_map(|open| open.cache.check_decryptable(|_| true).err());
+        failures.map(|failure| failure.to_string()).collect()
     }
 
     /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could not list them.

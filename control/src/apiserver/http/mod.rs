@@ -55,13 +55,13 @@ use axum::body::Body;
 use http::{HeaderMap, Method, Request, Response, Uri};
 use kontiki_encodings::metrics::standard;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
-use kontiki_kinds::catalog::{Catalog, User};
+use kontiki_kinds::catalog::{Catalog, Kind, User};
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, WriteOptions, core_kind};
+use super::api::{Api, Undecryptable, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
 use super::openapi::OpenApi;
@@ -198,6 +198,13 @@ impl Call {
     fn host(&self) -> &str {
         let header = self.headers.get(http::header::HOST).and_then(|host| host.to_str().ok());
         header.or_else(|| self.uri.authority().map(http::uri::Authority::as_str)).unwrap_or_default()
+    }
+
+    /// All controllers wait for the list of Secrets, and delete nothing because it lacks one. So the cluster keeps
+    /// running after a restore without their key.
+    fn undecryptable(&self, kind: &Kind) -> Undecryptable {
+        let is_of_secrets = kind.group.is_empty() && kind.resource == "secrets";
+        if is_of_secrets && self.credentials.is_none() { Undecryptable::Omit } else { Undecryptable::Fail }
     }
 
     /// Options for writes by the caller, without those in the query.

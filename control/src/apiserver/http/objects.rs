@@ -74,7 +74,7 @@ impl HttpServer {
             "list" => {
                 let options = ListOptions::parse(kind, &call.query)?;
                 let format = response_format(&call)?;
-                let list = self.inner.api.list(kind, namespace, &options).await?;
+                let list = self.inner.api.list(kind, namespace, &options, call.undecryptable(kind)).await?;
                 // With a selector, the client may be authorized for some of the objects only.
                 if options.fields.is_empty() && options.labels.is_empty() {
                     call.warnings.extend(self.inner.api.unreadable_warning(kind, namespace));
@@ -111,7 +111,7 @@ impl HttpServer {
         let write = write_options(&call, "")?;
         let options = delete_options(&call, kind, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
-        let mut list = self.inner.api.list(kind, namespace, &list_options).await?;
+        let mut list = self.inner.api.list(kind, namespace, &list_options, call.undecryptable(kind)).await?;
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
             let key = ObjectKey { kind, namespace, name: &entry.name };

@@ -59,7 +59,7 @@ impl HttpServer {
     ) -> HandlerResult {
         let options = watch_options(call, kind, name)?;
         let format = response_format(call)?;
-        let start = match self.inner.api.watch(kind, namespace, &options).await {
+        let start = match self.inner.api.watch(kind, namespace, &options, call.undecryptable(kind)).await {
             Ok(start) => start,
             // Clients expect these errors as events: their resource version is too old, or too large.
             Err(error) if matches!(error.code, 410 | 504) => return Ok(streamed(Body::from(error_event(&error)))),

@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use kontiki_rules::backoff::Backoff;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Change, Entry, WatchCache};
+use super::{Change, Entry, Unreadable, WatchCache};
 use crate::apiserver::etcd::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
 use crate::encryption::Keys;
 use crate::limits;
@@ -99,7 +99,7 @@ impl WatchCache {
     /// Lists all objects at one revision.
     async fn load(&self, cluster_id: u64) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
-        let (mut items, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
+        let (mut items, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
         let mut start = prefix.clone();
         let mut revision = 0;
         loop {
@@ -114,7 +114,7 @@ impl WatchCache {
                 if let Some(entry) = entry {
                     items.insert(key[prefix.len()..].into(), Arc::new(entry));
                 } else {
-                    unreadable.insert(key[prefix.len()..].to_owned());
+                    unreadable.insert(key[prefix.len()..].to_owned(), self.why_unreadable(stored));
                 }
             }
             if page.remaining == 0 {
@@ -202,7 +202,7 @@ impl WatchCache {
         &self,
         prefix: &str,
         event: mvccpb::Event,
-    ) -> Result<Option<(String, Option<Change>)>, StoreFailure> {
+    ) -> Result<Option<(String, Result<Change, Unreadable>)>, StoreFailure> {
         let deleted = event.r#type() == mvccpb::event::EventType::Delete;
         let Some(kv) = event.kv else { return Ok(None) };
         let below = String::from_utf8_lossy(&kv.key)[prefix.len()..].to_owned();
@@ -210,19 +210,23 @@ impl WatchCache {
         if deleted {
             // Prefer the cached state. The store's copy is the fallback.
             let previous = match (self.get(&below), event.prev_kv) {
-                (None, Some(stored)) => self.entry(stored).await?,
+                (None, Some(stored)) => self.entry(stored).await?.ok(),
                 (held, _) => held,
             };
-            return Ok(Some((below, Some(Change { revision, current: None, previous }))));
+            return Ok(Some((below, Ok(Change { revision, current: None, previous }))));
         }
         let current = self.entry(kv).await?;
         Ok(Some((below, current.map(|current| Change { revision, current: Some(current), previous: None }))))
     }
 
-    async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Option<Arc<Entry>>, StoreFailure> {
+    async fn entry(&self, kv: mvccpb::KeyValue) -> Result<Result<Arc<Entry>, Unreadable>, StoreFailure> {
         let stored = Stored { key: kv.key, value: kv.value, mod_revision: kv.mod_revision };
         let entries = self.converter.entries(&self.kind, std::slice::from_ref(&stored)).await?;
-        Ok(entries.into_iter().flatten().next().map(Arc::new))
+        Ok(entries.into_iter().flatten().next().map(Arc::new).ok_or_else(|| self.why_unreadable(&stored)))
+    }
+
+    fn why_unreadable(&self, stored: &Stored) -> Unreadable {
+        self.converter.decrypt(&self.kind, stored).map_or_else(Unreadable::Undecryptable, |_| Unreadable::Malformed)
     }
 }
 

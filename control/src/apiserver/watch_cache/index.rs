@@ -128,14 +128,13 @@ pub(crate) mod testing {
             let revision = self.revision() + 1;
             let current = object.map(|object| Arc::new(Entry::new(&self.kind, object, revision)));
             let change = Change { revision, current, previous: None };
-            self.apply(vec![(key.to_owned(), Some(change))], revision, std::time::Instant::now());
+            self.apply(vec![(key.to_owned(), Ok(change))], revision, std::time::Instant::now());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use serde_json::json;
 
@@ -165,7 +164,7 @@ mod tests {
         cache.store(&service("a", 1));
         assert!(is_held(1));
         let listed = [("team/b".into(), Arc::new(Entry::new(cache.kind(), &service("b", 2), 9)))];
-        cache.replace(listed.into(), BTreeSet::new(), 9, (std::time::Instant::now(), 0));
+        cache.replace(listed.into(), Default::default(), 9, (std::time::Instant::now(), 0));
         assert_eq!([is_held(1), is_held(2)], [false, true]);
     }
 }

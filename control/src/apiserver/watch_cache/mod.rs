@@ -15,7 +15,7 @@ mod tests;
 mod usage;
 mod watcher;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -51,6 +51,14 @@ pub(crate) struct Change {
     pub previous: Option<Arc<Entry>>,
 }
 
+/// Why a stored object cannot be served.
+#[derive(Debug)]
+enum Unreadable {
+    /// Something other than an API server has written it.
+    Malformed,
+    Undecryptable(StoreFailure),
+}
+
 /// Cheap to share.
 pub(crate) struct WatchCache {
     kind: Arc<Kind>,
@@ -83,7 +91,7 @@ struct State {
     indexes: index::Indexes,
     /// Keys of stored objects that clients could not decode. `items` keeps an earlier state if it has one: a DELETED event
     /// would make the garbage collector delete the dependents.
-    unreadable: BTreeSet<String>,
+    unreadable: BTreeMap<String, Unreadable>,
     /// Each with the time of its arrival.
     history: VecDeque<(Instant, Change)>,
     history_bytes: usize,
@@ -160,6 +168,16 @@ impl Filter<'_> {
             Some(namespace) => Some(format!("{namespace}/{name}")),
             None => (!is_namespaced).then(|| name.to_owned()),
         }
+    }
+
+    /// Whether it may select an object of which only the key is known, relative to the resource's prefix.
+    #[must_use]
+    pub(crate) fn may_accept(&self, key: &str) -> bool {
+        let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+        let wanted_namespace = self.namespace.or(self.fields.pinned("metadata.namespace"));
+
+        wanted_namespace.is_none_or(|wanted| wanted == namespace)
+            && self.fields.pinned("metadata.name").is_none_or(|wanted| wanted == name)
     }
 
     #[must_use]
@@ -325,7 +343,16 @@ impl WatchCache {
     #[must_use]
     pub(crate) fn unreadable(&self, namespace: Option<&str>) -> Vec<String> {
         let scope = namespace.map(|namespace| format!("{namespace}/")).unwrap_or_default();
-        self.state.read().unreadable.iter().filter(|key| key.starts_with(&scope)).cloned().collect()
+        self.state.read().unreadable.keys().filter(|key| key.starts_with(&scope)).cloned().collect()
+    }
+
+    /// # Errors
+    /// For the first object that cannot be decrypted, among those whose key `is_wanted`.
+    pub(crate) fn check_decryptable(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), StoreFailure> {
+        self.state.read().unreadable.iter().try_for_each(|(key, why)| match why {
+            Unreadable::Undecryptable(failure) if is_wanted(key) => Err(failure.clone()),
+            Unreadable::Undecryptable(_) | Unreadable::Malformed => Ok(()),
+        })
     }
 
     /// All objects of the resource.
@@ -334,14 +361,17 @@ impl WatchCache {
         self.state.read().items.values().cloned().collect()
     }
 
-    /// Applies the changes of complete revisions, in order. `None` is the write of an unreadable object.
-    fn apply(&self, changes: Vec<(String, Option<Change>)>, complete_to: i64, now: Instant) {
+    /// Applies the changes of complete revisions, in order.
+    fn apply(&self, changes: Vec<(String, Result<Change, Unreadable>)>, complete_to: i64, now: Instant) {
         let mut state = self.state.write();
         let subscribers = self.subscribers.lock();
         for (key, change) in changes {
-            let Some(mut change) = change else {
-                state.unreadable.insert(key);
-                continue;
+            let mut change = match change {
+                Ok(change) => change,
+                Err(why) => {
+                    state.unreadable.insert(key, why);
+                    continue;
+                }
             };
             state.unreadable.remove(&key);
             // Prefer the shared cached entry to the store's separate copy.
@@ -371,7 +401,7 @@ impl WatchCache {
     }
 
     /// Replaces all objects by a list at `revision`. Existing watchers get 410.
-    fn replace(&self, items: Items, unreadable: BTreeSet<String>, revision: i64, listed: (Instant, u64)) {
+    fn replace(&self, items: Items, unreadable: BTreeMap<String, Unreadable>, revision: i64, listed: (Instant, u64)) {
         let mut state = self.state.write();
         let is_newer = |(key, old): (&str, &Entry)| items.get(key).is_some_and(|new| new.revision < old.revision);
         let is_restored = revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));

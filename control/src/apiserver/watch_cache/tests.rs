@@ -15,7 +15,7 @@ fn write(cache: &WatchCache, key: &str, node: Option<&str>) {
     let (revision, (namespace, name)) = (cache.revision() + 1, key.split_once('/').unwrap());
     let pod = |node| json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"nodeName": node}});
     let current = node.map(|node| Arc::new(Entry::new(cache.kind(), &pod(node), revision)));
-    cache.apply(vec![(key.to_owned(), Some(Change { revision, current, previous: None }))], revision, Instant::now());
+    cache.apply(vec![(key.to_owned(), Ok(Change { revision, current, previous: None }))], revision, Instant::now());
 }
 
 fn watch(cache: &Arc<WatchCache>, namespace: Option<&str>, fields: &str) -> (Watcher, Vec<String>) {
@@ -72,8 +72,29 @@ fn only_a_watcher_that_has_missed_one_of_its_own_changes_expires() {
 
     let mut waiting = Box::pin(quiet.next());
     assert!(waiting.as_mut().now_or_never().is_none());
-    cache.replace(Items::new(), BTreeSet::new(), cache.revision(), (Instant::now(), 0));
+    cache.replace(Items::new(), BTreeMap::new(), cache.revision(), (Instant::now(), 0));
     assert_eq!(waiting.now_or_never().unwrap().unwrap_err().code, 410);
+}
+
+#[test]
+fn an_undecryptable_object_fails_the_lists_that_might_contain_it_until_it_is_gone() {
+    let cache = cache();
+    let is_listed = |namespace, fields| {
+        let (labels, fields) = (&LabelSelector::default(), &FieldSelector::parse(fields).unwrap());
+        cache.check_decryptable(|key| Filter { namespace, labels, fields }.may_accept(key)).is_ok()
+    };
+    let lost = Unreadable::Undecryptable(StoreFailure::Undecryptable("no key".into()));
+    cache.apply(vec![("a/p".into(), Err(lost)), ("b/q".into(), Err(Unreadable::Malformed))], 1, Instant::now());
+
+    for (namespace, fields) in [(None, ""), (Some("a"), ""), (None, "spec.nodeName=n"), (None, "metadata.name=p")] {
+        assert!(!is_listed(namespace, fields), "{namespace:?} {fields}");
+    }
+    for (namespace, fields) in [(Some("b"), ""), (None, "metadata.namespace=b"), (Some("a"), "metadata.name=q")] {
+        assert!(is_listed(namespace, fields), "{namespace:?} {fields}");
+    }
+
+    write(&cache, "a/p", None);
+    assert!(is_listed(None, ""));
 }
 
 #[test]
@@ -102,6 +123,6 @@ fn the_pods_of_a_node_are_indexed_through_changes_and_lists() {
         assert_eq!(watch(&cache, None, "spec.nodeName=m").1, [""; 0]);
         assert_eq!(cache.state.read().by_node.len(), 1);
         let items = cache.state.read().items.clone();
-        cache.replace(items, BTreeSet::new(), cache.revision(), (Instant::now(), 0));
+        cache.replace(items, BTreeMap::new(), cache.revision(), (Instant::now(), 0));
     }
 }
