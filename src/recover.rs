@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_api::etcdserverpb as pb;
+use kontiki_control::apiserver::identity;
 use kontiki_rules::text::escaped;
+use kontiki_store::command::Command;
 use kontiki_store::config::url::Url;
 use kontiki_store::member::Member;
 use tokio::net::TcpStream;
@@ -73,10 +75,19 @@ async fn remove_others(stopped: &Stopped, own: &pb::Member) -> Result<()> {
         while stopped.saved_members().len() != 1 || !is_alone(&member) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        end_epoch(&member).await;
     });
     let alone = alone.await;
     member.shutdown().await;
     alone.context("the other members have not been removed in time: run `kontiki recover` again")
+}
+
+/// The server then starts the next epoch, and nodes that have seen it refuse the servers that were removed.
+async fn end_epoch(member: &Member) {
+    let request = pb::DeleteRangeRequest { key: identity::KEY.into(), ..Default::default() };
+    if let Err(error) = member.propose(Command::DeleteRange(request)).await {
+        eprintln!("Warning: nodes will not tell the removed servers from this one, so keep those off: {error}");
+    }
 }
 
 impl Arguments {

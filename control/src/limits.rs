@@ -263,3 +263,8 @@ pub(crate) const STORE_KEYS_PAGE: i64 = 5000;
 /// `kontiki plan` ends its forecast after so many new pods, or reconciles and scheduling attempts, and says so.
 pub(crate) const PLAN_PODS_MAX: usize = 5000;
 pub(crate) const PLAN_STEPS_MAX: usize = 100_000;
+
+/// How often a server reads the cluster's identity, which changes when its store is restored under it.
+pub(crate) const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while the store has no record of it.
+pub(crate) const IDENTITY_RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -206,6 +206,8 @@ impl ControlPlane {
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
         let client = http.in_process_client(User::new("kontiki:embedder", groups));
         tasks.spawn_essential("revocations", http.revocations().load(storage.clone(), shutdown.clone()).await);
+        let identity = http.identity().load(api.clone(), config.data_dir.clone(), shutdown.clone()).await;
+        tasks.spawn_essential("identity", identity);
         tasks.spawn_essential("availability", http.clone().watch_availability());
         for listener in [listener].into_iter().chain(listener_for_pods) {
             tasks.spawn_essential("listener", http.clone().serve(listener, tls.clone(), shutdown.clone()));

@@ -11,6 +11,7 @@ use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_control::pki::{
     Identity, agent_kubeconfig, expiry, fingerprints, names_address, renewal_time, write_private,
 };
+use kontiki_data_dir::identity::{self, ClusterIdentity};
 use kontiki_node_agent::agent::ClusterAccess;
 use kontiki_rules::backoff::Backoff;
 use kube::config::Kubeconfig;
@@ -54,7 +55,8 @@ impl Credentials {
 
     async fn read_or_fetch(data_dir: &Path, join: &Join, node_name: Option<&str>, host_name: &str) -> Result<Self> {
         let file = data_dir.join(FILE);
-        let kept = if file.exists() { Some(Self::read(&file).await?) } else { None };
+        let is_new = !file.try_exists().with_context(|| format!("cannot read {}", file.display()))?;
+        let kept = if is_new { None } else { Some(Self::read(&file).await?) };
         match kept {
             Some(kept) if kept.is_valid()? => {
                 // The token is no longer needed; its file may be gone.
@@ -68,6 +70,13 @@ impl Credentials {
             "this node agent has not joined a cluster: pass --join and --token, as printed by `kontiki token create` on a \
 server, or --kubeconfig",
         )?;
+        if is_new {
+            // Deleting the credentials is how an operator moves a node to another cluster.
+            let known = data_dir.join(identity::FILE);
+            if known.exists() {
+                std::fs::remove_file(&known).with_context(|| format!("cannot remove {}", known.display()))?;
+            }
+        }
         Self::fetch(file, &target, node_name.unwrap_or(host_name)).await
     }
 
@@ -79,15 +88,17 @@ server, or --kubeconfig",
         Self::read(&file).await
     }
 
-    /// Joins again if the cluster has revoked the certificate. Without an answer or a valid token, the agent starts
+    /// Joins again if the cluster has revoked the certificate, or has been restored to a time before its CA. Without an answer or a valid token, the agent starts
     /// with the certificate that it has: only then can it stop its pods, should it be locked out.
     async fn replace_if_revoked(self, join: &Join) -> Self {
         let Ok(Some(target)) = join.target() else { return self };
         // All at once: a dead server must not delay the start, or the node would be taken for dead too.
         let asking = self.joined.servers.iter().chain([&target.url]).map(|url| {
             let joined = Joined { servers: vec![url.clone()], ..self.joined.clone() };
+            let is_target = *url == target.url;
             Box::pin(async move {
                 match Agent(&joined).servers().await {
+                    Err(error @ JoinError::Untrusted { .. }) if is_target => Ok(Some(error.to_string())),
                     Err(JoinError::Refused { code: 401, message }) => Ok(Some(message)),
                     answer => answer.map(|_| None),
                 }
@@ -110,6 +121,7 @@ server, or --kubeconfig",
             identity: Identity { cert_pem: text(&access.certificate), key_pem: text(&access.key) },
             authority: text(&access.client_authority),
             servers: access.servers.iter().map(|server| server.cluster_url.to_string()).collect(),
+            cluster: known_cluster(file),
         };
         Ok(Self { file: file.to_owned(), node_name, joined, front: None, access: watch::Sender::new(access) })
     }
@@ -121,15 +133,19 @@ server, or --kubeconfig",
     /// Rejects flags that name another cluster or node, rather than ignoring them.
     fn check(&self, target: Option<&Target>, node_name: Option<&str>) -> Result<()> {
         let file = self.file.display();
-        // The chain also has the CAs that a rotation has replaced since the token was made.
-        let known = [fingerprints(&self.joined.authority), fingerprints(&self.joined.identity.cert_pem)].concat();
-        if target.is_some_and(|target| !known.contains(&target.token.authority)) {
+        if target.is_some_and(|target| !self.knows(&target.token.authority)) {
             bail!("this node agent belongs to a different cluster than the token: delete {file} to join the new one");
         }
         if node_name.is_some_and(|name| name != self.node_name) {
             bail!("this node agent has joined as {}: delete {file} to change its name", self.node_name);
         }
         Ok(())
+    }
+
+    /// The chain also has the CAs that a rotation has replaced.
+    fn knows(&self, authority: &[u8]) -> bool {
+        let known = [fingerprints(&self.joined.authority), fingerprints(&self.joined.identity.cert_pem)].concat();
+        known.iter().any(|fingerprint| fingerprint == authority)
     }
 
     pub fn access(&self) -> watch::Receiver<ClusterAccess> {
@@ -146,6 +162,7 @@ server, or --kubeconfig",
         let mut pause = Duration::ZERO;
         loop {
             tokio::time::sleep(pause).await;
+            self.joined.cluster = known_cluster(&self.file);
             let due = renewal_time(&self.joined.identity.cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
             match self.refresh(lacks_address || due <= SystemTime::now(), address).await {
                 Ok(Some(joined)) => {
@@ -217,8 +234,19 @@ server, or --kubeconfig",
     }
 }
 
+/// The agent writes it beside the credentials, and reports it if it is unreadable.
+fn known_cluster(file: &Path) -> Option<ClusterIdentity> {
+    ClusterIdentity::read(file.parent()?).ok().flatten()
+}
+
+/// Whether the credentials in `data_dir` come from another cluster than the one with this CA certificate.
+pub async fn are_foreign(data_dir: &Path, ca_pem: &str) -> bool {
+    let Ok(kept) = Credentials::read(&data_dir.join(FILE)).await else { return false };
+    !fingerprints(ca_pem).iter().any(|authority| kept.knows(authority))
+}
+
 fn write(file: &Path, node_name: &str, joined: &Joined) -> Result<()> {
-    let Joined { identity, authority, servers } = joined;
+    let Joined { identity, authority, servers, cluster: _ } = joined;
     write_private(file, &agent_kubeconfig(authority, node_name, identity, servers))?;
     Ok(())
 }

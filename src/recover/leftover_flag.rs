@@ -52,6 +52,7 @@ pub async fn record_forcing(member: &Member, data_dir: &Path) {
     while !super::is_alone(member) {
         tokio::time::sleep(super::POLL_INTERVAL).await;
     }
+    super::end_epoch(member).await;
     if let Err(error) = mark(&data_dir.join(USED)).and_then(|()| remove(&data_dir.join(PENDING))) {
         tracing::error!("remove --{FLAG} before the next start: {error:#}");
     }

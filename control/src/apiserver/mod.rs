@@ -15,6 +15,7 @@ pub(crate) mod definitions;
 pub mod etcd;
 mod fairness;
 pub(crate) mod http;
+pub mod identity;
 mod openapi;
 pub(crate) mod pace;
 mod review_webhook;

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::check;
+use crate::client::known_cluster::KnownCluster;
 use crate::client::recorder::Recorder;
 use crate::client::{failover, recorder};
 use crate::device::Devices;
@@ -94,7 +95,9 @@ pub fn run(
         let data_dir = config.data_dir.clone();
         tokio::task::spawn_blocking(move || check::log_findings(&data_dir));
         let (lock_out, mut locked_out) = watch::channel(None);
-        let client = failover::client(config.cluster.clone(), lock_out);
+        let what = "cannot tell which cluster this node belongs to; without the file, it follows any".to_owned();
+        let cluster = KnownCluster::open(&config.data_dir).map_err(|source| AgentError::Io { what, source })?;
+        let client = failover::client(config.cluster.clone(), cluster, lock_out);
         let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
         let runtime = Runtime::open(runtime_config(&config)).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;

@@ -26,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::known_cluster::KnownCluster;
 use super::outage::Outage;
 use crate::agent::ClusterAccess;
 use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
@@ -73,6 +74,7 @@ struct State {
     /// Ends the open watches.
     watches: CancellationToken,
     outage: Outage,
+    cluster: KnownCluster,
 }
 
 /// Creates a client for the servers of `access`. It reports to `lock_out`.
@@ -81,11 +83,12 @@ struct State {
 /// If there are none.
 pub(crate) fn client(
     mut access: watch::Receiver<ClusterAccess>,
+    cluster: KnownCluster,
     lock_out: watch::Sender<Option<LockOut>>,
 ) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
     let (watches, outage) = Default::default();
-    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches, outage }));
+    let state = Arc::new(Mutex::new(State { access, servers, current: 0, watches, outage, cluster }));
     Ok(kube::Client::new(Failover { state, lock_out }, "default"))
 }
 
@@ -147,7 +150,11 @@ impl Failover {
                     self.answered(server, response.status(), is_read, sent_at);
                     return Ok(response.map(|body| until(end, body)));
                 }
-                Ok(Ok(response)) => (response.status().to_string(), is_read, Some(response)),
+                Ok(Ok(response)) => match self.state.lock().cluster.mismatch(response.headers()) {
+                    // The server has not looked at the request.
+                    Some(mismatch) => (mismatch, true, Some(response)),
+                    None => (response.status().to_string(), is_read, Some(response)),
+                },
                 Ok(Err(error)) => (root_cause(&error), is_read || is_connect_failure(&error), None),
                 Err(_) => {
                     std::mem::take(&mut self.state.lock().watches).cancel();
@@ -166,8 +173,11 @@ impl Failover {
     }
 
     /// Sends a request, and notices a refusal of the node's certificate.
-    async fn exchange(&self, server: &Server, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+    async fn exchange(&self, server: &Server, mut request: Request<Body>) -> Result<Response<Body>, kube::Error> {
+        self.state.lock().cluster.announce(request.headers_mut());
         let response = server.client.send(request).await?;
+        self.follow_epoch(&response);
+
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
@@ -177,6 +187,14 @@ impl Failover {
             self.lock_out.send_replace(Some(lock_out));
         }
         Ok(Response::from_parts(head, Body::from(body)))
+    }
+
+    fn follow_epoch(&self, response: &Response<Body>) {
+        let mut state = self.state.lock();
+        if state.cluster.learn(response.headers()) {
+            // They may be open on a server of the earlier epoch.
+            std::mem::take(&mut state.watches).cancel();
+        }
     }
 
     fn answered(&self, server: &Server, code: StatusCode, is_read: bool, sent_at: Instant) {
@@ -272,7 +290,11 @@ mod tests {
     }
 
     fn client(servers: Vec<kube::Config>) -> Result<kube::Client, kube::Error> {
-        super::client(watch::channel(access(servers)).1, watch::Sender::default())
+        super::client(watch::channel(access(servers)).1, no_cluster(), watch::Sender::default())
+    }
+
+    fn no_cluster() -> KnownCluster {
+        KnownCluster::open(tempfile::tempdir().unwrap().path()).unwrap()
     }
 
     fn access(servers: Vec<kube::Config>) -> ClusterAccess {
@@ -315,7 +337,7 @@ mod tests {
     #[tokio::test]
     async fn new_servers_are_used_for_the_next_request() {
         let (sender, receiver) = watch::channel(access(vec![config(closed_port().await)]));
-        let client = super::client(receiver, watch::Sender::default()).unwrap();
+        let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
         assert!(send(&client, Method::GET).await.is_err());
         sender.send_replace(access(vec![config(closed_port().await), config(server(OK).await)]));
         assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
@@ -336,7 +358,7 @@ mod tests {
             let status = format!(r#"{{"reason": "{reason}", "message": "why"}}"#);
             let response = format!("HTTP/1.1 401 Unauthorized\r\ncontent-length: {}\r\n\r\n{status}", status.len());
             let (servers, lock_out) = (vec![config(server(response.leak()).await)], watch::Sender::default());
-            let client = super::client(watch::channel(access(servers)).1, lock_out.clone()).unwrap();
+            let client = super::client(watch::channel(access(servers)).1, no_cluster(), lock_out.clone()).unwrap();
             assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::UNAUTHORIZED);
             assert_eq!(lock_out.borrow().as_ref().map(|lock_out| lock_out.is_node_deleted), is_node_deleted);
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod api_backoff;
 pub(crate) mod failover;
+pub(crate) mod known_cluster;
 pub(crate) mod outage;
 pub(crate) mod recorder;
 pub(crate) mod resumption;

@@ -69,6 +69,9 @@ impl HttpServer {
             response = gzip::compress(response).await;
         }
         self.inner.pace.announce(uri.path(), response.headers_mut());
+        if exchange.peer.certificate().is_some_and(|certificate| certificate.node_name().is_some()) {
+            self.inner.identity.announce(response.headers_mut());
+        }
         respond::warn(&mut response, &exchange.warnings.take());
         response
             .headers_mut()
@@ -89,6 +92,9 @@ impl HttpServer {
     }
 
     async fn dispatch(&self, request: Request<Body>, exchange: &Exchange) -> HandlerResult {
+        // Before authentication: another cluster's revocation would make a node stop its pods.
+        self.inner.identity.check(request.headers())?;
+
         let ((parts, mut body), received_us) = (request.into_parts(), clock::unix_us());
         let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?

@@ -64,6 +64,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, Undecryptable, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
+use super::identity::Identity;
 use super::openapi::OpenApi;
 use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
@@ -168,6 +169,7 @@ struct Inner {
     metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
     survey: Mutex<Option<overview::Survey>>,
     revocations: Revocations,
+    identity: Identity,
     /// Ends open watches on shutdown.
     shutdown: CancellationToken,
 }
@@ -241,6 +243,7 @@ impl HttpServer {
             metrics_sources: Mutex::default(),
             survey: Mutex::default(),
             revocations: Revocations::default(),
+            identity: Identity::default(),
             shutdown,
         });
         inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
@@ -250,6 +253,11 @@ impl HttpServer {
     /// Has to be loaded before the server listens.
     pub(crate) fn revocations(&self) -> &Revocations {
         &self.inner.revocations
+    }
+
+    /// Likewise.
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.inner.identity
     }
 
     /// An in-process client that acts as `user`.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
+use kontiki_data_dir::identity::{self, ClusterIdentity};
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
@@ -73,6 +74,8 @@ pub struct Joined {
     pub authority: String,
     /// The API servers' URLs.
     pub servers: Vec<String>,
+    /// Servers of another cluster, or of an earlier epoch, refuse requests that name it.
+    pub cluster: Option<ClusterIdentity>,
 }
 
 /// Requests a certificate for a node agent.
@@ -104,7 +107,7 @@ async fn join<T: DeserializeOwned>(url: &str, token: &JoinToken, machine: Machin
     let tls = pinned::tls(token.authority).map_err(PkiError::from)?;
     let request =
         JoinRequest { token: Secret(token.bootstrap()), format_max: kontiki_data_dir::format::NEWEST, machine };
-    send(url, Arc::new(tls), Method::POST, "join", Some(&request)).await
+    send(url, Arc::new(tls), None, Method::POST, "join", Some(&request)).await
 }
 
 /// The client of a joined node agent.
@@ -155,7 +158,7 @@ impl Agent<'_> {
         let tls = Arc::new(own_tls(self.0)?);
         let mut last = JoinError::Url(String::new());
         for url in &self.0.servers {
-            match send(url, tls.clone(), method.clone(), what, body).await {
+            match send(url, tls.clone(), self.0.cluster.as_ref(), method.clone(), what, body).await {
                 Err(error) if error.is_temporary() => last = error,
                 other => return other,
             }
@@ -170,7 +173,7 @@ fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
     if servers.is_empty() {
         servers = known.to_vec();
     }
-    Joined { identity: Identity { cert_pem: certificate, key_pem }, authority, servers }
+    Joined { identity: Identity { cert_pem: certificate, key_pem }, authority, servers, cluster: None }
 }
 
 fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
@@ -188,13 +191,16 @@ fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
 async fn send<T: DeserializeOwned>(
     url: &str,
     tls: Arc<ClientConfig>,
+    cluster: Option<&ClusterIdentity>,
     method: Method,
     what: &str,
     body: Option<&impl Serialize>,
 ) -> Result<T, JoinError> {
     let answer = |reason: String| JoinError::Response { url: url.to_owned(), reason };
     let body = body.map(|body| serde_json::to_vec(body).expect("messages serialize to JSON")).unwrap_or_default();
-    let request = Request::builder()
+    let request = cluster
+        .into_iter()
+        .fold(Request::builder(), |request, cluster| request.header(identity::HEADER, cluster.to_string()))
         .method(method)
         .uri(format!("{PATH_PREFIX}{what}"))
         .header(CONTENT_TYPE, "application/json")
