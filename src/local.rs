@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::pki::store::StoreFiles;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, flock, statx};
 use rustix::process::Pid;
 
 use crate::etcd::{self, Access, Connection};
@@ -94,6 +94,28 @@ pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
         tokio::time::sleep(LOCK_POLL_INTERVAL).await;
     }
     lock(data_dir)
+}
+
+/// For a file that gets its name when it is complete. The rename would replace a pipe, a device or a link to one.
+pub fn ensure_replaceable(file: &Path) -> Result<()> {
+    // Like `/dev/stdout`, which leads to a regular file if the output is redirected.
+    let is_descriptor = std::fs::read_link(file).is_ok_and(|to| to.starts_with("/proc") || to.starts_with("/dev"));
+
+    if is_descriptor || file.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        bail!("{} is not a regular file: name one, which is written under another name first", file.display());
+    }
+    Ok(())
+}
+
+/// Does not follow a link, and does not trigger an automount.
+pub fn is_mount_point(path: &Path) -> std::io::Result<bool> {
+    let about = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT, StatxFlags::empty())?;
+    Ok(about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Where `kontiki up` keeps the node agent that belongs to this server's directory.
+pub fn agent_beside(server_dir: &Path) -> Option<PathBuf> {
+    server_dir.ends_with(crate::up::SERVER).then(|| server_dir.with_file_name(crate::up::AGENT))
 }
 
 /// The process that has locked a directory.

@@ -3,13 +3,15 @@
 //! The member runs on its own thread, so that encoding a large list never delays a heartbeat. The control plane calls
 //! it through the same gRPC services as remote clients, but in process.
 
+pub mod ballast;
 mod encryption;
-mod founding;
+pub mod founding;
 mod manifests;
 mod member_hooks;
 mod member_thread;
 mod membership;
 mod place;
+pub mod quota;
 mod readiness;
 mod settings;
 mod welcome;
@@ -29,10 +31,10 @@ use kontiki_store::config::values::Values;
 use kontiki_store::config::{self, StoreConfig, StoreSettings};
 use kontiki_store::edge::{self, EdgeConfig};
 use kontiki_store::member::Member;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::Join;
+use crate::status::note::Findings;
 use crate::{config_file, control, etcd, local, logging, net, signals, status, store};
 use member_thread::{leads, start_store};
 pub use membership::WAL_LINK;
@@ -132,6 +134,7 @@ impl Arguments {
         let stop_store = CancellationToken::new();
         // A new directory is created, and locked, only once the server has been admitted.
         let mut lock = if data_dir.is_dir() { Some(local::lock_to_run(&data_dir).await?) } else { None };
+        ballast::release_if_full(&data_dir);
         let started = self.start_member(values, notices, (&host_name, &place), &mut lock, (&stop_store, &shutdown));
         let Some(Started { membership, endpoints, peer_urls, edge, member, thread }) = started.await? else {
             return Ok(());
@@ -141,8 +144,11 @@ impl Arguments {
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
         let storage = Storage::new(edge::embedded(member.clone(), edge.clone()));
-        let (manifest_errors, errors) = watch::channel(Vec::new());
-        tokio::spawn(status::note::keep(member.clone(), storage.clone(), data_dir, errors));
+        let findings = Findings { encryption: self.encryption_digest(), ..Findings::default() };
+        tokio::spawn(status::note::keep(member.clone(), storage.clone(), data_dir.clone(), findings.clone()));
+        founding::mark_mounts(&data_dir);
+        tokio::spawn(ballast::keep(data_dir));
+        tokio::spawn(quota::relieve(member.clone(), storage.clone()));
         tokio::select! {
             () = member.ready() => {}
             () = shutdown.cancelled() => {}
@@ -158,7 +164,7 @@ impl Arguments {
                 member_hooks::serve_metrics(&control, &member, &edge);
                 member_hooks::serve_status(&control, &membership.data_dir);
                 waiting.abort();
-                self.run_control_plane(&membership, &control, manifest_errors, &shutdown).await
+                self.run_control_plane(&membership, &control, findings, &shutdown).await
             }
             Ok(None) => Ok(()),
             Err(error) => Err(error),
@@ -188,7 +194,8 @@ impl Arguments {
             crate::backup::finish_restore(&values)?;
             crate::recover::force_only_once(&mut values)?;
             let lifetime = self.control.certificate_lifetime();
-            let joining = Joining { join: &self.join, settings: self.control.shared.flags() };
+            let mut joining = Joining { join: &self.join, settings: self.control.shared.flags() };
+            joining.settings.insert(kontiki_control::encryption::FLAG.to_owned(), self.encryption_digest());
             let establishing = membership::establish(&mut values, &joining, host_name, place.address, lifetime);
             let Some(membership) = shutdown.run_until_cancelled(establishing).await.transpose()? else {
                 return Ok(None);
@@ -220,6 +227,10 @@ impl Arguments {
         unreachable!("the last attempt returns")
     }
 
+    fn encryption_digest(&self) -> String {
+        kontiki_control::encryption::digest(self.control.encryption_provider_config.as_ref())
+    }
+
     fn api(&self, membership: &Membership, host_name: String, place: &Place) -> ControlConfig {
         let everywhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), API_PORT);
         let mut config = self.control.config(everywhere, &membership.data_dir);
@@ -235,7 +246,7 @@ impl Arguments {
         &self,
         membership: &Membership,
         control: &Running,
-        manifest_errors: watch::Sender<Vec<String>>,
+        findings: Findings,
         shutdown: &CancellationToken,
     ) -> Result<()> {
         let kubeconfig: PathBuf = match &self.control.kubeconfig {
@@ -245,7 +256,7 @@ impl Arguments {
         let due = control::write_kubeconfig(control, &kubeconfig)?;
         let manifests = async {
             readiness::report_ready(&control.client()).await;
-            manifests::follow(control.client(), self.manifests.clone(), manifest_errors).await;
+            manifests::follow(control.client(), self.manifests.clone(), findings.manifest_errors.clone()).await;
         };
         let welcome = async {
             if membership.has_founded
@@ -259,8 +270,8 @@ impl Arguments {
                 store.keep_renewed().await;
             }
         };
-        let keeping =
-            async { tokio::join!(welcome, manifests, store, control::keep_kubeconfig(control, &kubeconfig, due)) };
+        let admin = control::keep_kubeconfig(control, &kubeconfig, due);
+        let keeping = async { tokio::join!(welcome, manifests, store, admin, findings.follow(control)) };
         control::serve(control, shutdown, keeping).await
     }
 }

@@ -194,7 +194,9 @@ impl ControlPlane {
         tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
         tasks.spawn_essential("history watch", api.clone().follow_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);
-        let join = JoinConfig { pki: pki.clone(), server_keys, shared_addresses, unstarted: Default::default() };
+        let encryption = crate::encryption::digest(config.encryption.as_ref());
+        let join =
+            JoinConfig { pki: pki.clone(), server_keys, shared_addresses, encryption, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
         let pace = Announcer::new(config.member.clone());
         let http = HttpServer::new(api.clone(), access, pulse.clone(), pace.clone(), shutdown.clone());

@@ -27,6 +27,7 @@ impl Stopped {
     pub fn lock(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self> {
         let lock = local::lock(data_dir)?;
         format::check(data_dir)?;
+        crate::server::ballast::release_if_full(data_dir);
         let inside = data_dir.join("member/log");
         // A restore leaves the link, but puts the log inside.
         let recorded = || std::fs::read_link(data_dir.join(crate::server::WAL_LINK)).ok().filter(|_| !inside.exists());

@@ -1,6 +1,7 @@
 //! Cluster membership and keys of a server: it founds a cluster, joins one, or is already a member.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -13,6 +14,8 @@ use kontiki_control::pki::store::{StoreFiles, StorePki};
 use kontiki_control::pki::{ServerKeys, private_folder, write_private};
 use kontiki_data_dir::{durable, format};
 use kontiki_store::config::values::Values;
+use kontiki_store::io::disk::{Disk as _, LocalDisk};
+use kontiki_store::io::wal;
 
 use super::founding;
 use super::settings::{self, Uncertified};
@@ -53,7 +56,7 @@ pub struct StoreCertificates {
 pub fn find_format_1_directory(values: &Values) -> Option<String> {
     let old = format!("{}.etcd", values.text("name"));
     let is_used = !values.is_given("data-dir") && Path::new(&old).join(FORMAT_1_KEYS).is_dir();
-    (is_used && !has_log(values, Path::new(settings::DATA_DIR))).then_some(old)
+    (is_used && has_log(values, Path::new(settings::DATA_DIR)).is_ok_and(|has| !has)).then_some(old)
 }
 
 /// Founds or joins the cluster, and sets the flags in `values` that depend on it.
@@ -68,7 +71,7 @@ pub async fn establish(
     let (folder, invitation) = (data_dir.join("pki"), data_dir.join("initial-cluster"));
     format::check(&data_dir)?;
     adopt_keys(&data_dir.join(FORMAT_1_KEYS), &folder)?;
-    let is_member = has_log(values, &data_dir);
+    let is_member = has_log(values, &data_dir)?;
     if is_member {
         refuse_other_cluster(join, &data_dir)?;
         // The member's own data supersedes it.
@@ -79,7 +82,8 @@ pub async fn establish(
                 bail!("--join and --initial-cluster exclude each other: the cluster provides its member list");
             }
             let (name, urls) = (values.text("name").to_owned(), urls(values));
-            let grant = retry(async || join_server(&target.url, &target.token, (&name, &urls), shared).await).await?;
+            let grant = retry(async || join_server(&target.url, &target.token, (&name, &urls), shared).await).await;
+            let grant = grant.map_err(|refusal| founding::explain_refusal(refusal, &data_dir, &name))?;
             // First, or a crash would leave the cluster's keys to a server that founds another one.
             private_folder(&folder)?;
             write_private(&invitation, &grant.initial_cluster)?;
@@ -87,8 +91,10 @@ pub async fn establish(
             join.remember(&data_dir);
         }
         // Resumes an earlier attempt that was admitted but never started its member. Needs no token.
-        if let Ok(cluster) = fs::read_to_string(&invitation) {
-            settings::join_existing(values, &cluster);
+        match fs::read_to_string(&invitation) {
+            Ok(cluster) => settings::join_existing(values, &cluster),
+            Err(error) if is_absent(&error) => {}
+            Err(error) => return Err(error).with_context(|| format!("cannot read {}", invitation.display())),
         }
         if values.text("initial-cluster-state") != "existing" {
             founding::ensure_first_start(&data_dir, values.text("name"))?;
@@ -97,6 +103,9 @@ pub async fn establish(
     link_wal_dir(values, &data_dir).with_context(|| format!("--data-dir {}", data_dir.display()))?;
     let uncertified = Uncertified::of(values);
     let has_founded = !is_member && !values.is_given("initial-cluster");
+    if let Some(token) = founding::cluster_token(&data_dir, has_founded)? {
+        settings::default(values, "initial-cluster-token", &token);
+    }
     let is_joining = !is_member && invitation.exists();
     let membership = Membership { data_dir, has_founded, is_joining, store: None, admits_servers: uncertified.peers };
     if !uncertified.any() {
@@ -165,10 +174,21 @@ fn urls(values: &Values) -> Vec<String> {
 }
 
 /// Whether a member has run here before.
-fn has_log(values: &Values, data_dir: &Path) -> bool {
+fn has_log(values: &Values, data_dir: &Path) -> Result<bool> {
     let log = match values.text("wal-dir") {
         "" => data_dir.join("member/log"),
         dir => PathBuf::from(dir),
     };
-    fs::read_dir(log).is_ok_and(|mut entries| entries.next().is_some())
+
+    // A new disk has a `lost+found`.
+    match LocalDisk.list(&log) {
+        Ok(names) => Ok(names.iter().any(|name| wal::is_log_file(name))),
+        Err(error) if is_absent(&error) => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("cannot read the store's log in {}", log.display())),
+    }
+}
+
+/// A data directory that is a file is reported when it is created.
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }

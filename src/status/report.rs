@@ -2,15 +2,19 @@
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_store::member::Overview;
 use serde::Serialize;
 
 use super::note::{Expiry, Note};
 use super::survey::{Answer, Asked, newest};
+use crate::server::quota::{DISARM_BELOW_PERCENT, NEAR_PERCENT};
+use crate::snapshot::size;
 
 /// Entries that a member may be behind. Under load, answers that are milliseconds apart differ by hundreds.
 const LAG_MAX: u64 = 10_000;
-const QUOTA_WARNING_PERCENT: u64 = 80;
+/// More than a released ballast frees.
+const DISK_WARNING_BYTES: u64 = 128 << 20;
+const JOIN_AGAIN: &str =
+    "run `kontiki reset --server` here, and start with the command of `kontiki token create --role server`";
 /// Servers renew their certificates months before.
 const CERTIFICATE_WARNING_S: i64 = 30 * DAY_S;
 const AUTHORITY_WARNING_S: i64 = 365 * DAY_S;
@@ -122,7 +126,7 @@ impl Member {
                 None if newest(asked).is_some() => "follower",
                 None => "up",
             };
-            let release = overview.map_or_else(|| OLDER.to_owned(), |overview| note_of(overview).release);
+            let release = overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
             Self {
                 name: listed.name.clone(),
                 id: listed.id.to_string(),
@@ -145,10 +149,6 @@ impl Member {
     pub fn label(&self) -> &str {
         if self.name.is_empty() { &self.id } else { &self.name }
     }
-}
-
-fn note_of(overview: &Overview) -> Note {
-    serde_json::from_value(overview.note.clone()).unwrap_or_default()
 }
 
 impl Quorum {
@@ -181,7 +181,7 @@ impl Report {
     pub fn new(asked: &[Asked], nodes: Result<Vec<Node>, String>, local_backup_s: Option<u64>, now: Timestamp) -> Self {
         let members = Member::all(asked);
         let quorum = Quorum::of(&members);
-        let notes: Vec<Note> = asked.iter().filter_map(Asked::overview).map(note_of).collect();
+        let notes: Vec<Note> = asked.iter().filter_map(Asked::overview).map(Note::of).collect();
         let last_backup = notes.iter().filter_map(|note| note.backup.newest_unix_s).chain(local_backup_s).max();
         let last_backup = last_backup.and_then(|unix_s| i64::try_from(unix_s).ok());
         let nodes = nodes.map(|nodes| nodes.iter().map(NodeRow::of).collect::<Vec<_>>());
@@ -198,6 +198,7 @@ impl Report {
             Err(_) => {}
         }
         problems.extend(skew(&members, nodes.as_deref().unwrap_or_default()));
+        problems.extend(differing_keys(&notes));
         problems.extend(overdue_backup(&notes, last_backup, now));
         let authority = notes.iter().filter_map(|note| note.authority.clone()).min();
         problems
@@ -219,6 +220,12 @@ impl Report {
             problems,
         }
     }
+
+    /// The others may be fine without the server on this machine.
+    pub fn add_own_removal(&mut self) {
+        self.problems.push(warning("the server on this machine is no longer a member", JOIN_AGAIN));
+        self.status = self.status.max(Severity::Warning);
+    }
 }
 
 fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Timestamp) -> Vec<Problem> {
@@ -238,10 +245,17 @@ fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Ti
                 format!("start it{or_remove}"),
             )];
         }
+        Answer::Restored => {
+            let message = format!("the cluster was restored on {name} at {urls}, and this server is from before that");
+            return vec![critical(
+                message,
+                format!("{JOIN_AGAIN} on {name}; if the restore was a mistake, stop {name}"),
+            )];
+        }
         Answer::Older => return Vec::new(),
         Answer::Overview(overview) => overview,
     };
-    let (note, read_log) = (note_of(overview), format!("read the log of {name}"));
+    let (note, read_log) = (Note::of(overview), format!("read the log of {name}"));
     let mut problems = Vec::new();
     if quorum.has_quorum && overview.leader.is_none() {
         problems.push(warning(format!("server {name} has no contact with the leader"), "run `kontiki check` there"));
@@ -251,15 +265,21 @@ fn problems_of_member(member: &Member, answer: &Answer, quorum: &Quorum, now: Ti
     let make_room = "delete objects, or restart the servers with a larger --quota-backend-bytes";
     for alarm in &overview.alarms {
         let remedy = match alarm.as_str() {
-            "NOSPACE" => format!("{make_room}; then run `etcdctl alarm disarm`"),
+            "NOSPACE" => format!("{make_room}; writes go on by themselves below {DISARM_BELOW_PERCENT} % of the quota"),
             _ => format!("{read_log}; if it does not repair itself, run {remove} and let it join again"),
         };
         problems.push(critical(format!("server {name} has raised the alarm {alarm}"), remedy));
     }
     let percent = overview.quota_bytes.and_then(|quota| overview.size_bytes.saturating_mul(100).checked_div(quota));
-    if let Some(percent) = percent.filter(|percent| *percent >= QUOTA_WARNING_PERCENT) {
+    if let Some(percent) = percent.filter(|percent| *percent >= NEAR_PERCENT) {
         problems.push(warning(format!("the database of {name} is at {percent} % of its quota"), make_room));
     }
+    if let Some(free) = note.disk_free_bytes.filter(|free| *free < DISK_WARNING_BYTES) {
+        problems
+            .push(warning(format!("the disk of server {name} has only {} free", size(free)), "free disk space there"));
+    }
+    let put_back = "put the key back; an object that is lost for good can be deleted by name";
+    problems.extend(note.undecryptable.iter().map(|why| critical(format!("server {name} {why}"), put_back)));
     let renew = format!("{read_log}, which could not renew it");
     problems.extend(note.certificate.iter().filter_map(|it| expiring(it, CERTIFICATE_WARNING_S, now, &renew)));
     let retry = format!("run `kontiki backup save` on {name} once the cause is fixed");
@@ -276,6 +296,13 @@ fn expiring(expiry: &Expiry, warning_s: i64, now: Timestamp, remedy: &str) -> Op
     }
     let message = format!("the certificate {} expires in {} days", expiry.file, left_s / DAY_S);
     (left_s < warning_s).then(|| warning(message, remedy))
+}
+
+fn differing_keys(notes: &[Note]) -> Option<Problem> {
+    let mut digests = notes.iter().filter_map(|note| note.encryption.as_ref());
+    let first = digests.next()?;
+    let remedy = "restart them with the same file, unless you are in the middle of changing it";
+    digests.any(|other| other != first).then(|| warning("the servers differ in --encryption-provider-config", remedy))
 }
 
 /// Without a schedule, backups are somebody else's job.

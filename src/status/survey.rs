@@ -8,14 +8,17 @@ use futures::future::{join_all, select_ok};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_control::pki::API_SERVER_NAME;
 use kontiki_control::pki::store::StoreFiles;
+use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_store::cluster::join::ListedMember;
 use kontiki_store::ids::ClusterId;
-use kontiki_store::io::member_list;
+use kontiki_store::io::disk::LocalDisk;
+use kontiki_store::io::{member_list, wal};
 use kontiki_store::member::{OVERVIEW_PATH, Overview};
 use kube::api::{Api, ListParams};
 use kube::config::KubeConfigOptions;
 use serde_json::json;
 
+use super::note::Note;
 use crate::local;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,6 +51,8 @@ pub enum Answer {
     Overview(Box<Overview>),
     /// It runs, but its release has no overview.
     Older,
+    /// At its address is a server of a later epoch of this cluster.
+    Restored,
     /// With the reason.
     Silent(String),
 }
@@ -56,12 +61,12 @@ impl Asked {
     pub fn overview(&self) -> Option<&Overview> {
         match &self.answer {
             Answer::Overview(overview) => Some(overview),
-            Answer::Older | Answer::Silent(_) => None,
+            Answer::Older | Answer::Restored | Answer::Silent(_) => None,
         }
     }
 
     pub fn is_up(&self) -> bool {
-        !matches!(self.answer, Answer::Silent(_))
+        !matches!(self.answer, Answer::Restored | Answer::Silent(_))
     }
 }
 
@@ -105,7 +110,10 @@ impl Access {
         for url in &member.peer_urls {
             answer = match tokio::time::timeout(MEMBER_TIMEOUT, self.overview(url)).await {
                 Ok(Ok(Some(overview))) if (overview.id, overview.cluster) != (member.id, cluster) => {
-                    Answer::Silent("another member has its address".to_owned())
+                    match self.is_succeeded_by(&overview) && overview.cluster != cluster {
+                        true => Answer::Restored,
+                        false => Answer::Silent("another member has its address".to_owned()),
+                    }
                 }
                 Ok(Ok(Some(overview))) => Answer::Overview(Box::new(overview)),
                 Ok(Ok(None)) => Answer::Older,
@@ -117,6 +125,20 @@ impl Access {
             }
         }
         Asked { member, answer }
+    }
+
+    fn is_succeeded_by(&self, other: &Overview) -> bool {
+        let own = ClusterIdentity::read(&self.server.data_dir).ok().flatten();
+        let other = Note::of(other).cluster.and_then(|text| text.parse::<ClusterIdentity>().ok());
+        own.zip(other).is_some_and(|(own, other)| other.succeeds(&own))
+    }
+
+    /// Whether the member on this machine is known not to be among `members`.
+    pub fn is_removed(&self, members: &[Asked]) -> bool {
+        let dir = &self.server.data_dir;
+        let log = std::fs::read_link(dir.join(crate::server::WAL_LINK)).unwrap_or_else(|_| dir.join("member/log"));
+        let owner = wal::owner(&LocalDisk, &log).ok().flatten();
+        owner.is_some_and(|owner| members.iter().all(|asked| asked.member.id.0 != owner.member))
     }
 
     /// `None` if the member has no such page.

@@ -125,6 +125,21 @@ impl Configuration {
     }
 }
 
+/// Equal for configurations that encrypt and decrypt alike, however their files are laid out. Empty without one.
+#[must_use]
+pub fn digest(configuration: Option<&Configuration>) -> String {
+    let Some(configuration) = configuration else { return String::new() };
+
+    let describe = |key: &Key| format!("{key:?}{}", bytes::encode(key.secret()));
+    let mut rules = Vec::from_iter(configuration.rules.iter().map(|Rule { resource, group, providers }| {
+        (resource, group, Vec::from_iter(providers.iter().map(|provider| provider.as_ref().map(describe))))
+    }));
+    rules.sort();
+
+    let text = serde_json::to_vec(&rules).expect("strings serialize to JSON");
+    bytes::encode(ring::digest::digest(&ring::digest::SHA256, &text).as_ref())
+}
+
 impl Rule {
     fn covers(&self, group: &str, resource: &str) -> bool {
         (self.group == "*" || self.group == group) && (self.resource == "*" || self.resource == resource)

@@ -20,7 +20,7 @@ use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use configuration::Configuration;
+pub use configuration::{Configuration, digest};
 pub(crate) use key::Key;
 pub(crate) use keyring::Keyring;
 pub use keyring::{FILE, create_key, is_on};
@@ -32,6 +32,8 @@ use key::ENCRYPTED;
 
 /// The first data format that may contain encrypted values.
 pub const FORMAT: u16 = 3;
+/// A server that joins sends its [`digest`] under this name, among its settings.
+pub const FLAG: &str = "encryption-provider-config";
 
 /// A server's current keys. Cheap to clone.
 #[derive(Clone, Debug, Default)]

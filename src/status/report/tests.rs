@@ -1,6 +1,7 @@
 use expect_test::{Expect, expect};
 use kontiki_store::cluster::join::ListedMember;
 use kontiki_store::ids::{LogIndex, MemberId};
+use kontiki_store::member::Overview;
 use serde_json::json;
 
 use super::*;
@@ -184,4 +185,24 @@ fn a_node_that_evicts_pods_is_a_problem() {
     let messages = Vec::from_iter(report.problems.iter().map(|problem| problem.message.as_str()));
     assert_eq!(messages, ["nodes that evict pods for lack of disk space: a"]);
     assert_eq!(report.status, Severity::Warning);
+}
+
+#[test]
+fn a_cluster_with_a_quorum_may_still_be_broken() {
+    let mut asked = servers(5);
+    asked[4].answer = Answer::Restored;
+    overview(&mut asked[0]).note["encryption"] = "".into();
+    overview(&mut asked[1]).note["encryption"] = "digest".into();
+    overview(&mut asked[2]).note["undecryptable"] = json!(["cannot read /registry/pods/a/b"]);
+    overview(&mut asked[3]).note["disk_free_bytes"] = 30_000_000.into();
+
+    let report = Report::new(&asked, Ok(Vec::new()), None, Timestamp::from_second(NOW_S).unwrap());
+    let lines = report.problems.iter().map(|problem| format!("{:?}: {}\n", problem.severity, problem.message));
+    expect![[r#"
+        Critical: server c cannot read /registry/pods/a/b
+        Critical: the cluster was restored on e at https://10.0.0.5:2380, and this server is from before that
+        Warning: the disk of server d has only 30 MB free
+        Warning: the servers differ in --encryption-provider-config
+    "#]]
+    .assert_eq(&String::from_iter(lines));
 }

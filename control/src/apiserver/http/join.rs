@@ -27,7 +27,7 @@ use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
 use crate::auth::authentication::user;
 use crate::cluster_settings::{Flags, conflict_of_joiner};
-use crate::encryption::FORMAT;
+use crate::encryption::{self, FORMAT};
 use crate::join::client::messages::{
     AgentGrant, Authorities, JoinRequest, Machine, RenewRequest, ServerGrant, Servers,
 };
@@ -44,6 +44,8 @@ pub(crate) struct JoinConfig {
     pub server_keys: Option<PathBuf>,
     /// Addresses at which clients expect an API server, and that belong to no machine, such as a load balancer's.
     pub shared_addresses: Vec<IpAddr>,
+    /// The [`encryption::digest`] of this server.
+    pub encryption: String,
     pub unstarted: Mutex<Unstarted>,
 }
 
@@ -125,12 +127,31 @@ impl HttpServer {
         if member_name.is_empty() || peer_urls.is_empty() {
             return Err(ApiError::bad_request("a joining server needs a name and peer URLs"));
         }
+        self.check_encryption(settings)?;
         if let Some(conflict) = conflict_of_joiner(self.inner.api.storage(), settings).await? {
             return Err(ApiError::new(409, "Conflict", conflict.to_string()));
         }
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
         tracing::info!(member = member_name, urls = peer_urls.join(","), "admitted a server");
         Ok(json(&ServerGrant { keys, initial_cluster }))
+    }
+
+    /// With other keys, a server could not read what the others write, or would store it as plain text.
+    fn check_encryption(&self, settings: &Flags) -> Result<(), ApiError> {
+        let own = &self.inner.access.join.encryption;
+        // Release 0.2.0 does not say.
+        let Some(given) = settings.get(encryption::FLAG).filter(|given| *given != own) else { return Ok(()) };
+
+        let why = match (own.is_empty(), given.is_empty()) {
+            (true, _) => "the cluster's servers run without --encryption-provider-config: leave the flag out",
+            (_, true) => {
+                "the cluster encrypts with keys of its operator: give this server the same --encryption-provider-config"
+            }
+            _ => {
+                "--encryption-provider-config has other keys or resources than the cluster's: give this server the same file"
+            }
+        };
+        Err(ApiError::new(409, "Conflict", why))
     }
 
     /// Refuses a server that could not read encrypted values, before it becomes a member.
