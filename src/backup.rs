@@ -1,4 +1,4 @@
-//! `kontiki backup`: saves, lists and restores backups. Servers take them on a [`schedule`].
+//! `kontiki backup`: saves, lists, verifies and restores backups. Servers take them on a [`schedule`].
 //!
 //! A backup is one [`mod@file`] with a snapshot of the store and the server's keys. A snapshot alone is not enough:
 //! some keys are only in the data directory. The commands default to the [`settings`] that the server records there.
@@ -14,9 +14,11 @@ mod s3;
 mod save;
 mod schedule;
 mod settings;
+mod source;
 mod swap;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -31,8 +33,10 @@ use crate::recover::stopped::Stopped;
 use crate::snapshot::size;
 use crate::{local, net};
 use catalog::{Name, Reason};
+use file::Manifest;
 pub use file::is_backup;
 use limits::LARGE_BYTES;
+pub use restore::FORMER_CREDENTIALS;
 use save::Order;
 pub use schedule::Schedule;
 use settings::Record;
@@ -54,6 +58,8 @@ enum Command {
     Save(Save),
     /// List the backups in the directory and in S3, oldest first.
     List(list::Arguments),
+    /// Restore a backup into a scratch directory, and decrypt and count its objects. Changes nothing.
+    Verify(verify::Arguments),
     /// Make this machine the only server of a new cluster with the data of a backup.
     Restore(restore::Arguments),
 }
@@ -79,22 +85,38 @@ pub struct Summary {
     pub last_error: Option<String>,
 }
 
-/// Reads no backup, only the names in their directory.
+/// A backup counts if it is of this cluster, has an intact header and is complete.
 pub fn summary(data_dir: &Path) -> Summary {
     let record = match Record::load(data_dir) {
         Ok(record) => record,
         Err(error) => return Summary { last_error: Some(format!("{error:#}")), ..Summary::default() },
     };
-    let names = catalog::in_directory(&record.destination.directory(data_dir)).unwrap_or_default();
+    let directory = record.destination.directory(data_dir);
+    let mut names = catalog::in_directory(&directory).unwrap_or_default();
     // Servers may share the directory.
-    let is_own = |name: &&Name| record.member.as_ref().is_none_or(|member| name.is_of(member));
-    let newest_unix_s = names.iter().filter(is_own).map(|name| name.unix_s).max();
+    names.retain(|name| record.member.as_ref().is_none_or(|member| name.is_of(member)));
+    names.sort();
+
+    let is_good = |name: &&Name| {
+        Manifest::of_file(&directory.join(name.to_string())).is_ok_and(|manifest| !manifest.is_foreign(data_dir))
+    };
+    let newest_unix_s = names.iter().rev().find(is_good).map(|name| name.unix_s);
     Summary { newest_unix_s, interval_s: record.interval_s, last_error: record.last_error }
 }
 
-/// The directory that the server has saved its backups to, if `--backup-dir` has named one.
-pub fn named_directory(data_dir: &Path) -> Option<PathBuf> {
-    Record::load(data_dir).ok()?.destination.backup_dir
+/// The files that `kontiki reset` may delete: the server's own backups, unless they are in a `--backup-dir`.
+pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
+    let directory = Destination::default().directory(data_dir);
+    let Ok(record) = Record::load(data_dir) else { return Vec::new() };
+    let named = record.destination.backup_dir.as_ref().and_then(|named| named.canonicalize().ok());
+    if named.is_some() && named == directory.canonicalize().ok() {
+        return Vec::new();
+    }
+
+    let finished = record.own_backups(&directory, data_dir).unwrap_or_default();
+    let mut unfinished = catalog::files(&directory).unwrap_or_default();
+    unfinished.retain(|name| name.starts_with(save::UNFINISHED));
+    finished.iter().map(Name::to_string).chain(unfinished).map(|name| directory.join(name)).collect()
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -102,6 +124,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     match &arguments.command {
         Command::Save(arguments) => runtime.block_on(arguments.run(server)),
         Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
+        Command::Verify(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Restore(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
     }
 }
@@ -119,9 +142,7 @@ impl Save {
             _ => directory.join(name.to_string()),
         };
         ensure!(!file.starts_with("s3:"), "{} is not a file: pass it as --backup-s3", file.display());
-        // The finished backup is renamed to this name, which would replace a pipe, a device or a link to one.
-        let is_special = file.symlink_metadata().is_ok_and(|found| !found.is_file());
-        ensure!(!is_special, "{} is not a regular file: a backup is read back before it gets its name", file.display());
+        local::ensure_replaceable(&file)?;
         if file.exists() {
             self.confirm.ask(&format!("This replaces {}.", file.display()))?;
         }

@@ -89,7 +89,7 @@ fn read_text(path: &Path) -> Result<String, String> {
     std::fs::read(path).and_then(kontiki_encodings::text::decode).map_err(|error| error.to_string())
 }
 
-fn encryption_configuration(path: &str) -> Result<encryption::Configuration, String> {
+pub fn encryption_configuration(path: &str) -> Result<encryption::Configuration, String> {
     encryption::Configuration::parse(path, &read_text(Path::new(path))?)
 }
 

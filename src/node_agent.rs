@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::joining::Join;
 use crate::{config_file, image, local, logging, machine, net, notify, signals};
 use credentials::Credentials;
-pub use credentials::FILE as CREDENTIALS;
+pub use credentials::{FILE as CREDENTIALS, are_foreign as has_foreign_credentials};
 use footprint::Footprint;
 
 /// The kubelet's port, at which API servers connect.

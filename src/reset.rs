@@ -3,13 +3,13 @@
 //! Each step can be repeated, and a directory is marked before its first file goes. So an interrupted reset leaves no
 //! server that starts with half its data, and the next one finishes the job.
 
+mod contents;
 mod leave;
-mod spared;
 mod stop;
 
 use std::ffi::OsStr;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::{Display, Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_data_dir::{durable, format};
@@ -19,11 +19,13 @@ use kontiki_store::io::wal;
 
 use crate::confirm::Confirm;
 use crate::node_agent::footprint::{self, Footprint};
+use crate::server::founding;
 use crate::{local, net, print, up};
+use contents::Contents;
 use leave::Leaving;
 
-/// Further volumes are only counted.
-const VOLUMES_SHOWN_MAX: usize = 20;
+/// Further volumes and kept files are only counted.
+const PATHS_SHOWN_MAX: usize = 20;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -81,6 +83,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     if found.server.is_none() && found.agent.is_none() {
         remove_if_empty(found.root.as_deref());
+        arguments.remove_mount_marks();
         print(format!("Nothing to reset in {}.\n", arguments.data_dir.display()));
         return Ok(());
     }
@@ -124,6 +127,7 @@ impl Arguments {
         }
         found.server.iter().try_for_each(|dir| delete(dir, up::SERVER))?;
         remove_if_empty(found.root.as_deref());
+        self.remove_mount_marks();
         print("Done.\n");
         if let Some(node) = node.filter(|_| found.server.is_none()) {
             print(format!("If the cluster lives on, run: kubectl delete node {}\n", escaped(node)));
@@ -131,25 +135,43 @@ impl Arguments {
         Ok(())
     }
 
+    /// They would keep the machine from founding a cluster.
+    fn remove_mount_marks(&self) {
+        if self.server || self.keep_data {
+            return;
+        }
+        for server_dir in [self.data_dir.clone(), self.data_dir.join(up::SERVER)] {
+            // Most machines have none.
+            founding::own_directories(&server_dir).for_each(|dir| drop(fs::remove_file(founding::mount_mark(dir))));
+        }
+    }
+
     fn plan(&self, found: &Found, leaving: Option<&Leaving>) -> String {
         let mut steps = Vec::from_iter(leaving.map(Leaving::plan));
         steps.push("Stop Kontiki on this machine".to_owned());
+
         if let Some(dir) = &found.agent {
             steps.push("Kill all pods of this node, and remove their links, rules and cgroups".to_owned());
             if !self.keep_data {
-                steps.push(format!("Delete everything in {}, with images and the logs of pods", dir.display()));
-                let volumes = entries(&dir.join("volumes"));
-                let shown = volumes.iter().take(VOLUMES_SHOWN_MAX);
-                steps.extend(shown.map(|volume| format!("DELETE THE VOLUME {}", volume.display())));
-                let further = volumes.len().saturating_sub(VOLUMES_SHOWN_MAX);
-                steps.extend((further > 0).then(|| format!("DELETE {further} MORE VOLUMES")));
+                let Contents { volumes, kept, .. } = Contents::of(dir, up::AGENT);
+                steps.push(format!("Delete the node's files in {}, with images and the logs of pods", dir.display()));
+                steps.extend(listed(
+                    &volumes,
+                    |volume| format!("DELETE THE VOLUME {volume}"),
+                    "DELETE",
+                    "MORE VOLUMES",
+                ));
+                steps.extend(keep(&kept));
             }
         }
+
         if let Some(dir) = found.server.as_ref().filter(|_| !self.keep_data) {
-            let (spared, backups) = (spared::of_server(dir), dir.join("backups"));
-            let backups = if spared.contains(&backups) { 0 } else { entries(&backups).len() };
-            steps.push(format!("Delete everything in {}: the store, the keys, and backups ({backups})", dir.display()));
-            steps.extend(spared.iter().map(|kept| format!("Keep {}, a mount point or --backup-dir", kept.display())));
+            let Contents { backups, kept, .. } = Contents::of(dir, up::SERVER);
+            steps.push(format!(
+                "Delete the server's files in {}: the store, the keys, and backups ({backups})",
+                dir.display()
+            ));
+            steps.extend(keep(&kept));
             let wal_dir = fs::read_link(dir.join(crate::server::WAL_LINK));
             steps.extend(wal_dir.map(|dir| format!("Delete the store's log in {}", dir.display())));
             steps.extend(leaving.is_none().then(|| leave::consequence(dir)));
@@ -158,20 +180,30 @@ impl Arguments {
     }
 }
 
+fn keep(kept: &[PathBuf]) -> Vec<String> {
+    listed(kept, |path| format!("Keep {path}, which is mounted or not this machine's own"), "Keep", "more such files")
+}
+
+/// A step for each of the first paths, and one that counts the others.
+fn listed(paths: &[PathBuf], step: impl Fn(Display<'_>) -> String, verb: &str, others: &str) -> Vec<String> {
+    let (shown, further) = paths.split_at(paths.len().min(PATHS_SHOWN_MAX));
+    let further = (!further.is_empty()).then(|| format!("{verb} {} {others}", further.len()));
+    shown.iter().map(|path| step(path.display())).chain(further).collect()
+}
+
 fn delete(dir: &Path, role: &str) -> Result<()> {
     print(format!("Deleting {}\n", dir.display()));
-    let mark = dir.join(local::BEING_RESET);
     // On a full disk the mark finds room only later, and is not worth a failure.
-    let _ = durable::write(&mark, role.as_bytes());
+    let _ = durable::write(&dir.join(local::BEING_RESET), role.as_bytes());
+
     let wal_dir = fs::read_link(dir.join(crate::server::WAL_LINK)).ok();
     // A mistyped --wal-dir is linked too, and has somebody else's files.
     let is_log = |file: &PathBuf| file.file_name().and_then(OsStr::to_str).is_some_and(wal::is_log_file);
     wal_dir.iter().flat_map(|dir| entries(dir)).filter(is_log).try_for_each(|file| erase::remove(&file))?;
-    let spared = if role == up::SERVER { spared::of_server(dir) } else { Vec::new() };
-    // The footprint and the record of --backup-dir are needed to resume.
-    let last = [dir.join(footprint::FILE), dir.join(crate::backup::RECORD), mark];
-    let files = entries(dir).into_iter().filter(|path| !last.contains(path) && !spared.contains(path));
-    files.chain(last.clone()).try_for_each(|path| erase::remove(&path))?;
+
+    let Contents { own, folders, .. } = Contents::of(dir, role);
+    own.iter().try_for_each(|path| erase::remove(path))?;
+    folders.iter().for_each(|folder| remove_if_empty(Some(folder)));
     remove_if_empty(Some(dir));
     Ok(())
 }
@@ -225,6 +257,30 @@ mod tests {
 
         delete(server.path(), up::SERVER).unwrap();
         assert_eq!((entries(server.path()), named.is_dir()), (vec![server.path().join("kept")], true));
+    }
+
+    #[test]
+    fn only_what_this_machine_has_made_is_deleted() {
+        const OWN_BACKUP: &str = "backups/manual-a-20200101T000000Z.backup";
+        let record = r#"{"member": "a"}"#;
+        for (role, record, own, foreign) in [
+            (up::SERVER, record, &["member/log/1", "pki/ca.key", "address.7.next", OWN_BACKUP][..], &["notes.txt"][..]),
+            (up::SERVER, record, &[], &["backups/manual-b-20200101T000000Z.backup", "backups/mine", "member/notes"]),
+            (up::SERVER, r#"{"member": "a", "first_start_unix_s": 1700000000}"#, &[], &[OWN_BACKUP]),
+            (up::SERVER, "damaged", &["format"], &[OWN_BACKUP, "kept/backups/1"]),
+            (up::AGENT, "", &["volumes/pvc-1/data", "images/index.json"], &["volumes/photos/1", "mine/1"]),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join(crate::backup::RECORD), record).unwrap();
+            for file in own.iter().chain(foreign).map(|file| dir.path().join(file)) {
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(file, "").unwrap();
+            }
+
+            delete(dir.path(), role).unwrap();
+            let left = Vec::from_iter(own.iter().chain(foreign).copied().filter(|file| dir.path().join(file).exists()));
+            assert_eq!(left, foreign);
+        }
     }
 
     #[test]

@@ -115,6 +115,7 @@ async fn save(arguments: &Save) -> Result<()> {
     let Save { endpoints, access, file } = arguments;
     ensure!(!endpoints.contains(','), "snapshot must be requested to one selected node, not multiple {endpoints}");
     let connection = access.connect(endpoints).await?;
+    crate::local::ensure_replaceable(file)?;
     let mut part = file.clone().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);

@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_encodings::bytes as base64;
 use kontiki_store::bolt::{Db, Source, status, trailer};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
@@ -39,6 +40,9 @@ pub struct Manifest {
     pub revision: i64,
     pub release: String,
     pub member: String,
+    /// Its identity, which release 0.2.0 did not record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// Of the data directory.
     pub data_format: u16,
     snapshot_bytes: u64,
@@ -65,6 +69,20 @@ impl Manifest {
     /// Reads only the header.
     pub fn read(file: &File) -> Result<Self> {
         Ok(read_header(file)?.0)
+    }
+
+    pub fn of_file(path: &Path) -> Result<Self> {
+        Self::read(&File::open(path)?)
+    }
+
+    pub fn cluster_uid(&self) -> Option<String> {
+        Some(self.cluster.as_ref()?.parse::<ClusterIdentity>().ok()?.uid)
+    }
+
+    /// Whether it is known to be of another cluster than the server in `data_dir`.
+    pub fn is_foreign(&self, data_dir: &Path) -> bool {
+        let own = ClusterIdentity::read(data_dir).ok().flatten();
+        self.cluster_uid().zip(own).is_some_and(|(uid, own)| uid != own.uid)
     }
 
     pub fn file_bytes(&self) -> u64 {

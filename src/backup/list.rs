@@ -38,6 +38,8 @@ pub struct Entry {
     time: String,
     bytes: u64,
     member: String,
+    /// Its UID.
+    cluster: Option<String>,
     revision: Option<i64>,
     release: Option<String>,
     encrypted: Option<bool>,
@@ -73,7 +75,9 @@ pub fn local(directory: &Path) -> Result<Vec<Entry>> {
         }
         let mut entry = name.as_ref().map(named).unwrap_or_default();
         entry.bytes = path.metadata().map_or(0, |metadata| metadata.len());
-        match File::open(&path).map_err(anyhow::Error::from).and_then(|file| Manifest::read(&file)) {
+        let manifest = Manifest::of_file(&path);
+        entry.cluster = manifest.as_ref().ok().and_then(Manifest::cluster_uid);
+        match manifest {
             Ok(Manifest { unix_s, member, revision, release, encryption, .. }) => {
                 (entry.time, entry.member) = (catalog::timestamp(unix_s).to_string(), member);
                 (entry.revision, entry.release) = (Some(revision), Some(release));
@@ -95,6 +99,12 @@ pub fn newest(entries: &[Entry]) -> Result<Option<&Entry>> {
     let (Some(latest), Some(highest)) = (entries.last(), entries.iter().max_by_key(|entry| entry.revision)) else {
         return Ok(None);
     };
+
+    let is_of_other_cluster = |entry: &&Entry| entry.cluster.is_some() && entry.cluster != latest.cluster;
+    if let Some(other) = entries.iter().rev().find(is_of_other_cluster).filter(|_| latest.cluster.is_some()) {
+        let (latest, other) = (escaped(&latest.location), escaped(&other.location));
+        bail!("the latest backup, {latest}, is of another cluster than {other}: name the one to restore");
+    }
 
     if let (Some(low), Some(high)) = (latest.revision, highest.revision)
         && low < high
@@ -138,6 +148,13 @@ mod tests {
         let entry = |(at, revision)| Entry { location: format!("backup-{at}"), revision, ..Entry::default() };
         let entries = Vec::from_iter(revisions.iter().copied().enumerate().map(entry));
         newest(&entries).map(|entry| Some(entry?.location.clone())).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn none_is_taken_unasked_from_the_backups_of_several_clusters() {
+        let of = |cluster: Option<&str>| Entry { cluster: cluster.map(str::to_owned), ..Entry::default() };
+        assert!(newest(&[None, Some("a"), Some("a")].map(of)).is_ok());
+        assert!(newest(&[Some("lost"), Some("empty")].map(of)).is_err());
     }
 
     #[test]

@@ -2,15 +2,15 @@
 //!
 //! Everything is verified before the user is asked, and nothing is changed before the answer.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use kontiki_data_dir::{durable, format};
 use kontiki_rules::text::escaped;
-use kontiki_store::bolt::{Db, Source, trailer};
+use kontiki_store::bolt::{Db, status};
 use kontiki_store::config::identity;
 use kontiki_store::config::url::Url;
 use kontiki_store::io::{engine, member_list};
@@ -18,15 +18,17 @@ use kontiki_store::restore::{Restore, restore_from};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
-use super::catalog::{self, Name};
-use super::file::{Backup, Keys, is_backup, verify_snapshot};
-use super::s3::{self, Bucket};
-use super::settings::{Destination, Record};
-use super::{Progress, list, swap};
+use super::file::verify_snapshot;
+use super::settings::Destination;
+use super::source::{Choice, Input};
+use super::swap;
 use crate::confirm::Confirm;
 use crate::recover::{STILL_RUNNING, listens};
-use crate::server::{ADDRESS_FILE, PEER_PORT};
-use crate::{local, machine, net};
+use crate::server::{ADDRESS_FILE, PEER_PORT, ballast};
+use crate::{local, machine, net, node_agent};
+
+/// In a node agent's directory: the credentials that it had in another cluster.
+pub const FORMER_CREDENTIALS: &str = "agent.kubeconfig.before-restore";
 
 /// More than any cluster writes in the long run.
 const REVISIONS_PER_MS: i64 = 100;
@@ -36,9 +38,8 @@ const BUMP_WITHOUT_CLOCK: i64 = 1_000_000_000;
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// A backup or a snapshot: its file, its name in `backup list`, or its s3:// URL. A directory or a prefix stands
-    /// for the newest backup in it [default: --backup-dir].
-    backup: Option<String>,
+    #[command(flatten)]
+    choice: Choice,
     /// Name of the server [default: the host name].
     #[arg(long)]
     name: Option<String>,
@@ -54,45 +55,15 @@ pub struct Arguments {
     confirm: Confirm,
 }
 
-/// What a restore reads.
-struct Input<'a> {
-    snapshot: &'a dyn Source,
-    /// `None` for a plain snapshot.
-    keys: Option<Keys>,
-    data_format: u16,
-    /// Where it comes from, and what it says about itself.
-    title: String,
-}
-
 impl Arguments {
     pub async fn run(&self, data_dir: &Path) -> Result<()> {
         format::check(data_dir)?;
         let held = data_dir.exists().then(|| local::lock(data_dir)).transpose()?;
         ensure!(!is_state_open(data_dir), "{} is in use by a running member: stop it first", data_dir.display());
-        // The restore may be the cure for a damaged directory.
-        let recorded = Record::load(data_dir).unwrap_or_default().destination;
-        let destination = self.destination.or(&recorded);
-        let (location, file) = find(self.backup.as_deref(), &destination, data_dir).await?;
-        if !is_backup(&file) {
-            let is_snapshot = trailer::is_present(file.metadata()?.len()) && Db::open(&file).is_ok();
-            ensure!(is_snapshot, "{location} is neither a backup nor a complete snapshot");
-            let title = format!("the snapshot {location}");
-            // The keys stay, and may be of a later format.
-            let data_format = if data_dir.join("format").exists() { format::open(data_dir)? } else { format::INITIAL };
-            let input = Input { snapshot: &file, keys: None, data_format, title };
-            return self.restore(&input, data_dir, held).await;
-        }
-        let backup = Backup::open(file, || destination.passphrase()).context(location.clone())?;
-        let (manifest, contents) = (&backup.manifest, backup.contents());
-        let (member, release) = (escaped(&manifest.member), escaped(&manifest.release));
-        ensure!(manifest.data_format <= format::NEWEST, "{location} has a newer data format: use release {release}");
-        if manifest.encryption.is_none() && destination.backup_passphrase_file.is_some() {
-            eprintln!("Warning: this backup is not encrypted, so the passphrase does not prove where it comes from.");
-        }
-        let keys = Some(contents.keys().context(location.clone())?);
-        let title = format!("{location}, taken on {member} at {}", catalog::timestamp(manifest.unix_s));
-        self.restore(&Input { snapshot: &contents, keys, data_format: manifest.data_format, title }, data_dir, held)
-            .await
+        swap::ensure_possible(data_dir)?;
+
+        let opened = self.choice.open(&self.destination, data_dir).await?;
+        self.restore(&opened.input()?, data_dir, held).await
     }
 
     async fn restore(&self, input: &Input<'_>, data_dir: &Path, held: Option<File>) -> Result<()> {
@@ -104,16 +75,29 @@ impl Arguments {
         ensure!(!name.is_empty() && !parsed.is_empty(), "the server needs a name and a peer URL");
         let peers = identity::initial_peers(&name, &parsed, "")?;
         eprintln!("Verifying {}", escaped(&input.title));
-        let revision = verify_snapshot(input.snapshot).with_context(|| format!("cannot use {}", input.title))?;
-        let plan = plan(input, revision, &format!("{name} ({urls})"), data_dir) + &running_servers(data_dir).await;
+        let revision = verify_snapshot(&*input.snapshot).with_context(|| format!("cannot use {}", input.title))?;
+
+        let mut plan = plan(input, revision, &format!("{name} ({urls})"), data_dir);
+        plan += &running_servers(input, data_dir).await;
+        let foreign_agent = foreign_agent(input, data_dir).await;
+        if foreign_agent.is_some() {
+            plan += "This machine's node joins the restored cluster, and stops the pods of its present one.\n";
+        }
         // On a new machine, there is nothing to lose.
-        if data_dir.join("member").exists() || data_dir.join("pki").exists() {
+        if data_dir.join("member").exists() || data_dir.join("pki").exists() || foreign_agent.is_some() {
             self.confirm.ask(&plan)?;
         } else {
             print!("{plan}");
         }
         durable::create_dir(data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
         let _held = held.map_or_else(|| local::lock(data_dir), Ok)?;
+        ballast::release_if_full(data_dir);
+        let data_format = match input.manifest {
+            Some(manifest) => manifest.data_format,
+            // The keys stay, and may be of a later format.
+            None if data_dir.join("format").exists() => format::open(data_dir)?,
+            None => format::INITIAL,
+        };
         let order = Restore {
             snapshot: Default::default(),
             data_dir: swap::begin(data_dir)?,
@@ -127,9 +111,13 @@ impl Arguments {
             mark_compacted: true,
         };
         eprintln!("Restoring");
-        build(&order, input, address).inspect_err(|_| swap::abandon(data_dir))?;
+        build(&order, input, address, data_format).inspect_err(|_| swap::abandon(data_dir))?;
         if let Some(aside) = swap::commit(data_dir)? {
             println!("The previous data is in {}. Remove it when you no longer need it.", aside.display());
+        }
+        if let Some(dir) = foreign_agent {
+            let moved = fs::rename(dir.join(node_agent::CREDENTIALS), dir.join(FORMER_CREDENTIALS));
+            moved.with_context(|| format!("restored, but cannot move the credentials in {} aside", dir.display()))?;
         }
         println!("Restored. Start the server as usual, such as with `systemctl start kontiki`.");
         println!("On each other server, run `kontiki reset --server`, and join it again with the command that");
@@ -161,6 +149,9 @@ fn plan(input: &Input<'_>, revision: i64, member: &str, data_dir: &Path) -> Stri
     if data_dir.join("member").exists() {
         plan += "The present data is moved aside, not deleted.\n";
     }
+    if input.manifest.is_some_and(|manifest| manifest.is_foreign(data_dir)) {
+        plan += "The backup is of ANOTHER CLUSTER than this server.\n";
+    }
     if input.keys.is_none() && !data_dir.join("pki").exists() {
         plan +=
             "A snapshot lacks the keys of the `pki` folder: without a copy of it, encrypted Secrets are unreadable.\n";
@@ -168,11 +159,22 @@ fn plan(input: &Input<'_>, revision: i64, member: &str, data_dir: &Path) -> Stri
     plan
 }
 
-/// A line for each server that this machine knows of and that still answers.
-async fn running_servers(data_dir: &Path) -> String {
+/// The directory of the agent beside this server, if the restored cluster would not accept its credentials.
+async fn foreign_agent(input: &Input<'_>, data_dir: &Path) -> Option<PathBuf> {
+    let (dir, ca_pem) = (local::agent_beside(data_dir)?, input.keys.as_ref()?.get("ca.crt")?);
+    node_agent::has_foreign_credentials(&dir, &String::from_utf8_lossy(ca_pem)).await.then_some(dir)
+}
+
+/// A line for each server that this machine or the backup knows of, and that still answers.
+async fn running_servers(input: &Input<'_>, data_dir: &Path) -> String {
     // The restore may be the cure for a damaged list.
     let known = member_list::load(&data_dir.join("member")).ok().flatten();
-    let members = known.map(|list| list.members).unwrap_or_default();
+    let mut members = known.map(|list| list.members).unwrap_or_default();
+    for saved in Db::open(&*input.snapshot).and_then(|db| status::members(&db)).unwrap_or_default() {
+        if members.iter().all(|known| known.peer_urls != saved.peer_urls) {
+            members.push(saved);
+        }
+    }
     let answers = futures::future::join_all(members.iter().map(|member| listens(&member.peer_urls))).await;
 
     let mut lines = String::new();
@@ -182,13 +184,19 @@ async fn running_servers(data_dir: &Path) -> String {
     lines
 }
 
-fn build(order: &Restore, input: &Input<'_>, address: IpAddr) -> Result<()> {
-    restore_from(order, input.snapshot).context("cannot restore")?;
+fn build(order: &Restore, input: &Input<'_>, address: IpAddr, data_format: u16) -> Result<()> {
+    unpack(order, input)?;
     // The server starts at this address, and knows that it may change its peer URL if it is given another.
     if !address.is_loopback() {
         durable::write(&order.data_dir.join(ADDRESS_FILE), address.to_string().as_bytes()).context("cannot restore")?;
     }
-    format::set(&order.data_dir, input.data_format.max(format::INITIAL))?;
+    Ok(format::set(&order.data_dir, data_format.max(format::INITIAL))?)
+}
+
+/// Writes the member's data and the keys into an empty directory.
+pub(super) fn unpack(order: &Restore, input: &Input<'_>) -> Result<()> {
+    restore_from(order, &*input.snapshot).context("cannot restore")?;
+
     let Some(keys) = &input.keys else { return Ok(()) };
     let folder = order.data_dir.join("pki");
     durable::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
@@ -203,50 +211,6 @@ fn build(order: &Restore, input: &Input<'_>, address: IpAddr) -> Result<()> {
 fn bump(revision: i64, since_epoch: Duration) -> i64 {
     let by_clock = i64::try_from(since_epoch.as_millis()).unwrap_or(0).saturating_mul(REVISIONS_PER_MS);
     if by_clock > revision { by_clock - revision } else { BUMP_WITHOUT_CLOCK }
-}
-
-/// The location and the file of a backup or a snapshot.
-async fn find(wanted: Option<&str>, destination: &Destination, data_dir: &Path) -> Result<(String, File)> {
-    if let Some(url) = wanted.filter(|wanted| wanted.starts_with("s3://")) {
-        let remote = Destination { backup_s3: Some(s3::check_url(url)?), ..destination.clone() };
-        return download(&remote.bucket()?.expect("it has a URL"), "", data_dir).await;
-    }
-    let directory = destination.directory(data_dir);
-    let path = match wanted {
-        None => directory,
-        Some(path) if Path::new(path).exists() => path.into(),
-        Some(name) if directory.join(name).is_file() => directory.join(name),
-        Some(name) => match Name::parse(name).map(|_| destination.bucket()).transpose()?.flatten() {
-            Some(bucket) => return download(&bucket, name, data_dir).await,
-            None => bail!("there is no file {name}, neither here nor in {}", directory.display()),
-        },
-    };
-    let path = if path.is_dir() || wanted.is_none() {
-        let missing = || format!("no backups in {}: name a file or an s3:// URL", path.display());
-        path.join(&list::newest(&list::local(&path)?)?.with_context(missing)?.name)
-    } else {
-        path
-    };
-    let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok((path.display().to_string(), file))
-}
-
-/// Fetches `name`. The empty name is the bucket's prefix: an object, or else the newest backup below it.
-async fn download(bucket: &Bucket, name: &str, data_dir: &Path) -> Result<(String, File)> {
-    // Some servers present a prefix as an empty object.
-    let (name, size) = match bucket.size(name).await?.filter(|size| *size > 0) {
-        Some(size) => (name.to_owned(), size),
-        None if name.is_empty() => {
-            let newest = bucket.list().await?.pop().with_context(|| format!("no backup at {}", bucket.url("")))?;
-            (newest.0.to_string(), newest.1)
-        }
-        None => bail!("no backup at {}", bucket.url(name)),
-    };
-    // On the disk of the data, because /tmp may be small. The file has no name, so it never outlives the process.
-    let place = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let file = tempfile::tempfile_in(place).with_context(|| format!("cannot write to {}", place.display()))?;
-    bucket.download(&name, size, &file, Progress::shown()).await?;
-    Ok((bucket.url(&name), file))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_control::pki::StoreTransport;
+use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_data_dir::{durable, format};
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
@@ -25,7 +26,7 @@ use super::{Progress, catalog};
 use crate::snapshot::size;
 
 /// Starts the name of a backup that is being written.
-const UNFINISHED: &str = ".unfinished-kontiki-backup-";
+pub const UNFINISHED: &str = ".unfinished-kontiki-backup-";
 
 pub struct Order<'a> {
     pub data_dir: &'a Path,
@@ -82,7 +83,9 @@ fn remove_abandoned(directory: &Path) {
 /// `None` if the keys changed while the snapshot was taken, so that neither set may fit it.
 async fn write(store: impl StoreTransport, file: &File, order: &mut Order<'_>) -> Result<Option<Manifest>> {
     let data_format = format::open(order.data_dir)?;
-    let backup = Backup::create(file.try_clone()?, order.member, data_format, order.passphrase.as_deref())?;
+    let mut backup = Backup::create(file.try_clone()?, order.member, data_format, order.passphrase.as_deref())?;
+    // A backup without it is better than none.
+    backup.manifest.cluster = ClusterIdentity::read(order.data_dir).ok().flatten().map(|identity| identity.to_string());
     let keys = read_keys(order.data_dir)?;
     let mut client = MaintenanceClient::new(store);
     let response = timeout(SNAPSHOT_SILENCE_MAX, client.snapshot(pb::SnapshotRequest {})).await;

@@ -124,7 +124,7 @@ impl Runner {
     }
 
     fn last(&self) -> Option<Name> {
-        let names = self.since_first_start(catalog::in_directory(&self.directory()).ok()?);
+        let names = self.record.own_backups(&self.directory(), &self.data_dir).ok()?;
         catalog::last_scheduled(&names, &self.name, catalog::now_s()).cloned()
     }
 
@@ -144,8 +144,7 @@ impl Runner {
             Some(last) => last,
             None => self.take(&directory).await?,
         };
-        for old in catalog::expired(self.since_first_start(catalog::in_directory(&directory)?), &latest, self.retention)
-        {
+        for old in catalog::expired(self.record.own_backups(&directory, &self.data_dir)?, &latest, self.retention) {
             let file = directory.join(old.to_string());
             std::fs::remove_file(&file).with_context(|| format!("cannot prune {}", file.display()))?;
         }
@@ -221,7 +220,7 @@ mod tests {
             data_dir: dir.path().into(),
             interval: Duration::from_secs(3600),
             retention: 2,
-            record: Record { destination, ..Record::default() },
+            record: Record { destination, member: Some("a".into()), ..Record::default() },
         };
 
         let outcome = runner.catch_up().await;

@@ -7,7 +7,9 @@ use anyhow::{Context, Result, ensure};
 use kontiki_data_dir::durable;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::{self, Name};
 use super::credentials;
+use super::file::Manifest;
 use super::s3::{self, Bucket};
 
 pub const RECORD: &str = "backup.json";
@@ -118,6 +120,18 @@ impl Record {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error).with_context(|| format!("cannot read {}: run this as root", file.display())),
         }
+    }
+
+    /// The backups in `directory` that this server has taken in this cluster. Servers may share a directory.
+    pub(super) fn own_backups(&self, directory: &Path, data_dir: &Path) -> Result<Vec<Name>> {
+        let is_foreign = |name: &Name| {
+            Manifest::of_file(&directory.join(name.to_string())).is_ok_and(|manifest| manifest.is_foreign(data_dir))
+        };
+
+        let mut names = catalog::in_directory(directory)?;
+        names.retain(|name| self.member.as_ref().is_some_and(|member| name.is_of(member)));
+        names.retain(|name| name.unix_s >= self.first_start_unix_s && !is_foreign(name));
+        Ok(names)
     }
 
     pub fn store(&self, data_dir: &Path) -> Result<()> {

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use kontiki_data_dir::{durable, format};
+use kontiki_data_dir::{durable, format, identity};
 use kontiki_store::config::values::Values;
 
 use super::catalog;
@@ -17,6 +17,19 @@ use super::catalog;
 const BUILDING: &str = "restore.building";
 const READY: &str = "restore.ready";
 const NEW: &str = "new";
+
+/// A mount point cannot be moved aside. That would show only after the commit, and then keep the server from starting.
+pub fn ensure_possible(data_dir: &Path) -> Result<()> {
+    for dir in ["member", "pki"].map(|name| data_dir.join(name)) {
+        let is_mounted = crate::local::is_mount_point(&dir).unwrap_or(false);
+        ensure!(
+            !is_mounted,
+            "{} is a mount point: unmount it, restore, and copy the new directory onto that disk",
+            dir.display()
+        );
+    }
+    Ok(())
+}
 
 /// An empty place for a data directory.
 pub fn begin(data_dir: &Path) -> Result<PathBuf> {
@@ -47,6 +60,10 @@ fn finish(data_dir: &Path) -> Result<Option<PathBuf>> {
 
 fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     let (ready, new) = (data_dir.join(READY), data_dir.join(READY).join(NEW));
+    // It describes the old data. The server records the new one.
+    if new.join("member").exists() && data_dir.join(identity::FILE).exists() {
+        rename(&data_dir.join(identity::FILE), &ready.join(identity::FILE))?;
+    }
     for name in
         ["format", crate::server::ADDRESS_FILE, "pki", "member"].into_iter().filter(|name| new.join(name).exists())
     {

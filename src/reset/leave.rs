@@ -11,7 +11,7 @@ use kontiki_store::io::member_list;
 use kube::api::{Api, DeleteParams};
 
 use crate::status::report::{Member, Quorum};
-use crate::status::survey::Access;
+use crate::status::survey::{Access, Answer};
 use crate::{local, member, print};
 
 pub struct Leaving {
@@ -26,7 +26,12 @@ impl Leaving {
         let server = local::Server { data_dir: data_dir.to_owned() };
         let survey = async {
             local::holder(data_dir)?;
-            let members = Member::all(&Access::of(server.clone()).members().await.ok()?);
+            let asked = Access::of(server.clone()).members().await.ok()?;
+            // A cluster that a restore has left behind needs no quorum any more.
+            if asked.iter().any(|one| matches!(one.answer, Answer::Restored)) {
+                return None;
+            }
+            let members = Member::all(&asked);
             let status = MaintenanceClient::new(server.store().await.ok()?).status(pb::StatusRequest {}).await.ok()?;
             let id = MemberId(status.into_inner().header?.member_id).to_string();
             let own = members.iter().position(|member| member.id == id)?;

@@ -76,9 +76,12 @@ fn the_only_server_founds_no_empty_cluster_and_runs_on_without_its_agent() {
     machine.succeed("touch resolv.conf");
     await_kubectl(machine, "get --raw /api/v1/nodes/first/proxy/healthz");
 
-    // Neither command replaces what is not a regular file.
+    // No command replaces what is not a regular file.
     machine.succeed("mkfifo pipe && ln -s /proc/self/fd/1 stdout");
-    assert!(text(&machine.run("kontiki backup save pipe --yes").stderr).contains("is not a regular file"));
+    for save in ["backup save pipe --yes", "backup save stdout --yes >written", "snapshot save pipe"] {
+        let refusal = machine.run(&format!(". {DATA_DIR}/etcdctl.env && kontiki {save}")).stderr;
+        assert!(text(&refusal).contains("is not a regular file"), "{save}");
+    }
     machine.succeed("kontiki kubeconfig --out stdout >written && grep -q 'kind: Config' written && test -L stdout");
     assert!(machine.succeed("kontiki kubeconfig --out pipe & cat pipe; test -p pipe").contains("kind: Config"));
 }

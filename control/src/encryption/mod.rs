@@ -5,6 +5,7 @@
 //! decrypts as its first, so comparisons, size limits and watch caches see only plain text.
 
 mod configuration;
+pub mod inventory;
 mod key;
 mod keyring;
 #[cfg(test)]

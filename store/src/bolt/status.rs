@@ -9,6 +9,8 @@ use serde::Serialize;
 
 use super::schema::{self, KEY, META, STORAGE_VERSION};
 use super::{BoltError, Bucket, Db, Source, Value};
+use crate::cluster::join::ListedMember;
+use crate::ids::MemberId;
 use crate::io::engine::Step;
 use crate::mvcc::record::Kind;
 
@@ -65,4 +67,31 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
     }
     status.total_key = live.len() as u64;
     Ok(status)
+}
+
+/// The members of the cluster that the snapshot was taken from. Entries that are not etcd's are left out.
+///
+/// # Errors
+/// When the file is damaged.
+pub fn members<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Vec<ListedMember>, BoltError> {
+    #[derive(serde::Deserialize)]
+    struct Member {
+        id: u64,
+        #[serde(default)]
+        name: String,
+        #[serde(rename = "peerURLs")]
+        peer_urls: Vec<String>,
+    }
+
+    let mut members = Vec::new();
+    let Some(bucket) = db.bucket(&db.root(), schema::MEMBERS.as_bytes())? else { return Ok(members) };
+    db.walk(&bucket, &mut |_, value| {
+        if let Value::Plain(value) = value
+            && let Ok(Member { id, name, peer_urls }) = serde_json::from_slice(value)
+        {
+            members.push(ListedMember { id: MemberId(id), name, peer_urls });
+        }
+        Ok::<_, BoltError>(Step::Next)
+    })?;
+    Ok(members)
 }
