@@ -15,7 +15,7 @@ use kontiki_store::config::flags;
 
 use entries::Entry;
 
-const DEFAULT_FILE: &str = "/etc/kontiki/config.yaml";
+pub const DEFAULT_FILE: &str = "/etc/kontiki/config.yaml";
 const COMMANDS: [&str; 3] = ["up", "server", "node-agent"];
 /// Flags that are not settings.
 const NOT_KEYS: [&str; 6] = ["config", "config-file", "help", "help-all", "version", "only-remove-pods"];

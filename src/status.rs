@@ -3,11 +3,13 @@
 //! It asks each member on its peer port, so it needs neither quorum nor a running server on this machine. [`survey`]
 //! asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
 
+mod bundle;
 pub mod note;
 pub mod report;
 pub mod survey;
 pub mod text;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -24,6 +26,9 @@ pub struct Arguments {
     /// Output format.
     #[arg(short, long, default_value = "text")]
     output: Format,
+    /// Also write logs, versions and state to this .tar.gz file, for a bug report. It has no keys, tokens or objects.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
@@ -46,16 +51,31 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn show(arguments: &Arguments) -> Result<Severity> {
-    let access = &arguments.access;
-    let report = net::current_thread()?.block_on(async {
-        let members = access.members().await?;
-        let nodes = access.nodes(&members).await;
-        let local_backup = backup::summary(&access.server.data_dir).newest_unix_s;
-        anyhow::Ok(Report::new(&members, nodes, local_backup, Timestamp::now()))
-    })?;
+    let runtime = net::current_thread()?;
+    let report = runtime.block_on(survey(&arguments.access));
+
+    // Also without a report: that is when it is needed most.
+    if let Some(file) = &arguments.bundle {
+        runtime.block_on(bundle::write(file, &arguments.access.server, report.as_ref()))?;
+        eprintln!("Wrote {}. It has names and addresses: read it before you pass it on.", file.display());
+    }
+
+    let report = report?;
     match arguments.output {
         Format::Text => print(text::report(&report, Timestamp::now())),
         Format::Json => print(format!("{}\n", serde_json::to_string_pretty(&report)?)),
     }
     Ok(report.status)
+}
+
+async fn survey(access: &survey::Access) -> Result<Report> {
+    let members = access.members().await?;
+    let nodes = access.nodes(&members).await;
+    let local_backup = backup::summary(&access.server.data_dir).newest_unix_s;
+
+    let mut report = Report::new(&members, nodes, local_backup, Timestamp::now());
+    if access.is_removed(&members) {
+        report.add_own_removal();
+    }
+    Ok(report)
 }

@@ -1,6 +1,8 @@
 //! What an operator does after the first day, on simulated machines: `docs/operations.md`.
 
 mod backup;
+mod drill;
+mod identity;
 mod keys;
 mod lifetime;
 mod lock_out;
