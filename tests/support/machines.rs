@@ -168,6 +168,26 @@ impl Machine {
         self.spawn_agent_with_thresholds(line, NO_DISK_THRESHOLDS);
     }
 
+    /// Ends all its processes at once, and leaves what a reboot would.
+    pub fn lose_power(&self) {
+        // Only a process that has entered the machine's PID namespace has no parent there.
+        self.succeed("test $PPID = 0 && kill -KILL -1; while busybox pidof kontiki; do sleep 0.05; done");
+        self.succeed(&format!(
+            "kontiki node-agent --only-remove-pods --data-dir /run/none --cgroup-parent {}",
+            self.cgroup
+        ));
+    }
+
+    /// Leads to a path of this machine, through its mounts.
+    pub fn path(&self, absolute: &str) -> PathBuf {
+        format!("/proc/{}/root{absolute}", self.init).into()
+    }
+
+    /// Whether a command of [`Machine::spawn`] still runs.
+    pub fn runs(&self, name: &str) -> bool {
+        self.run(&format!("kill -0 $(cat '{}')", self.pid(name))).status.success()
+    }
+
     /// Starts a `kontiki up` command as `up`, which ignores the shared disk too.
     pub fn spawn_up(&self, line: &str) {
         self.spawn("up", &format!("{line} --cgroup-parent {} {NO_DISK_THRESHOLDS}", self.cgroup));

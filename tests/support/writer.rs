@@ -31,13 +31,17 @@ pub struct Writer {
 impl Writer {
     /// The files are read again after each failure, since servers replace them.
     pub fn start(prefix: &'static str, kubeconfigs: Vec<PathBuf>) -> Self {
+        Self::start_at(PACE, prefix, kubeconfigs)
+    }
+
+    pub fn start_at(pace: Duration, prefix: &'static str, kubeconfigs: Vec<PathBuf>) -> Self {
         let mut writer = Self { written: Arc::default(), turn: Arc::default(), must_end: Arc::default(), thread: None };
         let (written, turn, must_end) = (writer.written.clone(), writer.turn.clone(), writer.must_end.clone());
         writer.thread = Some(std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             let (mut files, mut api) = (kubeconfigs.iter().cycle(), None);
             for name in (0..).map(|n| format!("{prefix}-{n}")).take_while(|_| !must_end.load(Ordering::Relaxed)) {
-                std::thread::sleep(PACE);
+                std::thread::sleep(pace);
                 let _turn = turn.lock();
                 api = api.or_else(|| runtime.block_on(connect(files.next().unwrap())));
                 api = api.filter(|api| runtime.block_on(create(api, &name)));
@@ -47,8 +51,18 @@ impl Writer {
         writer
     }
 
-    fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.written.lock().unwrap().len()
+    }
+
+    pub fn acknowledged(&self) -> Vec<String> {
+        self.written.lock().unwrap().clone()
+    }
+
+    /// Keeps only the first `count` acknowledged writes, as a restore does.
+    pub fn give_up_after(&self, count: usize) {
+        let _turn = self.pause();
+        self.written.lock().unwrap().truncate(count);
     }
 
     /// Stops writing, and checks that each of these servers has all acknowledged writes.
@@ -56,14 +70,7 @@ impl Writer {
     pub fn assert_nothing_lost(self, servers: &[Machine]) {
         let written = self.written.clone();
         drop(self);
-        let written = written.lock().unwrap();
-
-        for server in servers {
-            let stored = server.kubectl("get configmaps -o name");
-            let stored = BTreeSet::from_iter(stored.lines().filter_map(|line| line.strip_prefix("configmap/")));
-            let lost = Vec::from_iter(written.iter().filter(|name| !stored.contains(name.as_str())));
-            assert!(lost.is_empty(), "of {} acknowledged writes, {} lacks {lost:?}", written.len(), server.address);
-        }
+        assert_stored(&written.lock().unwrap(), servers);
     }
 
     /// Waits for a write that begins after this call.
@@ -83,6 +90,16 @@ impl Drop for Writer {
         self.must_end.store(true, Ordering::Relaxed);
         let ended = self.thread.take().unwrap().join();
         assert!(ended.is_ok() || std::thread::panicking(), "the writer has panicked");
+    }
+}
+
+#[track_caller]
+pub fn assert_stored(written: &[String], servers: &[Machine]) {
+    for server in servers {
+        let stored = server.kubectl("get configmaps -o name");
+        let stored = BTreeSet::from_iter(stored.lines().filter_map(|line| line.strip_prefix("configmap/")));
+        let lost = Vec::from_iter(written.iter().filter(|name| !stored.contains(name.as_str())));
+        assert!(lost.is_empty(), "of {} acknowledged writes, {} lacks {lost:?}", written.len(), server.address);
     }
 }
 

@@ -14,6 +14,7 @@ mod containerd;
 mod dist;
 #[cfg(test)]
 mod documents;
+mod drill;
 mod etcd;
 #[cfg(test)]
 mod first_build;
@@ -61,6 +62,8 @@ cargo xtask <command>
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs
+  drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
+           takes --seed N, --seeds FIRST..END, and --program with another program or commit
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
   screenshot       take README's picture of the web view
@@ -94,6 +97,7 @@ fn main() -> ExitCode {
         "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),
         "simulate" => simulate::command(&rest),
+        "drill" => drill::command(&rest),
         "soak" => soak::command(&rest),
         "screenshot" => web_view::screenshot(),
         "view-speed" => web_view::speed(&rest),

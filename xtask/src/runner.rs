@@ -52,20 +52,30 @@ pub fn run(tests: &[Test], variables: &Variables) -> Vec<Outcome> {
     let batches = together
         .chunk_by(|one, other| Arc::ptr_eq(&one.program, &other.program))
         .flat_map(|tests| tests.chunks(if tests[0].program.name == END_TO_END { 1 } else { BATCH_SIZE }));
-    // Tests wait for about a third of their time.
-    let lanes = std::thread::available_parallelism().map_or(1, usize::from) * 3 / 2;
-    let mut outcomes = run_batches(batches.collect(), lanes.min(LANES_MAX), variables);
-    outcomes.extend(run_batches(alone.chunks(1).collect(), 1, variables));
+    let run = |tests| batch::run(tests, variables, batch::TIMEOUT);
+    let mut outcomes = in_lanes(batches.collect(), lanes(), run);
+    outcomes.extend(in_lanes(alone.chunks(1).collect(), 1, run));
     outcomes
 }
 
-fn run_batches(batches: Vec<&[&Test]>, lanes: usize, variables: &Variables) -> Vec<Outcome> {
-    let queue = Mutex::new(batches.into_iter());
+/// Runs a test once with each value of a further variable.
+pub fn run_with_each(test: &Test, variables: &Variables, name: &'static str, values: Vec<PathBuf>) -> Vec<Outcome> {
+    in_lanes(values, lanes(), |value| {
+        let title = format!("{name}={}", value.display());
+        let outcomes = batch::run(&[test], &[variables, &[(name, value)]].concat(), batch::TIMEOUT);
+        outcomes.into_iter().map(|outcome| Outcome { title: title.clone(), ..outcome }).collect()
+    })
+}
+
+/// Tests wait for about a third of their time.
+fn lanes() -> usize {
+    (std::thread::available_parallelism().map_or(1, usize::from) * 3 / 2).min(LANES_MAX)
+}
+
+fn in_lanes<Job: Send>(jobs: Vec<Job>, lanes: usize, run: impl Fn(Job) -> Vec<Outcome> + Sync) -> Vec<Outcome> {
+    let queue = Mutex::new(jobs.into_iter());
     let next = || queue.lock().expect("no lane panics").next();
-    let lane = || {
-        let outcomes = std::iter::from_fn(next).flat_map(|tests| batch::run(tests, variables, batch::TIMEOUT));
-        Vec::from_iter(outcomes.inspect(Outcome::print))
-    };
+    let lane = || Vec::from_iter(std::iter::from_fn(next).flat_map(&run).inspect(Outcome::print));
     std::thread::scope(|scope| {
         let lanes = Vec::from_iter((0..lanes).map(|_| scope.spawn(lane)));
         lanes.into_iter().flat_map(|lane| lane.join().expect("no lane panics")).collect()

@@ -98,6 +98,16 @@ impl Selection {
         self
     }
 
+    /// Runs each test once with each value of a further variable.
+    pub fn run_with_each(self, name: &'static str, values: Vec<PathBuf>) -> Report {
+        step(&format!("running with {} values of {name}", values.len()));
+        let mut report = Report::default();
+        for test in &self.tests {
+            report.extend(runner::run_with_each(test, &self.variables, name, values.clone()));
+        }
+        report
+    }
+
     pub fn run(mut self) -> Report {
         let mut report = Report::default();
         self.tests.retain(|test| {
