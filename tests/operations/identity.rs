@@ -35,10 +35,7 @@ fn start_pod(machine: &Machine, image: &std::path::Path, flags: &str) -> String 
     format!("kill -0 {pid}")
 }
 
-/// The agent logs only the first cause of an outage, so it starts anew.
 fn await_refusal(machine: &Machine, cause: &str) {
-    machine.stop("agent");
-    machine.spawn_agent("kontiki node-agent");
     wait_for(cause, TIMEOUT, || machine.logged("agent").contains(cause).then_some(()));
 }
 

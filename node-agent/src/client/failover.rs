@@ -152,7 +152,7 @@ impl Failover {
                 }
                 Ok(Ok(response)) => match self.state.lock().cluster.mismatch(response.headers()) {
                     // The server has not looked at the request.
-                    Some(mismatch) => (mismatch, true, Some(response)),
+                    Some(mismatch) => (mismatch.to_string(), true, Some(response)),
                     None => (response.status().to_string(), is_read, Some(response)),
                 },
                 Ok(Err(error)) => (root_cause(&error), is_read || is_connect_failure(&error), None),

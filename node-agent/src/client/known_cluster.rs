@@ -7,17 +7,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use http::{HeaderMap, HeaderValue};
-use kontiki_data_dir::identity::{ClusterIdentity, FILE, HEADER};
+use kontiki_data_dir::identity::{ClusterIdentity, FILE, HEADER, Mismatch};
 
 #[derive(Debug)]
 pub(crate) struct KnownCluster {
     data_dir: PathBuf,
     identity: Option<ClusterIdentity>,
+    /// The last one that was logged.
+    reported: Option<Mismatch>,
 }
 
 impl KnownCluster {
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
-        Ok(Self { data_dir: data_dir.to_owned(), identity: ClusterIdentity::read(data_dir)? })
+        Ok(Self { data_dir: data_dir.to_owned(), identity: ClusterIdentity::read(data_dir)?, reported: None })
     }
 
     pub(super) fn announce(&self, request: &mut HeaderMap) {
@@ -38,14 +40,19 @@ impl KnownCluster {
         self.identity.replace(server).is_some()
     }
 
-    /// Why the server has refused this node, if that was for its identity.
-    pub(super) fn mismatch(&self, response: &HeaderMap) -> Option<String> {
+    /// Why the server has refused this node, if that was for its identity. Logs the remedy, since the line about the
+    /// outage may have named an earlier cause.
+    pub(super) fn mismatch(&mut self, response: &HeaderMap) -> Option<Mismatch> {
         let mismatch = identity_in(response)?.admits(self.identity.as_ref()?).err()?;
-        let file = self.data_dir.join(FILE);
-        Some(format!(
-            "{mismatch}; to follow that server and stop the pods that it lacks, delete {} and restart",
-            file.display()
-        ))
+
+        if self.reported.replace(mismatch.clone()).as_ref() != Some(&mismatch) {
+            let file = self.data_dir.join(FILE);
+            tracing::warn!(
+                "{mismatch}; to follow that server and stop the pods that it lacks, delete {} and restart",
+                file.display()
+            );
+        }
+        Some(mismatch)
     }
 }
 
