@@ -52,7 +52,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 fn show(arguments: &Arguments) -> Result<Severity> {
     let runtime = net::current_thread()?;
-    let report = runtime.block_on(survey(&arguments.access));
+    let report = runtime.block_on(assess(&arguments.access));
 
     // Also without a report: that is when it is needed most.
     if let Some(file) = &arguments.bundle {
@@ -68,7 +68,7 @@ fn show(arguments: &Arguments) -> Result<Severity> {
     Ok(report.status)
 }
 
-async fn survey(access: &survey::Access) -> Result<Report> {
+async fn assess(access: &survey::Access) -> Result<Report> {
     let members = access.members().await?;
     let nodes = access.nodes(&members).await;
     let local_backup = backup::summary(&access.server.data_dir).newest_unix_s;

@@ -88,8 +88,9 @@ server, or --kubeconfig",
         Self::read(&file).await
     }
 
-    /// Joins again if the cluster has revoked the certificate, or has been restored to a time before its CA. Without an answer or a valid token, the agent starts
-    /// with the certificate that it has: only then can it stop its pods, should it be locked out.
+    /// Joins again if the cluster has revoked the certificate, or has been restored to a time before its CA. Without
+    /// an answer or a valid token, the agent starts with the certificate that it has: only then can it stop its pods,
+    /// should it be locked out.
     async fn replace_if_revoked(self, join: &Join) -> Self {
         let Ok(Some(target)) = join.target() else { return self };
         // All at once: a dead server must not delay the start, or the node would be taken for dead too.

@@ -19,14 +19,14 @@ use super::*;
 use crate::limits::CERTIFICATE_LIFETIME;
 use crate::pki::signer::{CertificateOrder, Usage};
 
-/// A store that handles only the transaction of [`ClusterPki::open`]: create or read the keys.
+/// A store that handles only the transactions of [`ClusterPki::open`]: read the keys, or create them if absent.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<HashMap<Bytes, Bytes>>>);
 
 impl Store {
     fn txn(&self, txn: TxnRequest) -> TxnResponse {
         let mut keys = self.0.lock().unwrap();
-        let succeeded = !keys.contains_key(&txn.compare[0].key);
+        let succeeded = txn.compare.iter().all(|absent| !keys.contains_key(&absent.key));
         let ops = if succeeded { txn.success } else { txn.failure };
         let mut responses = Vec::new();
         for op in ops {
