@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
@@ -27,6 +27,9 @@ const REFRESH_INTERVAL_FIRST: Duration = Duration::from_secs(2);
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// An agent whose servers are all silent starts this much later.
 const REVOCATION_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A restored Node is Ready, and its name taken, until the node controller's grace period has passed.
+const NAME_RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const NAME_RELEASE_INTERVAL: Duration = Duration::from_secs(2);
 const FRONT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const FILE: &str = "agent.kubeconfig";
 const USER_PREFIX: &str = "system:node:";
@@ -99,17 +102,36 @@ server, or --kubeconfig",
             let is_target = *url == target.url;
             Box::pin(async move {
                 match Agent(&joined).servers().await {
-                    Err(error @ JoinError::Untrusted { .. }) if is_target => Ok(Some(error.to_string())),
-                    Err(JoinError::Refused { code: 401, message }) => Ok(Some(message)),
+                    Err(error @ JoinError::Untrusted { .. }) if is_target => {
+                        Ok(Some((error.to_string(), NAME_RELEASE_TIMEOUT)))
+                    }
+                    // A revoked agent does not wait: it has pods to stop.
+                    Err(JoinError::Refused { code: 401, message }) => Ok(Some((message, Duration::ZERO))),
                     answer => answer.map(|_| None),
                 }
             })
         });
         let answer = tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, futures::future::select_ok(asking)).await;
-        let Ok(Ok((Some(message), _))) = answer else { return self };
+        let Ok(Ok((Some((message, timeout)), _))) = answer else { return self };
         tracing::warn!("{message}: joining again");
-        let joined = Self::fetch(self.file.clone(), &target, &self.node_name).await;
+        let joined = self.rejoin(&target, timeout).await;
         joined.inspect_err(|error| tracing::warn!("{error:#}")).unwrap_or(self)
+    }
+
+    /// Retries for at most `timeout` while a Ready Node has this node's name.
+    async fn rejoin(&self, target: &Target, timeout: Duration) -> Result<Self> {
+        let is_conflict =
+            |error: &anyhow::Error| matches!(error.downcast_ref(), Some(JoinError::Refused { code: 409, .. }));
+        let deadline = Instant::now() + timeout;
+
+        loop {
+            match Self::fetch(self.file.clone(), target, &self.node_name).await {
+                Err(error) if is_conflict(&error) && Instant::now() < deadline => {
+                    tokio::time::sleep(NAME_RELEASE_INTERVAL).await;
+                }
+                joined => return joined,
+            }
+        }
     }
 
     async fn read(file: &Path) -> Result<Self> {
