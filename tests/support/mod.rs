@@ -11,7 +11,6 @@ pub mod pki;
 pub mod store;
 pub mod writer;
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -104,10 +103,8 @@ pub fn poll<T>(limit: Duration, mut answer: impl FnMut() -> Option<T>) -> Option
     }
 }
 
-/// Distinct ports that were free just now.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+    std::iter::repeat_with(kontiki_eventually::free_port).take(count).collect()
 }
 
 /// The path of a client program. Fails the test if it is missing; `cargo xtask test` installs it.

@@ -1,7 +1,11 @@
-//! Waits for a condition in a test, instead of sleeping for a guessed time. Only a dev-dependency.
+//! Waits for a condition in a test, instead of sleeping for a guessed time, and finds ports without a race. Only a
+//! dev-dependency.
+
+mod ports;
 
 use std::time::Duration;
 
+pub use ports::free_port;
 use tokio::time::{sleep, timeout};
 
 /// Generous, for busy machines.

@@ -66,7 +66,7 @@ fn webhooks_change_and_deny_objects() {
 fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
     let cluster = Cluster::start(false);
     let kubectl = kubectls().pop().unwrap();
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
     let webhook = configuration("Validating", &format!("https://localhost:{}", closed.port()), "");
     cluster.ok(&kubectl, &["create", "-f", "-"], &webhook);
     let refused = cluster.refused(&kubectl, &["create", "configmap", "a"], "");
@@ -221,7 +221,7 @@ fn custom_resources_are_converted_by_their_webhook() {
 fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
     let cluster = Cluster::start(false);
     let kubectl = kubectls().pop().unwrap();
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
     let definition = widgets(&format!("https://localhost:{}", closed.port()), "", "v1");
     cluster.ok(&kubectl, &["create", "-f", "-"], &definition);
     cluster.ok(&kubectl, &["wait", "--for=condition=Established", "crd/widgets.test.io", "--timeout=60s"], "");

@@ -268,6 +268,7 @@ fn is_connect_failure(error: &kube::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kontiki_eventually::free_port;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     fn config(port: u16) -> kube::Config {
@@ -301,10 +302,6 @@ mod tests {
         ClusterAccess { servers, certificate: Vec::new(), key: Vec::new(), client_authority: Vec::new() }
     }
 
-    async fn closed_port() -> u16 {
-        tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port()
-    }
-
     const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
     const UNAVAILABLE: &str = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
 
@@ -315,7 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_fails_over_if_the_connection_is_refused() {
-        let client = client(vec![config(closed_port().await), config(server(OK).await)]).unwrap();
+        let client = client(vec![config(free_port()), config(server(OK).await)]).unwrap();
         assert_eq!(send(&client, Method::POST).await.unwrap(), StatusCode::OK);
         assert_eq!(send(&client, Method::POST).await.unwrap(), StatusCode::OK);
     }
@@ -336,17 +333,17 @@ mod tests {
 
     #[tokio::test]
     async fn new_servers_are_used_for_the_next_request() {
-        let (sender, receiver) = watch::channel(access(vec![config(closed_port().await)]));
+        let (sender, receiver) = watch::channel(access(vec![config(free_port())]));
         let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
         assert!(send(&client, Method::GET).await.is_err());
-        sender.send_replace(access(vec![config(closed_port().await), config(server(OK).await)]));
+        sender.send_replace(access(vec![config(free_port()), config(server(OK).await)]));
         assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
     }
 
     #[tokio::test]
     async fn the_last_error_is_returned_if_all_servers_fail() {
-        let last = closed_port().await;
-        let client = client(vec![config(closed_port().await), config(last)]).unwrap();
+        let last = free_port();
+        let client = client(vec![config(free_port()), config(last)]).unwrap();
         let error = send(&client, Method::GET).await.unwrap_err().to_string();
         assert!(error.contains(&format!("127.0.0.1:{last}: Connection refused")), "{error}");
     }

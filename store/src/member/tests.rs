@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -47,18 +46,8 @@ pub(super) struct Cluster {
     pub(super) maintenance: MaintenanceOptions,
 }
 
-/// Free ports below the ephemeral range, from which the kernel could take the port of a stopped member.
 pub(super) fn free_ports(count: u64) -> Vec<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let mut ports = Vec::new();
-    while ports.len() < count as usize {
-        let number = std::process::id().wrapping_mul(101).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 10_000 + (number % 20_000) as u16;
-        if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            ports.push(port);
-        }
-    }
-    ports
+    (0..count).map(|_| kontiki_eventually::free_port()).collect()
 }
 
 impl Cluster {

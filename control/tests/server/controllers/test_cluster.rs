@@ -2,8 +2,6 @@
 
 use std::collections::HashSet;
 use std::fmt::Debug;
-use std::net::TcpListener;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -23,17 +21,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::support::Etcd;
+
 /// Timeout of every wait, generous for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 pub struct TestCluster {
     running: Running,
@@ -48,8 +39,8 @@ impl TestCluster {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let dir = tempfile::tempdir().unwrap();
-        let (etcd, endpoint) = start_etcd(dir.path());
-        let storage = Storage::connect(&[endpoint]).unwrap();
+        let etcd = Etcd::start();
+        let storage = Storage::connect(std::slice::from_ref(&etcd.endpoint)).unwrap();
         let mut config = ControlConfig::new("127.0.0.1:0".parse().unwrap(), dir.path().join("control"));
         change(&mut config.controllers);
         let controllers = config.controllers.clone();
@@ -152,23 +143,4 @@ impl Counter {
         self.shutdown.cancel();
         self.task.await.unwrap()
     }
-}
-
-fn start_etcd(dir: &std::path::Path) -> (Etcd, String) {
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let client = format!("http://127.0.0.1:{}", free());
-    let peer = format!("http://127.0.0.1:{}", free());
-    let child = Command::new(crate::support::pinned("etcd"))
-        .arg("--data-dir")
-        .arg(dir.join("etcd"))
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"])
-        .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("etcd starts");
-    (Etcd(child), client)
 }

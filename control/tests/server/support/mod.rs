@@ -8,23 +8,26 @@ pub mod world;
 
 pub use kubectls::{kubectls, minor_version as minor, pinned};
 
+use std::fs::File;
 use std::io::Read;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_eventually::free_port;
 use tokio::sync::watch;
 
 /// Timeout for every operation, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+const ETCD_LOG: &str = "etcd.log";
+
 pub struct Etcd {
     process: Child,
     pub endpoint: String,
-    _data: tempfile::TempDir,
+    data: tempfile::TempDir,
 }
 
 impl Etcd {
@@ -35,16 +38,18 @@ impl Etcd {
         let peer = format!("http://127.0.0.1:{peer}");
         let process = Command::new(pinned("etcd"))
             .arg("--data-dir")
-            .arg(data.path())
+            .arg(data.path().join("etcd"))
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &format!("default={peer}")])
             .args(["--unsafe-no-fsync", "--log-level", "error"])
+            .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
+            .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
+            .stderr(File::create(data.path().join(ETCD_LOG)).expect("create a log"))
             .spawn()
             .expect("etcd is installed");
-        Self { process, endpoint, _data: data }
+        Self { process, endpoint, data }
     }
 }
 
@@ -52,11 +57,11 @@ impl Drop for Etcd {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.data.path().join(ETCD_LOG));
+            eprintln!("--- errors of etcd\n{}", log.unwrap_or_default());
+        }
     }
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("find a free port").port()
 }
 
 /// A control plane with its own etcd, running in a separate thread.

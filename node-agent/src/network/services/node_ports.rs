@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_service_gets_only_free_ports_of_this_node() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let free = kontiki_eventually::free_port();
         let taken_port = taken.local_addr().unwrap().port();
         let origin = crate::network::services::Origin::Outside;
         let frontend = |address, port| Frontend { origin, address, protocol: Protocol::Tcp, port };

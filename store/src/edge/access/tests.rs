@@ -136,7 +136,7 @@ const TTL: Duration = Duration::from_secs(300);
 impl Secured {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = || std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
         let (peer, id) = (free(), MemberId(1));
         let peers = [(id, Peer { name: "m1".to_owned(), peer_urls: vec![format!("http://{peer}")] })].into();
         let config = MemberConfig {
