@@ -1,35 +1,31 @@
 //! Sends the requests of a history over gRPC, and translates the responses.
 //!
-//! It has no timeouts and never retries, because a retried write could take effect twice. What it cannot translate
-//! becomes a key, value or revision that no request has written, so that the checker reports it.
+//! It has no timeouts and never retries, because a retried write could take effect twice.
 
 use bytes::Bytes;
 use futures::channel::mpsc;
+use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use kontiki_api::etcdserverpb::watch_request::RequestUnion;
-use kontiki_api::etcdserverpb::{self as pb, compare, request_op, response_op};
-use kontiki_api::mvccpb;
 use tonic::body::Body;
 use tonic::client::GrpcService;
 use tonic::codegen::{Body as HttpBody, StdError};
 use tonic::{Code, Status, Streaming};
 
-use crate::{Delivery, Event, Key, KeyValue, LeaseId, Outcome, Replica, Request, Response, Revision, Value};
+use crate::names::{NO_REVISION, Names, revision};
+use crate::{Delivery, Outcome, Replica, Request, Response, Revision};
 
-const PREFIX: &str = "verify/";
-const PREFIX_END: &str = "verify0";
-
-const FOREIGN_KEY: Key = Key(u16::MAX);
-const FOREIGN_VALUE: Value = Value(u64::MAX);
-const NO_REVISION: Revision = -1;
+const DIRECTORY: &str = "verify";
 
 /// A client of one member. Its futures own a clone of the service, so the service need not be `Sync`.
 #[derive(Clone, Debug)]
 pub struct Client<T> {
     service: T,
+    names: Names,
     serializable: bool,
+    previous_values: bool,
 }
 
 impl<T> Client<T>
@@ -40,7 +36,19 @@ where
     <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
 {
     pub fn new(service: T) -> Self {
-        Self { service, serializable: false }
+        Self { service, names: Names(DIRECTORY.into()), serializable: false, previous_values: false }
+    }
+
+    /// Keeps its keys below `directory/` instead of `verify/`.
+    #[must_use]
+    pub fn within(self, directory: &str) -> Self {
+        Self { names: Names(directory.into()), ..self }
+    }
+
+    /// Makes watches ask for [`Delivery::Previous`].
+    #[must_use]
+    pub fn previous_values(self, previous_values: bool) -> Self {
+        Self { previous_values, ..self }
     }
 
     /// Makes `Get` and `List` serializable. The checker still takes them as linearizable, and should object.
@@ -61,62 +69,93 @@ where
 
     /// The store's revision, by a linearizable read.
     pub fn revision(&self) -> impl Future<Output = Result<Revision, Status>> + use<T> {
-        let mut kv = KvClient::new(self.service.clone());
-        async move {
-            let range = pb::RangeRequest { count_only: true, ..list(false) };
-            Ok(revision(kv.range(range).await?.into_inner().header))
-        }
+        let (mut kv, range) = (KvClient::new(self.service.clone()), self.names.list(false));
+        async move { Ok(revision(kv.range(pb::RangeRequest { count_only: true, ..range }).await?.into_inner().header)) }
     }
 
     /// What the member holds, by a serializable read. `member` only labels the result.
     pub fn replica(&self, member: usize) -> impl Future<Output = Result<Replica, Status>> + use<T> {
-        let mut kv = KvClient::new(self.service.clone());
+        let (mut kv, names) = (KvClient::new(self.service.clone()), self.names.clone());
         async move {
-            let range = kv.range(list(true)).await?.into_inner();
-            Ok(Replica { member, revision: revision(range.header), found: range.kvs.iter().map(key_value).collect() })
+            let range = kv.range(names.list(true)).await?.into_inner();
+            Ok(Replica { member, revision: revision(range.header), found: names.key_values(&range.kvs) })
         }
     }
 
     /// Watches all keys on a new stream, starting with the revision `from`.
     pub fn watch(&self, from: Revision) -> impl Future<Output = Result<Watching, Status>> + use<T> {
         let mut watch = WatchClient::new(self.service.clone());
+        let (names, previous_values) = (self.names.clone(), self.previous_values);
         async move {
+            let pb::RangeRequest { key, range_end, .. } = names.list(false);
             let create = pb::WatchCreateRequest {
-                key: PREFIX.into(),
-                range_end: PREFIX_END.into(),
+                key,
+                range_end,
                 start_revision: from,
                 progress_notify: true,
+                prev_kv: previous_values,
                 ..Default::default()
             };
             let (requests, queued) = mpsc::unbounded();
             enqueue(&requests, RequestUnion::CreateRequest(create));
             let responses = watch.watch(queued).await?.into_inner();
-            Ok(Watching { requests, responses, ended: false })
+            Ok(Watching { requests, responses, names, previous_values, pending: None, ended: false })
         }
     }
 
+    async fn page(self, past: Revision, limit: u16) -> Result<Response, Status> {
+        let (mut kv, names) = (KvClient::new(self.service), self.names);
+        let mut request = pb::RangeRequest { revision: past, limit: limit.into(), ..names.list(self.serializable) };
+        let mut page = kv.range(request.clone()).await?.into_inner();
+        let (current, count) = (revision(page.header), page.count);
+        if past == 0 {
+            request.revision = current;
+        }
+
+        let mut found = names.key_values(&page.kvs);
+        while let Some(last) = page.kvs.last().filter(|last| page.more && last.key >= request.key) {
+            request.key = [&last.key[..], &[0]].concat().into();
+            page = kv.range(request.clone()).await?.into_inner();
+            found.extend(names.key_values(&page.kvs));
+        }
+        let is_counted = usize::try_from(count) == Ok(found.len());
+        Ok(Response::Read { revision: if is_counted { current } else { NO_REVISION }, found })
+    }
+
     async fn call(self, request: &Request) -> Result<Response, Status> {
-        let Self { service, serializable } = self;
+        let Self { service, names, serializable, .. } = self.clone();
         match *request {
-            Request::Get { key } => Ok(read(KvClient::new(service).range(get(key, serializable)).await?.into_inner())),
-            Request::List => Ok(read(KvClient::new(service).range(list(serializable)).await?.into_inner())),
+            Request::Get { key } => {
+                Ok(names.read(KvClient::new(service).range(names.get(key, serializable)).await?.into_inner()))
+            }
+            Request::List => Ok(names.read(KvClient::new(service).range(names.list(serializable)).await?.into_inner())),
+            Request::Page { revision, limit } => self.page(revision, limit).await,
             Request::Put { key, value, lease } => {
-                let written = KvClient::new(service).put(put(key, value, lease)).await?.into_inner();
+                let written = KvClient::new(service).put(names.put(key, value, lease)).await?.into_inner();
                 Ok(Response::Written { revision: revision(written.header) })
             }
             Request::Delete { key } => {
-                let delete = pb::DeleteRangeRequest { key: name(key), ..Default::default() };
+                let delete = pb::DeleteRangeRequest { key: names.name(key), ..Default::default() };
                 let done = KvClient::new(service).delete_range(delete).await?.into_inner();
                 let revision = if matches!(done.deleted, 0 | 1) { revision(done.header) } else { NO_REVISION };
                 Ok(Response::Deleted { revision, existed: done.deleted != 0 })
             }
+            Request::DeleteRange { first, last } => {
+                let range_end = [&names.name(last)[..], &[0]].concat().into();
+                let delete = pb::DeleteRangeRequest { key: names.name(first), range_end, prev_kv: true };
+                let done = KvClient::new(service).delete_range(delete).await?.into_inner();
+                let is_counted = usize::try_from(done.deleted) == Ok(done.prev_kvs.len());
+                let revision = if is_counted { revision(done.header) } else { NO_REVISION };
+                Ok(Response::Removed { revision, found: names.key_values(&done.prev_kvs) })
+            }
             Request::Swap { key, mod_revision, value } => {
-                Ok(transacted(KvClient::new(service).txn(swap(key, mod_revision, value)).await?.into_inner()))
+                let swap = names.swap(key, mod_revision, value);
+                Ok(names.transacted(KvClient::new(service).txn(swap).await?.into_inner()))
             }
             Request::PutPair { keys, value } => {
-                let success = keys.map(|key| put_step(key, value)).into();
+                let success = keys.map(|key| names.put_step(key, value)).into();
                 let pair = pb::TxnRequest { success, ..Default::default() };
-                Ok(transacted(KvClient::new(service).txn(pair).await?.into_inner()))
+                Ok(names.transacted(KvClient::new(service).txn(pair).await?.into_inner()))
             }
             Request::Grant { lease, ttl_s } => {
                 let grant = pb::LeaseGrantRequest { id: lease, ttl: ttl_s };
@@ -145,12 +184,20 @@ where
 pub struct Watching {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
+    names: Names,
+    previous_values: bool,
+    /// The second delivery of the last response.
+    pending: Option<Delivery>,
     ended: bool,
 }
 
 impl Watching {
     /// The next delivery, or `None` once the watch has ended or failed. Cancel-safe.
     pub async fn next(&mut self) -> Option<Delivery> {
+        if let Some(pending) = self.pending.take() {
+            return Some(pending);
+        }
+
         while !self.ended {
             let Ok(Some(response)) = self.responses.message().await else { break };
             self.ended = response.canceled || response.compact_revision != 0;
@@ -158,7 +205,9 @@ impl Watching {
                 return Some(Delivery::Compacted(response.compact_revision));
             }
             if !response.events.is_empty() {
-                return Some(Delivery::Events(response.events.iter().map(event).collect()));
+                let previous = response.events.iter().filter_map(|event| self.names.previous(event));
+                self.pending = self.previous_values.then(|| Delivery::Previous(previous.collect()));
+                return Some(Delivery::Events(response.events.iter().map(|event| self.names.event(event)).collect()));
             }
             if !response.created && !response.canceled {
                 return Some(Delivery::Progress(revision(response.header)));
@@ -183,9 +232,8 @@ fn enqueue(requests: &mpsc::UnboundedSender<pb::WatchRequest>, request: RequestU
 fn failure(request: &Request, status: &Status) -> Outcome {
     let reason = format!("{:?}: {}", status.code(), status.message());
     match (request, status.code()) {
-        (Request::Get { .. } | Request::List, _) | (Request::Compact { .. }, Code::OutOfRange) => {
-            Outcome::Refused(reason)
-        }
+        (Request::Get { .. } | Request::List | Request::Page { .. }, _)
+        | (Request::Compact { .. }, Code::OutOfRange) => Outcome::Refused(reason),
         (_, Code::NotFound) if status.message() == "etcdserver: requested lease not found" => {
             Outcome::Done(Response::NoSuchLease)
         }
@@ -193,104 +241,10 @@ fn failure(request: &Request, status: &Status) -> Outcome {
     }
 }
 
-/// Padded, so that the store sorts names as the checker sorts keys.
-fn name(key: Key) -> Bytes {
-    format!("{PREFIX}{:05}", key.0).into()
-}
-
-fn text(value: Value) -> Bytes {
-    value.0.to_string().into()
-}
-
-fn get(key: Key, serializable: bool) -> pb::RangeRequest {
-    pb::RangeRequest { key: name(key), serializable, ..Default::default() }
-}
-
-fn list(serializable: bool) -> pb::RangeRequest {
-    pb::RangeRequest { key: PREFIX.into(), range_end: PREFIX_END.into(), serializable, ..Default::default() }
-}
-
-fn put(key: Key, value: Value, lease: Option<LeaseId>) -> pb::PutRequest {
-    pb::PutRequest { key: name(key), value: text(value), lease: lease.unwrap_or(0), ..Default::default() }
-}
-
-fn put_step(key: Key, value: Value) -> pb::RequestOp {
-    pb::RequestOp { request: Some(request_op::Request::RequestPut(put(key, value, None))) }
-}
-
-fn swap(key: Key, mod_revision: Revision, value: Value) -> pb::TxnRequest {
-    let unchanged = pb::Compare {
-        result: compare::CompareResult::Equal.into(),
-        target: compare::CompareTarget::Mod.into(),
-        key: name(key),
-        range_end: Bytes::new(),
-        target_union: Some(compare::TargetUnion::ModRevision(mod_revision)),
-    };
-    let read = pb::RequestOp { request: Some(request_op::Request::RequestRange(get(key, false))) };
-    pb::TxnRequest { compare: vec![unchanged], success: vec![put_step(key, value)], failure: vec![read] }
-}
-
-fn revision(header: Option<pb::ResponseHeader>) -> Revision {
-    header.map_or(NO_REVISION, |header| header.revision)
-}
-
-fn read(range: pb::RangeResponse) -> Response {
-    Response::Read { revision: revision(range.header), found: range.kvs.iter().map(key_value).collect() }
-}
-
-fn transacted(txn: pb::TxnResponse) -> Response {
-    let revision = revision(txn.header);
-    if txn.succeeded {
-        return Response::Written { revision };
-    }
-    match txn.responses.as_slice() {
-        [pb::ResponseOp { response: Some(response_op::Response::ResponseRange(range)) }] if range.kvs.len() <= 1 => {
-            Response::Conflict { revision, found: range.kvs.first().map(key_value) }
-        }
-        _ => Response::Conflict { revision: NO_REVISION, found: None },
-    }
-}
-
-fn event(event: &mvccpb::Event) -> Event {
-    let kv = key_value(event.kv.as_ref().unwrap_or(&mvccpb::KeyValue::default()));
-    match mvccpb::event::EventType::try_from(event.r#type) {
-        Ok(mvccpb::event::EventType::Put) => Event::Put(kv),
-        Ok(mvccpb::event::EventType::Delete) => Event::Delete { key: kv.key, revision: kv.mod_revision },
-        Err(_) => Event::Put(KeyValue { value: FOREIGN_VALUE, ..kv }),
-    }
-}
-
-fn key_value(kv: &mvccpb::KeyValue) -> KeyValue {
-    let key = kv.key.strip_prefix(PREFIX.as_bytes()).and_then(number).map(Key);
-    let value = number(&kv.value).map(Value);
-    KeyValue {
-        key: key.filter(|key| name(*key) == kv.key).unwrap_or(FOREIGN_KEY),
-        value: value.filter(|value| text(*value) == kv.value).unwrap_or(FOREIGN_VALUE),
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: (kv.lease != 0).then_some(kv.lease),
-    }
-}
-
-fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_what_the_client_would_write_is_recognised() {
-        let decoded = |key: &'static str, value: &'static str| {
-            let kv = key_value(&mvccpb::KeyValue { key: key.into(), value: value.into(), ..Default::default() });
-            (kv.key, kv.value)
-        };
-        assert_eq!(decoded("verify/00007", "12"), (Key(7), Value(12)));
-        assert_eq!(decoded("verify/7", "+12"), (FOREIGN_KEY, FOREIGN_VALUE));
-        assert_eq!(decoded("other", ""), (FOREIGN_KEY, FOREIGN_VALUE));
-    }
+    use crate::{Key, Value};
 
     #[test]
     fn a_failed_write_is_unknown_unless_the_state_machine_refused_it() {

@@ -7,15 +7,17 @@
 mod check;
 mod client;
 mod display;
+mod names;
 mod record;
+mod renumber;
 mod violation;
 mod workload;
 
 pub use check::check;
 pub use client::{Client, Watching};
 pub use record::{
-    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Replica, Request, Response, Revision, Value,
-    Watch,
+    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica, Request, Response,
+    Revision, Value, Watch,
 };
 pub use violation::{Guarantee, Violation};
 pub use workload::Workload;

@@ -43,6 +43,11 @@ pub enum Request {
     },
     /// Reads all keys.
     List,
+    /// Reads all keys as Kubernetes lists them: `limit` at a time, all at `revision` (0: that of the first page).
+    Page {
+        revision: Revision,
+        limit: u16,
+    },
     Put {
         key: Key,
         value: Value,
@@ -50,6 +55,11 @@ pub enum Request {
     },
     Delete {
         key: Key,
+    },
+    /// Deletes the keys from `first` to `last`, and asks for what they held.
+    DeleteRange {
+        first: Key,
+        last: Key,
     },
     /// Compare-and-swap, as Kubernetes writes: a put if the key has this mod revision (0: is absent), else a get.
     Swap {
@@ -89,7 +99,7 @@ pub enum Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Response {
-    /// Of `Get` and `List`, in the order of the keys.
+    /// Of `Get`, `List` and `Page`, in the order of the keys. `revision` is the current one, also if another was read.
     Read {
         revision: Revision,
         found: Vec<KeyValue>,
@@ -101,6 +111,11 @@ pub enum Response {
     Deleted {
         revision: Revision,
         existed: bool,
+    },
+    /// Of `DeleteRange`, with the keys as they were.
+    Removed {
+        revision: Revision,
+        found: Vec<KeyValue>,
     },
     /// Of a `Swap` that failed.
     Conflict {
@@ -143,6 +158,8 @@ pub struct Watch {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Delivery {
     Events(Vec<Event>),
+    /// What the events just delivered have replaced, if the watch asked for that.
+    Previous(Vec<Previous>),
     /// All events up to this revision have been delivered.
     Progress(Revision),
     /// The watch has ended, because the revisions before this one are compacted.
@@ -153,6 +170,16 @@ pub enum Delivery {
 pub enum Event {
     Put(KeyValue),
     Delete { key: Key, revision: Revision },
+}
+
+/// The `prev_kv` of an event that changed an existing key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Previous {
+    pub key: Key,
+    /// Of the event.
+    pub revision: Revision,
+    /// Only a compaction excuses `None`.
+    pub found: Option<KeyValue>,
 }
 
 /// A serializable read of all keys from one member: possibly stale, but a state that the store has had.
@@ -172,7 +199,9 @@ impl Request {
             Self::PutPair { keys, value } => Some((keys, *value, None)),
             Self::Get { .. }
             | Self::List
+            | Self::Page { .. }
             | Self::Delete { .. }
+            | Self::DeleteRange { .. }
             | Self::Grant { .. }
             | Self::KeepAlive { .. }
             | Self::Revoke { .. }
@@ -189,6 +218,7 @@ impl Outcome {
             Response::Read { revision, .. }
             | Response::Written { revision }
             | Response::Deleted { revision, .. }
+            | Response::Removed { revision, .. }
             | Response::Conflict { revision, .. }
             | Response::Revoked { revision } => Some(*revision),
             Response::Leased { .. } | Response::NoSuchLease | Response::Compacted => None,
@@ -205,6 +235,7 @@ impl Watch {
     pub fn resume_from(&self) -> Revision {
         let next = self.deliveries.iter().filter_map(|(_, delivery)| match delivery {
             Delivery::Events(events) => events.last().map(|event| event.revision().saturating_add(1)),
+            Delivery::Previous(_) => None,
             Delivery::Progress(revision) => Some(revision.saturating_add(1)),
             Delivery::Compacted(revision) => Some(*revision),
         });

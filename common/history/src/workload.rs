@@ -16,6 +16,8 @@ const NUMBERS_PER_CLIENT: u64 = 1_000_000_000;
 const LEASES_MAX: usize = 2;
 /// How far a compaction stays behind the newest revision. A watcher that lags more is cut off.
 const COMPACTION_LAG_MAX: Revision = 100;
+/// How far a read of a past revision goes back.
+const PAST_LAG_MAX: Revision = 30;
 
 #[derive(Clone, Debug)]
 pub struct Workload {
@@ -54,12 +56,14 @@ impl Workload {
 
     pub fn next_request(&mut self) -> Request {
         match self.random.random_range(0..1000) {
-            0..250 => Request::Get { key: Key(self.random.random_range(0..self.keys)) },
-            250..320 => Request::List,
+            0..220 => Request::Get { key: Key(self.random.random_range(0..self.keys)) },
+            220..270 => Request::List,
+            270..320 => self.page(),
             320..520 => Request::Put { key: self.busy_key(), value: self.value(), lease: None },
             520..720 => self.swap(),
             720..770 => self.put_pair(),
-            770..820 => Request::Delete { key: self.busy_key() },
+            770..805 => Request::Delete { key: self.busy_key() },
+            805..820 => self.delete_range(),
             820..870 => self.attach(),
             870..996 => self.tend_leases(),
             _ => self.compact(),
@@ -77,6 +81,7 @@ impl Workload {
             (Request::Get { key }, Response::Read { found, .. }) => self.note(*key, found.first()),
             (Request::Swap { key, .. }, Response::Conflict { found, .. }) => self.note(*key, found.as_ref()),
             (Request::Delete { key }, Response::Deleted { .. }) => self.note(*key, None),
+            (_, Response::Removed { found, .. }) => found.iter().for_each(|kv| self.note(kv.key, None)),
             (_, Response::Written { revision }) => {
                 let keys = request.puts().map_or(&[][..], |(keys, ..)| keys);
                 self.seen.extend(keys.iter().map(|key| (*key, *revision)));
@@ -100,6 +105,17 @@ impl Workload {
             Some(kv) => self.seen.insert(key, kv.mod_revision),
             None => self.seen.remove(&key),
         };
+    }
+
+    fn page(&mut self) -> Request {
+        let past = (self.newest - self.random.random_range(0..=PAST_LAG_MAX)).max(0);
+        let revision = if self.random.random_ratio(1, 3) { 0 } else { past };
+        Request::Page { revision, limit: self.random.random_range(self.keys / 4..=self.keys).max(1) }
+    }
+
+    fn delete_range(&mut self) -> Request {
+        let ends = [self.busy_key(), self.busy_key()];
+        Request::DeleteRange { first: ends[0].min(ends[1]), last: ends[0].max(ends[1]) }
     }
 
     fn swap(&mut self) -> Request {

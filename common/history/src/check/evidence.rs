@@ -4,12 +4,16 @@
 //! taken first, so that the blame falls on the read, replica or watch that contradicts one.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::source::{Source, violation};
 use super::watches::by_revision;
 use crate::{
-    Delivery, Event, Guarantee, History, Key, KeyValue, Outcome, Request, Response, Revision, Value, Violation,
+    Delivery, Event, Guarantee, History, Key, KeyValue, Outcome, Previous, Request, Response, Revision, Value,
+    Violation,
 };
+
+const ALL_KEYS: RangeInclusive<Key> = Key(0)..=Key(u16::MAX);
 
 pub(super) struct Evidence<'a> {
     history: &'a History,
@@ -69,13 +73,23 @@ impl<'a> Evidence<'a> {
         indexes.clone().try_for_each(|index| evidence.add_acknowledgement(index))?;
         indexes.clone().try_for_each(|index| evidence.add_response(index))?;
         for replica in &history.replicas {
-            evidence.add_read(None, replica.revision, &replica.found, Source::Replica { member: replica.member })?;
+            evidence.add_read(
+                ALL_KEYS,
+                replica.revision,
+                &replica.found,
+                Source::Replica { member: replica.member },
+            )?;
         }
         for watch in &history.watches {
             for (at, delivery) in &watch.deliveries {
-                let Delivery::Events(events) = delivery else { continue };
                 let source = Source::Watch { client: watch.client, member: watch.member, at: *at };
-                by_revision(events).try_for_each(|events| evidence.add_events(events, source))?;
+                match delivery {
+                    Delivery::Events(events) => {
+                        by_revision(events).try_for_each(|events| evidence.add_events(events, source))?;
+                    }
+                    Delivery::Previous(all) => all.iter().try_for_each(|one| evidence.add_previous(one, source))?,
+                    Delivery::Progress(_) | Delivery::Compacted(_) => {}
+                }
             }
         }
         // These two must know which revisions remain gaps.
@@ -111,6 +125,12 @@ impl<'a> Evidence<'a> {
                 self.made[index] = Some(*revision);
                 self.add_change(*revision, Change::Delete(vec![*key]), source)
             }
+            (Request::DeleteRange { .. }, Outcome::Done(Response::Removed { revision, found }))
+                if !found.is_empty() =>
+            {
+                self.made[index] = Some(*revision);
+                self.add_change(*revision, Change::Delete(found.iter().map(|kv| kv.key).collect()), source)
+            }
             _ => Ok(()),
         }
     }
@@ -120,17 +140,27 @@ impl<'a> Evidence<'a> {
         let Outcome::Done(response) = &operation.outcome else { return Ok(()) };
         match (&operation.request, response) {
             (Request::Get { key }, Response::Read { revision, found }) => {
-                self.add_read(Some(*key), *revision, found, source)
+                self.add_read(*key..=*key, *revision, found, source)
             }
-            (Request::List, Response::Read { revision, found }) => self.add_read(None, *revision, found, source),
+            (Request::List | Request::Page { revision: 0, .. }, Response::Read { revision, found }) => {
+                self.add_read(ALL_KEYS, *revision, found, source)
+            }
+            (Request::Page { revision: past, .. }, Response::Read { revision, found }) => {
+                self.reach(*revision, source)?;
+                self.add_read(ALL_KEYS, *past, found, source)
+            }
+            (Request::DeleteRange { first, last }, Response::Removed { revision, found }) => {
+                let before = revision - Revision::from(!found.is_empty());
+                self.add_read(*first..=*last, before, found, source)
+            }
             (Request::Delete { key }, Response::Deleted { revision, existed: false }) => {
-                self.add_read(Some(*key), *revision, &[], source)
+                self.add_read(*key..=*key, *revision, &[], source)
             }
             (Request::Swap { key, mod_revision, .. }, Response::Conflict { revision, found }) => {
                 if found.map_or(0, |kv| kv.mod_revision) == *mod_revision {
                     return Err(self.wrong(source, &[], format!("{source} failed although its comparison held")));
                 }
-                self.add_read(Some(*key), *revision, found.as_slice(), source)
+                self.add_read(*key..=*key, *revision, found.as_slice(), source)
             }
             (Request::Revoke { .. }, Response::Revoked { revision }) => self.reach(*revision, source),
             (Request::Put { .. } | Request::Swap { .. } | Request::PutPair { .. }, Response::Written { .. })
@@ -145,21 +175,19 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Adds a read of the key `only`, or of all keys.
     fn add_read(
         &mut self,
-        only: Option<Key>,
+        requested: RangeInclusive<Key>,
         revision: Revision,
         found: &[KeyValue],
         source: Source,
     ) -> Result<(), Violation> {
         self.reach(revision, source)?;
         let ascending = found.is_sorted_by(|one, next| one.key < next.key);
-        if !ascending || found.iter().any(|kv| only.is_some_and(|key| key != kv.key)) {
+        if !ascending || found.iter().any(|kv| !requested.contains(&kv.key)) {
             return Err(self.wrong(source, &[], format!("{source} has other keys than requested, or in disorder")));
         }
         found.iter().try_for_each(|kv| self.add_sighting(kv, revision, source))?;
-        let requested = only.map_or(Key(0)..=Key(u16::MAX), |key| key..=key);
         for (key, facts) in self.keys.range_mut(requested) {
             if found.binary_search_by_key(key, |kv| kv.key).is_err() {
                 facts.absent.entry(revision).or_insert(Absence { source, inferred: false });
@@ -193,6 +221,11 @@ impl<'a> Evidence<'a> {
             return Err(self.wrong(source, writer.as_slice(), explanation));
         }
         if puts == 0 { self.add_change(revision, Change::Delete(keys), source) } else { Ok(()) }
+    }
+
+    fn add_previous(&mut self, previous: &Previous, source: Source) -> Result<(), Violation> {
+        let Some(kv) = previous.found else { return Ok(()) };
+        self.add_read(previous.key..=previous.key, previous.revision - 1, &[kv], source)
     }
 
     /// Adds that the key had this value at `revision`.
@@ -233,7 +266,7 @@ impl<'a> Evidence<'a> {
             return Ok(());
         };
         if *mod_revision == 0 {
-            return self.add_read(Some(*key), revision - 1, &[], source);
+            return self.add_read(*key..=*key, revision - 1, &[], source);
         }
         self.add_presence(*key, *mod_revision, revision - 1, source).map(drop)
     }

@@ -31,7 +31,8 @@ pub(super) fn check_fillable(
     leases: &Leases,
 ) -> Result<(), Violation> {
     let unseen = history.operations.iter().zip(&evidence.made).filter(|(operation, made)| {
-        let writes = operation.request.puts().is_some() || matches!(operation.request, Request::Delete { .. });
+        let writes = operation.request.puts().is_some()
+            || matches!(operation.request, Request::Delete { .. } | Request::DeleteRange { .. });
         writes && operation.outcome.is_unknown() && made.is_none()
     });
     let mut causes: Vec<Duration> = unseen.map(|(operation, _)| operation.invoked).chain(leases.removals()).collect();

@@ -148,7 +148,9 @@ fn lease_of(request: &Request) -> Option<LeaseId> {
         Request::Grant { lease, .. } | Request::KeepAlive { lease } | Request::Revoke { lease } => Some(lease),
         Request::Get { .. }
         | Request::List
+        | Request::Page { .. }
         | Request::Delete { .. }
+        | Request::DeleteRange { .. }
         | Request::Swap { .. }
         | Request::PutPair { .. }
         | Request::Compact { .. } => None,

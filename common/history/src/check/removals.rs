@@ -1,6 +1,7 @@
 //! A key that vanishes without an acknowledged delete needs a cause: its lease, or a delete of unknown outcome.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::evidence::{Change, Evidence};
@@ -20,11 +21,17 @@ pub(super) fn check(
     spans: &[Span],
 ) -> Result<(), Violation> {
     let mut deletes = unseen(history, evidence, |request| match request {
-        Request::Delete { key } => Some(*key),
+        Request::Delete { key } => Some(*key..=*key),
         _ => None,
     });
+    let mut range_deletes = unseen(history, evidence, |request| match request {
+        Request::DeleteRange { first, last } => Some(*first..=*last),
+        _ => None,
+    });
+    // Keys of different leases vanish together in a range.
+    let in_deleted_range: BTreeSet<Key> = range_deletes.keys().copied().collect();
     let leased_puts = unseen(history, evidence, |request| match request {
-        Request::Put { key, lease: Some(_), .. } => Some(*key),
+        Request::Put { key, lease: Some(_), .. } => Some(*key..=*key),
         _ => None,
     });
     let mut ended = BTreeMap::<Revision, (LeaseId, Source)>::new();
@@ -44,6 +51,7 @@ pub(super) fn check(
         let objection = span.lease.and_then(|lease| leases.objection(lease, revision, deadline));
         if let (Some(lease), None) = (span.lease, &objection) {
             if !alone
+                && !in_deleted_range.contains(&key)
                 && let Some((other, other_writer)) = ended.insert(revision, (lease, writer))
                 && other != lease
             {
@@ -53,7 +61,8 @@ pub(super) fn check(
             continue;
         }
         // The deadlines of one key ascend, so the earliest delete is the best one to spend.
-        if alone && let Some(sent) = deletes.get_mut(&key).filter(|sent| in_time(sent)) {
+        let single = deletes.get_mut(&key).filter(|sent| alone && in_time(sent));
+        if let Some(sent) = single.or(range_deletes.get_mut(&key).filter(|sent| in_time(sent))) {
             sent.pop_front();
             continue;
         }
@@ -76,12 +85,13 @@ pub(super) fn check(
 fn unseen(
     history: &History,
     evidence: &Evidence,
-    select: impl Fn(&Request) -> Option<Key>,
+    select: impl Fn(&Request) -> Option<RangeInclusive<Key>>,
 ) -> BTreeMap<Key, VecDeque<Duration>> {
     let mut sent = BTreeMap::<Key, VecDeque<Duration>>::new();
     for (operation, made) in history.operations.iter().zip(&evidence.made) {
-        if let Some(key) = select(&operation.request).filter(|_| operation.outcome.is_unknown() && made.is_none()) {
-            sent.entry(key).or_default().push_back(operation.invoked);
+        let keys = select(&operation.request).filter(|_| operation.outcome.is_unknown() && made.is_none());
+        for (key, _) in keys.into_iter().flat_map(|keys| evidence.keys.range(keys)) {
+            sent.entry(*key).or_default().push_back(operation.invoked);
         }
     }
     for times in sent.values_mut() {

@@ -58,6 +58,12 @@ impl Position {
             Delivery::Events(ref events) => {
                 by_revision(events).try_for_each(|events| self.deliver(events[0].revision()))
             }
+            Delivery::Previous(ref all) => {
+                match all.iter().find(|one| one.found.is_none() && one.revision > compactable) {
+                    Some(one) => Err(format!("lacks the value of {} before r{}", one.key, one.revision)),
+                    None => Ok(()),
+                }
+            }
             Delivery::Progress(revision) => match self.next {
                 Some(next) if revision >= next => Err(format!("reported progress to r{revision} before r{next}")),
                 _ => Ok(()),

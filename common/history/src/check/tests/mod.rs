@@ -9,7 +9,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedMutRandom as _;
 
-use crate::{Delivery, Event, History, KeyValue, Outcome, Request, Response, check};
+use crate::{Delivery, Event, History, KeyValue, Outcome, Previous, Request, Response, check};
 use model::Run;
 
 #[test]
@@ -24,7 +24,17 @@ fn a_correct_store_is_never_reported() {
         }
         seen.extend(features(&history));
     }
-    let all = ["compacted watch", "conflict", "lease ends with several keys", "no such lease", "swap", "unknown"];
+    let all = [
+        "compacted watch",
+        "conflict",
+        "lease ends with several keys",
+        "no such lease",
+        "past",
+        "previous value",
+        "range deleted",
+        "swap",
+        "unknown",
+    ];
     assert_eq!(Vec::from_iter(seen), all);
 }
 
@@ -33,6 +43,8 @@ fn features(history: &History) -> impl Iterator<Item = &'static str> {
         (_, Outcome::Unknown(_)) => Some("unknown"),
         (_, Outcome::Done(Response::NoSuchLease)) => Some("no such lease"),
         (_, Outcome::Done(Response::Conflict { .. })) => Some("conflict"),
+        (Request::Page { revision: 1.., .. }, Outcome::Done(_)) => Some("past"),
+        (_, Outcome::Done(Response::Removed { found, .. })) if found.len() > 1 => Some("range deleted"),
         (Request::Swap { mod_revision: 1.., .. }, Outcome::Done(Response::Written { .. })) => Some("swap"),
         _ => None,
     });
@@ -44,6 +56,7 @@ fn features(history: &History) -> impl Iterator<Item = &'static str> {
                 .windows(2)
                 .any(|pair| matches!(pair[0], Event::Delete { revision, .. } if revision == pair[1].revision()))
                 .then_some("lease ends with several keys"),
+            Delivery::Previous(_) => Some("previous value"),
             Delivery::Progress(_) => None,
         }
     }))
@@ -61,7 +74,7 @@ type Mutation = fn(&mut History, &mut StdRng) -> Option<()>;
 
 #[test]
 fn a_single_wrong_detail_is_reported() {
-    let mutations: [(&str, Mutation); 8] = [
+    let mutations: [(&str, Mutation); 10] = [
         ("a version", |history, random| read(history, random)?.first_mut().map(|kv| kv.version += 1)),
         ("a create revision", |history, random| read(history, random)?.first_mut().map(|kv| kv.create_revision += 1)),
         ("a value", |history, random| read(history, random)?.first_mut().map(|kv| kv.value.0 += 1)),
@@ -72,6 +85,22 @@ fn a_single_wrong_detail_is_reported() {
             let (_, Delivery::Events(events)) = earlier.choose_mut(random)? else { return None };
             let put = events.iter().position(|event| matches!(event, Event::Put(_)))?;
             events.remove(put);
+            Some(())
+        }),
+        ("a key that a range's deletion misses", |history, random| {
+            let Outcome::Done(Response::Removed { found, .. }) = &mut history.operations.choose_mut(random)?.outcome
+            else {
+                return None;
+            };
+            // Without any key left, a request of unknown outcome could have made the revision.
+            (found.len() > 1).then(|| found.truncate(1))
+        }),
+        ("a previous value that is the new one", |history, random| {
+            let deliveries = &mut history.watches[0].deliveries;
+            let (at, Delivery::Events(events)) = deliveries.choose_mut(random)?.clone() else { return None };
+            let Event::Put(kv) = events[0] else { return None };
+            let previous = Previous { key: kv.key, revision: kv.mod_revision, found: Some(kv) };
+            deliveries.insert(0, (at, Delivery::Previous(vec![previous])));
             Some(())
         }),
         ("the revision of a write", |history, random| match &mut history.operations.choose_mut(random)?.outcome {
@@ -88,7 +117,7 @@ fn a_single_wrong_detail_is_reported() {
     ];
     for seed in 0..10 {
         // The first watch sees every revision, so that nothing is in doubt.
-        let correct = Run { operations: 300, unknown_percent: 10, watches: 2, ..Run::drawn(seed) }.history();
+        let correct = Run { operations: 600, unknown_percent: 10, watches: 2, ..Run::drawn(seed) }.history();
         let mut random = StdRng::seed_from_u64(seed);
         for (name, mutate) in mutations {
             let mut history = correct.clone();

@@ -7,8 +7,8 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::{
-    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Replica, Request, Response, Revision, Value,
-    Watch, Workload,
+    Delivery, Event, History, Key, KeyValue, LeaseId, Operation, Outcome, Previous, Replica, Request, Response,
+    Revision, Value, Watch, Workload,
 };
 
 const FIRST: Revision = 7;
@@ -106,11 +106,31 @@ impl Store {
         self.keys.values().copied().collect()
     }
 
+    fn list_at(&self, revision: Revision) -> BTreeMap<Key, KeyValue> {
+        let mut keys = BTreeMap::new();
+        let events = self.log.iter().flat_map(|(_, events)| events);
+        for event in events.take_while(|event| event.revision() <= revision) {
+            match event {
+                Event::Put(kv) => keys.insert(kv.key, *kv),
+                Event::Delete { key, .. } => keys.remove(key),
+            };
+        }
+        keys
+    }
+
     fn apply(&mut self, request: &Request, now: Duration) -> Outcome {
         let revision = self.revision();
         Outcome::Done(match *request {
             Request::Get { key } => Response::Read { revision, found: Vec::from_iter(self.keys.get(&key).copied()) },
-            Request::List => Response::Read { revision, found: self.list() },
+            Request::List | Request::Page { revision: 0, .. } => Response::Read { revision, found: self.list() },
+            Request::Page { revision: past, .. } => {
+                Response::Read { revision, found: self.list_at(past).into_values().collect() }
+            }
+            Request::DeleteRange { first, last } => {
+                let found = self.keys.range(first..=last).map(|(_, kv)| *kv).collect();
+                self.delete(|kv| (first..=last).contains(&kv.key), now);
+                Response::Removed { revision: self.revision(), found }
+            }
             Request::Put { lease: Some(lease), .. } | Request::KeepAlive { lease } | Request::Revoke { lease }
                 if !self.leases.contains_key(&lease) =>
             {
@@ -191,6 +211,13 @@ impl Store {
             watch
                 .deliveries
                 .push((at, Delivery::Events(batch.iter().flat_map(|(_, events)| events.clone()).collect())));
+            if client == 1 {
+                let replaced = batch.iter().flat_map(|(_, events)| events).filter_map(|event| {
+                    let (key, revision) = (event.key(), event.revision());
+                    Some(Previous { key, revision, found: Some(self.list_at(revision - 1).remove(&key)?) })
+                });
+                watch.deliveries.push((at, Delivery::Previous(replaced.collect())));
+            }
             if random.random_ratio(1, 10) {
                 watch.deliveries.push((at, Delivery::Progress(watch.resume_from() - 1)));
             }
