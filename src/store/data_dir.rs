@@ -17,9 +17,9 @@ pub fn prepare(dir: &Path, wal_dir: Option<&Path>) -> Result<bool> {
     let member = dir.join("member");
     if member.join("wal").exists() || member.join("snap").join("db").exists() {
         bail!(
-            "the data directory {} was written by etcd, whose files Kontiki cannot read: save a snapshot from etcd \
-(`etcdctl snapshot save FILE`), restore it to a new directory with `kontiki snapshot restore`, and use that \
-directory as --data-dir",
+            "the data directory {} was written by etcd or etcdutl, whose files Kontiki cannot read: restore a snapshot \
+(from `etcdctl snapshot save FILE`) to a new directory with `kontiki snapshot restore`, which replaces `etcdutl \
+snapshot restore`, and use that directory as --data-dir",
             dir.display()
         );
     }

@@ -92,10 +92,27 @@ pub const PEER_CALLS_RUNNING: usize = 512;
 pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
 /// Timeout of an append; afterwards Raft restarts the replication stream.
 pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for connecting, handshake included.
-pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for connecting, which covers a name lookup, TCP, TLS, the handshake and the lookup of a new key: up to eight
+/// round trips.
+pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval of further attempts beside an unanswered one, because TCP backs off from a lost SYN for much longer.
+pub const PEER_CONNECT_STAGGER: Duration = Duration::from_secs(1);
+/// Time for a caller to finish TLS and to introduce itself; then its connection is closed.
+pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for checking an unknown key against the member's peer URLs; then the caller is rejected.
-pub const PEER_KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+pub const PEER_KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval of the probes on the control lane to each member.
+pub const PEER_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The other lanes are probed in one round of this many.
+pub const PEER_PROBE_ROUNDS: u64 = 4;
+/// Time without an answer to a probe, to which round trips are added, after which a connection is replaced.
+pub const PEER_SILENCE: Duration = Duration::from_millis(500);
+/// The slowest link: a connection is not silent while the bytes ahead of a probe may still be under way at this rate.
+pub const PEER_BYTES_PER_SECOND_MIN: u64 = 200 << 10;
+/// Longest round trip that timeouts follow; a longer one counts as this.
+pub const PEER_ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// Idle time and interval of TCP's keep-alive on the peer port, which ends connections that the caller has replaced.
+pub const PEER_KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// Connections to the peer port that are not admitted yet; above it, new ones are closed, and members retry.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Concurrent checks of unknown keys; further callers wait.
@@ -116,12 +133,16 @@ pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub const REQUEST_WORK_TIME: Duration = Duration::from_secs(5);
 /// The sum with etcd's default election timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Round trips that are added to the timeout of a call or of a leadership transfer. A read on a follower takes three.
+pub const CALL_ROUND_TRIPS: u32 = 5;
 /// Timeout per attempt to reach the leader for a read index or a lease, retried until the request's deadline.
 pub const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 /// Election timeouts without contact to the leader (or, on the leader, to a quorum) after which there is no leader.
 pub const SILENT_ELECTIONS: u32 = 2;
 /// Least time for the answer to a heartbeat or a vote; a later one is discarded.
-pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// openraft's own leader lease, which is fixed at its start. It is longer than any that the member derives.
+pub const RAFT_LEASE_MIN: Duration = Duration::from_secs(6);
 /// Bound up to which hiccups widen the election timeout. One that is configured longer stays as it is.
 pub const ELECTION_TIMEOUT_WIDEST: Duration = Duration::from_millis(2600);
 /// Election timeouts up to which a silence is a hiccup. A longer one is an outage, and widens nothing.
@@ -148,6 +169,8 @@ pub const CAMPAIGN_PAUSE: Duration = Duration::from_millis(30);
 pub const CAMPAIGNS_MAX: u32 = 10;
 /// Queued disconnects that may mean a dead leader.
 pub const LOST_CONNECTIONS_WAITING: usize = 64;
+/// Time for which a leader without two-way links to a quorum waits before it yields to a member that has them.
+pub const YIELD_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of a leadership transfer.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that a starting member waits for a leader to confirm the commit index; then it serves its local state.
@@ -284,6 +307,8 @@ pub const BACKGROUND_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 pub const CHECK_IDLE_FACTOR: u32 = 20;
 /// Interval at which the leader checks whether a corruption check is due.
 pub const CHECK_TICK: Duration = Duration::from_secs(1);
+/// Hashes at the revisions of past compactions that are kept for HashKV. etcd's value.
+pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// Records hashed per slice of a corruption check.
 pub const DIGEST_SLICE_RECORDS: usize = 500;
 /// Pause after a slice, as a multiple of the slice's duration.

@@ -46,6 +46,7 @@ mod format;
 mod identity;
 mod leadership;
 mod leases;
+mod links;
 mod log_compaction;
 mod lost_log;
 mod member_list;
@@ -67,6 +68,7 @@ mod single_flight;
 mod start;
 mod status_pages;
 mod stop;
+mod succession;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -86,12 +88,12 @@ pub struct Peer {
 }
 
 /// Raft's timing and the timeout that depends on it. The defaults detect a silent leader within 0.35 s on a small
-/// machine.
+/// machine and a LAN. Members add the round trips that they measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the duration of the leader lease: a leader without contact to a quorum for this long rejects writes.
+    /// Also the duration of the leader lease: for this long after contact with a leader, a member votes for no other.
     pub election_max: Duration,
     /// Timeout of a request, which covers the wait for a leader and a quorum: etcd's five seconds plus two election
     /// timeouts. Unless configured, these are etcd's, which are longer than the ones above.

@@ -29,6 +29,7 @@ mod network;
 mod operator;
 mod plan;
 mod planted;
+mod progress;
 pub(crate) mod task;
 pub(crate) mod time;
 mod timeline;
@@ -70,6 +71,12 @@ fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
 
 async fn story(plan: Plan, history: clients::Record) {
     let cluster = Cluster::start(plan);
+    if let Some(lasting) = cluster.plan.lasting
+        && let Err(complaint) = progress::check(&cluster, &history, lasting).await
+    {
+        return timeline::fail(format!("{lasting:?}: {complaint}"));
+    }
+
     clients::start(&cluster, &history);
     let operator = task::spawn_local(operator::run(cluster.clone()));
     faults::inject(&cluster).await;

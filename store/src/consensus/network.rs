@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::Either;
-use futures::{StreamExt, TryFutureExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use prometheus::IntCounter;
 
 use super::pipeline::{AppendResult, pipeline};
 use super::state_machine::SnapshotData;
@@ -26,7 +27,6 @@ use super::types::{
 };
 use super::{Storage, codec, wire};
 use crate::ids::MemberId;
-use crate::io::clock::Stopwatch;
 use crate::io::peer::client::{Client, Clients};
 use crate::io::peer::snapshot::{SendError, send};
 use crate::io::peer::{Kind, Lane, PeerError};
@@ -117,12 +117,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse, RPCError<Types>> {
         let body = wire::encode_append(request);
-        let (sent, traffic) = (Stopwatch::start(), self.appends.traffic());
         let answer = self.appends.call(self.kind, body, option.soft_ttl()).await;
-        match &answer {
-            Ok(_) => traffic.round_trip.observe(sent.elapsed().as_secs_f64()),
-            Err(_) => traffic.heartbeat_failures.inc(),
-        }
         let answer = answer.map_err(|error| rpc_error(&error))?;
         wire::decode_append_response(answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
@@ -135,6 +130,9 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
     where
         I: futures::Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
     {
+        let failures = (self.kind == Kind::Heartbeat).then(|| self.appends.traffic().heartbeat_failures.clone());
+        let count_failure = move |_: &RPCError<Types>| failures.iter().for_each(IntCounter::inc);
+
         let connected = async move {
             // Raft backs off before it yields a request. Failing to connect before that would make it retry in a busy loop.
             let mut requests = requests.peekable();
@@ -158,7 +156,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             Ok::<_, RPCError<Types>>(pipeline(requests, send))
         };
         // As part of the stream, because Raft can cancel only that.
-        let results: BoxStream<'s, AppendResult> = Box::pin(connected.try_flatten_stream());
+        let results: BoxStream<'s, AppendResult> = Box::pin(connected.try_flatten_stream().inspect_err(count_failure));
         Box::pin(futures::future::ready(Ok(results)))
     }
 

@@ -2,6 +2,10 @@
 //!
 //! openraft is an alpha whose interface changes with every release. Nothing outside `consensus` names it, which
 //! `tests::only_this_module_names_openraft` checks.
+//!
+//! Its timing is fixed at its start, and ours follows the network. So its timer never runs, and its leader lease is
+//! longer than any of ours, and overridden: the member says when to campaign, and when a vote would disrupt a leader.
+//! No read relies on a lease.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -29,6 +33,7 @@ use super::types::{
 use crate::command::Reply;
 use crate::ids::{ClusterId, MemberId};
 use crate::io::checkpoint::CheckpointDir;
+use crate::io::peer::ANY_MEMBER;
 use crate::io::peer::client::Clients;
 use crate::io::wal::Wal;
 use crate::limits;
@@ -262,26 +267,24 @@ impl Raft {
         Some(LogId::new(*read.committed_leader_id(), read.index()))
     }
 
-    /// Starts an election, after a pre-vote if `pre_vote`.
+    /// Starts an election, after a pre-vote if `pre_vote`. Does nothing on a leader or a learner.
     ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn campaign(&self, pre_vote: bool) -> Result<(), RaftError> {
+        if self.is_retired.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+
+        // A transfer to nobody ends openraft's lease, during which it would skip the pre-vote.
+        let end_lease = TransferLeaderRequest::new(self.vote(), ANY_MEMBER, None);
+        self.handle_transfer_leader(end_lease).await?.map_err(RaftError::new)?;
         self.core.trigger().elect(pre_vote).await.map_err(RaftError::new)
     }
 
     /// Never starts an election again.
     pub fn disable_elections(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
-        self.allow_elections(false);
-    }
-
-    /// Whether Raft campaigns when its own timer has expired. It does not at first.
-    pub(crate) fn allow_elections(&self, allowed: bool) {
-        let allowed = allowed && !self.is_retired.load(Ordering::Relaxed);
-        self.core.runtime_config().elect(allowed);
-        // The tick fires five times per heartbeat, and has nothing else to do.
-        self.core.runtime_config().tick(allowed);
     }
 
     /// Whether reads may send heartbeats.
@@ -336,16 +339,31 @@ impl Raft {
 
 /// Calls from other members.
 impl Raft {
+    /// Judges a candidate by its term and log, whether or not there is a leader.
+    ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn handle_vote(&self, request: VoteRequest) -> Result<VoteResponse, RaftError> {
-        self.core.vote(request).await.map_err(RaftError::new)
+        self.core.vote(VoteRequest { leadership_transfer: true, ..request }).await.map_err(RaftError::new)
     }
 
+    /// What [`Raft::handle_vote`] would answer. It binds nobody, so it may rest on metrics, which lag.
+    ///
     /// # Errors
     /// When Raft has stopped.
     pub async fn handle_pre_vote(&self, request: VoteRequest) -> Result<VoteResponse, RaftError> {
-        self.core.pre_vote(request).await.map_err(RaftError::new)
+        if let Some(failure) = self.failure() {
+            return Err(RaftError(failure));
+        }
+
+        let own = self.refuse_vote();
+        Ok(VoteResponse { vote_granted: request.last_log_id >= own.last_log_id && request.vote >= own.vote, ..own })
+    }
+
+    /// A "no" that changes nothing here.
+    pub(crate) fn refuse_vote(&self) -> VoteResponse {
+        let last_log_id = self.core.data_metrics().borrow_watched().last_log;
+        VoteResponse::new(self.vote(), last_log_id, false)
     }
 
     /// Makes way for the leader's successor, or campaigns at once if that is this member.
@@ -417,7 +435,7 @@ fn config(options: &RaftOptions) -> openraft::Config {
         cluster_name: options.cluster.to_string(),
         heartbeat_interval: millis(options.heartbeat),
         election_timeout_min: millis(options.election_min),
-        election_timeout_max: millis(options.election_max),
+        election_timeout_max: millis(options.election_max.max(limits::RAFT_LEASE_MIN)),
         enable_pre_vote: Some(options.pre_vote),
         // A restarted leader must not resume its leadership: its state may lack entries that it had committed.
         enable_leader_restore: Some(false),

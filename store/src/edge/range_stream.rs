@@ -61,11 +61,11 @@ pub(super) async fn start(edge: Edge, sender: Sender, request: pb::RangeRequest)
     })))
 }
 
-/// Refuses options that need all keys before the first can be sent, with etcd's errors. As in etcd, a sort target
-/// without an order is ignored.
+/// Refuses options that need all keys before the first can be sent, with etcd's errors. A sort target without an order
+/// means ascending, as in Range; etcd then sorts each chunk by itself, and loses keys.
 fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
     let (order, target) = (request.sort_order(), request.sort_target());
-    if order != SortOrder::None && (order, target) != (SortOrder::Ascend, SortTarget::Key) {
+    if order == SortOrder::Descend || target != SortTarget::Key {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
     let bounds =
@@ -103,8 +103,6 @@ impl Progress {
             key: self.next.clone(),
             revision: self.revision,
             limit: i64::try_from(keys).unwrap_or(i64::MAX),
-            // The next page starts after the last key, so pages must be sorted by key.
-            sort_target: SortTarget::Key.into(),
             ..self.request.clone()
         };
         let pb::RangeResponse { kvs, more, .. } = self.edge.read_for(&self.sender, &self.request, &page).await?;

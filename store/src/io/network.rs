@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use super::serve::Socket;
 use crate::config::url::Address;
+use crate::limits::PEER_KEEP_ALIVE;
 
 /// A connected, ordered byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -76,8 +78,7 @@ impl Network for Tcp {
 #[async_trait]
 impl Listener for TcpListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
-        let (stream, from) = TcpListener::accept(self).await?;
-        stream.set_nodelay(true)?;
+        let (stream, from) = accept_peer(self).await?;
         Ok((Box::new(stream), from.to_string()))
     }
 
@@ -105,6 +106,16 @@ impl Listener for Socket {
             }
         }
     }
+}
+
+/// A caller abandons a silent connection without a packet that arrives here, so only keep-alive ends it.
+pub(super) async fn accept_peer(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    let (stream, from) = listener.accept().await?;
+    stream.set_nodelay(true)?;
+    sockopt::set_tcp_keepidle(&stream, PEER_KEEP_ALIVE)?;
+    sockopt::set_tcp_keepintvl(&stream, PEER_KEEP_ALIVE)?;
+    sockopt::set_socket_keepalive(&stream, true)?;
+    Ok((stream, from))
 }
 
 /// Resolves a host name.

@@ -67,7 +67,7 @@ pub enum Kind {
     FetchEnd,
     /// The hash of all keys at a revision.
     HashKv,
-    /// The etcd version that the member implements.
+    /// The etcd version that the member implements. With a body, it is a probe of `member::links`.
     Version,
     /// An append without entries.
     Heartbeat,

@@ -62,7 +62,8 @@ impl Shared {
                 return Version::parse(ETCD_VERSION);
             }
             let client = self.client(member, Lane::Control)?;
-            let answer = client.call(Kind::Version, Bytes::new(), VERSION_CALL_TIMEOUT).await.ok()?;
+            let answer =
+                client.call(Kind::Version, Bytes::new(), self.links.stretch(VERSION_CALL_TIMEOUT)).await.ok()?;
             Version::parse(std::str::from_utf8(&answer).ok()?)
         };
         futures::future::join_all(self.member_ids().into_iter().map(fetch)).await

@@ -18,7 +18,7 @@ use crate::io::clock::{Breaks, Clock, SystemClock};
 use crate::io::offload::blocking;
 use crate::io::peer::{Kind, Lane};
 use crate::io::time::timeout;
-use crate::limits::{CHECK_TICK, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
+use crate::limits::{CHECK_TICK, COMPACTION_HASHES_KEPT, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
 use crate::maintenance::Quarantine;
 use crate::maintenance::alarms::{Alarm, Cause};
 use crate::maintenance::corruption::{CheckSchedule, LastCheck, Verdict, compare};
@@ -168,13 +168,30 @@ impl Shared {
 }
 
 impl Member {
-    /// The hash of all keys at a revision; 0 is the current one.
+    /// The hash of all keys at a revision; 0 is the current one. One that was given for the revision of a compaction
+    /// outlasts the next compactions, as in etcd. It is not computed unasked, because that reads the whole database.
     ///
     /// # Errors
     /// `Compacted`, `FutureRevision`.
     pub async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, StoreError> {
         let reader = self.shared.reader.clone();
-        let mut answer = blocking(move || reader.hash_kv(revision)).await?;
+        let hashed = blocking(move || reader.hash_kv(revision)).await;
+        let mut kept = self.shared.compaction_hashes.lock();
+        let mut answer = match (hashed, kept.get(&revision)) {
+            (Err(StoreError::Compacted), Some(kept)) => {
+                let header = pb::ResponseHeader { revision: self.shared.reader.revision().0, ..Default::default() };
+                pb::HashKvResponse { header: Some(header), ..*kept }
+            }
+            (hashed, _) => hashed?,
+        };
+
+        if answer.hash_revision == answer.compact_revision {
+            kept.insert(Revision(answer.hash_revision), answer);
+        }
+        if kept.len() > COMPACTION_HASHES_KEPT {
+            kept.pop_first();
+        }
+
         // Tools take 0, the hash of an empty store, for a missing response. Like etcd, start with the bucket's name.
         answer.hash = crc32c::crc32c_append(crc32c::crc32c(b"key"), &answer.hash.to_be_bytes());
         Ok(answer)

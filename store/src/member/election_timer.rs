@@ -1,9 +1,12 @@
-//! Decides when silence is long enough for an election, and adapts that to the machine.
+//! Decides when silence is long enough for an election, and adapts that to the machine and the network.
 //!
 //! Raft's own timer reads the clock, so a member that was not scheduled blames the leader for heartbeats that wait in
 //! its socket. This one counts only the time in which the member ran. It also widens after a *hiccup*: a silence that
 //! ended by itself after nearly or slightly more than the timeout. A longer silence is an outage, which no sensible
-//! timeout would have outlasted. `elections` drives the timer, and lets Raft campaign only when it is due.
+//! timeout would have outlasted.
+//!
+//! A leader sends a follower's next heartbeat when the last one is answered, so every timeout also allows for two round
+//! trips. `elections` drives the timer, and campaigns when it is due.
 
 use std::time::Duration;
 
@@ -34,21 +37,35 @@ pub(super) struct ElectionTimer {
     silence: Duration,
     /// Elections in a row without a winner; on the leader, cycles without a quorum.
     failures: u32,
-    /// Between 0 and 1. Keeps members with the same width from campaigning together.
+    /// Between 0 and 1. Keeps members from campaigning together.
     jitter: f64,
+    round_trip: Duration,
+    /// The silence at which the last campaign counts as failed.
+    retry_at: Duration,
 }
 
 impl ElectionTimer {
     pub(super) fn new(timing: Timing) -> Self {
-        let (calm, silence) = (Duration::ZERO, Duration::ZERO);
-        Self { timing, width: 1, calm, role: Role::Follower, silence, failures: 0, jitter: 0.0 }
+        let [calm, silence, round_trip, retry_at] = [Duration::ZERO; 4];
+        Self { timing, width: 1, calm, role: Role::Follower, silence, failures: 0, jitter: 0.0, round_trip, retry_at }
     }
 
     /// Restarts the timer, because this member's vote or role has changed.
     pub(super) fn restart(&mut self, role: Role, jitter: f64) {
         let has_failed = (self.role, role) == (Role::Undecided, Role::Undecided);
         self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
-        (self.role, self.silence, self.jitter) = (role, Duration::ZERO, jitter);
+        (self.role, self.silence, self.retry_at, self.jitter) = (role, Duration::ZERO, Duration::ZERO, jitter);
+    }
+
+    /// On a follower, the round trip to its leader; otherwise that to the farthest member.
+    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
+    }
+
+    /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed pre-vote changes no vote.
+    pub(super) fn campaigned(&mut self, round_trip: Duration, jitter: f64) {
+        self.jitter = jitter;
+        self.retry_at = self.silence + self.randomized(self.timing.election_min, round_trip);
     }
 
     /// How long the driver may sleep before it calls [`ElectionTimer::advance`].
@@ -66,9 +83,9 @@ impl ElectionTimer {
         self.silence += ran;
         if heard_ago < self.silence {
             if self.failures == 0 {
-                self.hiccup(self.silence - heard_ago);
+                self.hiccup((self.silence - heard_ago).saturating_sub(2 * self.round_trip));
             }
-            (self.silence, self.failures) = (heard_ago, 0);
+            (self.silence, self.retry_at, self.failures) = (heard_ago, Duration::ZERO, 0);
         }
         if self.role == Role::Leader && self.silence >= PROBE_CYCLE * self.probe() {
             (self.silence, self.failures) = (Duration::ZERO, self.failures.saturating_add(1));
@@ -95,7 +112,7 @@ impl ElectionTimer {
         (HICCUP_TIMEOUTS * self.width * self.earliest()).min(2 * ELECTION_TIMEOUT_WIDEST)
     }
 
-    /// Whether Raft may campaign.
+    /// Whether to campaign.
     pub(super) fn is_due(&self) -> bool {
         self.role != Role::Leader && self.silence >= self.timeout()
     }
@@ -114,17 +131,20 @@ impl ElectionTimer {
         self.width
     }
 
-    /// At width 1, Raft's own random timeout provides the jitter.
     fn timeout(&self) -> Duration {
-        let Timing { election_min, election_max, .. } = self.timing;
-        let base = if self.role == Role::Undecided { election_min } else { self.earliest() };
-        let factor = self.factor();
-        factor * base + ((factor - 1) * election_max.saturating_sub(election_min)).mul_f64(self.jitter)
+        let base = if self.role == Role::Undecided { self.timing.election_min } else { self.earliest() };
+        self.randomized(base, self.round_trip).max(self.retry_at)
     }
 
-    /// How long a leader without a quorum sends heartbeats in each cycle.
+    fn randomized(&self, base: Duration, round_trip: Duration) -> Duration {
+        let spread = self.factor() * self.timing.election_max.saturating_sub(self.timing.election_min) + round_trip;
+        self.factor() * base + 2 * round_trip + spread.mul_f64(self.jitter)
+    }
+
+    /// How long a leader without a quorum sends heartbeats in each cycle. An acknowledgement is dated to its heartbeat,
+    /// and so is two round trips old when the next one arrives.
     fn probe(&self) -> Duration {
-        self.factor() * self.latest()
+        self.factor() * self.latest() + 3 * self.round_trip
     }
 
     fn factor(&self) -> u32 {
@@ -136,7 +156,7 @@ impl ElectionTimer {
         factor.clamp(1, 1 << widest.max(1).ilog2())
     }
 
-    /// The bounds of Raft's own timeout on a follower: the leader lease and a random time.
+    /// The bounds of the timeout on a follower: the leader lease and a random time.
     fn earliest(&self) -> Duration {
         self.timing.election_max + self.timing.election_min
     }
@@ -230,6 +250,28 @@ mod tests {
             width
         });
         assert_eq!(widths, [8, 4, 2, 1, 1]);
+    }
+
+    #[test]
+    fn heartbeats_that_are_a_round_trip_apart_are_neither_silence_nor_hiccups() {
+        let mut timer = timer(Role::Follower);
+        timer.set_round_trip(ms(500));
+        for _ in 0..10 {
+            silent_until(&mut timer, |timer| timer.silence() >= ms(750));
+            assert!(!timer.is_due());
+            hear(&mut timer, ms(30));
+        }
+
+        assert_eq!(timer.width(), 1);
+        assert_eq!(silent_until(&mut timer, ElectionTimer::is_due), ms(1209));
+    }
+
+    #[test]
+    fn a_campaign_is_repeated_only_when_the_farthest_member_could_have_answered() {
+        let mut timer = timer(Role::Follower);
+        silent_until(&mut timer, ElectionTimer::is_due);
+        timer.campaigned(ms(300), 0.0);
+        assert_eq!(silent_until(&mut timer, ElectionTimer::is_due), ms(650));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Drives the [`ElectionTimer`]: tells Raft when it may campaign, and when to send heartbeats.
+//! Drives the [`ElectionTimer`]: tells Raft when to campaign and when to send heartbeats, and when not to vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use futures::future::Fuse;
 
 use super::election_timer::{ElectionTimer, Role};
 use super::shared::Shared;
-use crate::consensus::raft::ServerState;
+use crate::consensus::raft::{RaftError, ServerState};
+use crate::consensus::types::{VoteRequest, VoteResponse};
 use crate::ids::MemberId;
 use crate::io::peer::{Kind, Lane};
 use crate::io::random::{Random, SystemRandom};
@@ -21,8 +22,10 @@ impl Shared {
         let mut changes = self.raft.changes();
         let mut suspicion = std::pin::pin!(Fuse::terminated());
         let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
+        // When the leader was last heard before the silence that `suspicion` measures.
+        let mut suspected = None;
         loop {
-            let (was_due, width) = (timer.is_due(), timer.width());
+            let width = timer.width();
             // The next heartbeat ends this sleep, so that an idle follower wakes up once for both.
             let step = if std::mem::take(&mut is_beat) { timer.step() * 3 / 2 } else { timer.step() };
             if known.is_some() {
@@ -41,6 +44,10 @@ impl Shared {
                 Role::Leader => self.last_acknowledged(&raft).unwrap_or(now),
                 Role::Follower | Role::Undecided => self.last_heard(),
             };
+            let leader = raft.vote.leader_id.node_id;
+            let round_trip = if role == Role::Follower { self.links.round_trip(leader) } else { self.links.farthest() };
+            timer.set_round_trip(round_trip);
+
             let has_changed = known.replace((raft.vote, role)) != Some((raft.vote, role));
             // The first message of another leader says nothing about the silence of this one.
             let heard_ago = if has_changed { Duration::MAX } else { now.saturating_duration_since(heard) };
@@ -48,10 +55,18 @@ impl Shared {
             if has_changed {
                 timer.restart(role, SystemRandom.fraction());
             }
-            if role == Role::Follower && timer.is_due() && !was_due {
-                suspicion.set(self.silence_of(raft.vote.leader_id.node_id, timer.silence(), timer.hiccup_max()).fuse());
+
+            if timer.is_due() {
+                if role == Role::Follower && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard)) {
+                    let so_far = timer.silence().saturating_sub(3 * round_trip);
+                    suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
+                }
+                if self.raft.campaign(self.config.tuning.pre_vote).await.is_err() {
+                    return;
+                }
+                timer.campaigned(self.links.farthest(), SystemRandom.fraction());
             }
-            self.raft.allow_elections(timer.is_due());
+
             self.raft.allow_heartbeats(timer.may_send_heartbeats());
             if role == Role::Leader
                 && timer.may_send_heartbeats()
@@ -59,10 +74,30 @@ impl Shared {
             {
                 self.raft.send_heartbeat().await;
             }
-            self.contact.note(timer.silence(), timer.width());
+            self.contact.note(timer.silence(), timer.width(), round_trip);
             if timer.width() != width {
                 tracing::info!(factor = timer.width(), "adapted the election timeout to recent delays");
             }
+        }
+    }
+
+    /// Answers a candidate. A member that is in contact with a leader votes for no other, so that one that is cut off
+    /// from that leader cannot depose it.
+    pub(super) async fn answer_candidate(&self, kind: Kind, request: VoteRequest) -> Result<VoteResponse, RaftError> {
+        let raft = self.raft.state();
+        let heard = match self.role(&raft) {
+            Role::Leader => self.last_acknowledged(&raft),
+            Role::Follower => Some(self.last_heard()),
+            Role::Undecided => None,
+        };
+        // Not widened by hiccups: one wide member would delay every election.
+        let lease = self.config.timing.election_max + 2 * self.contact.round_trip();
+        let has_leader = heard.is_some_and(|heard| heard != self.started && heard.elapsed() < lease);
+
+        match kind {
+            _ if has_leader && !request.leadership_transfer => Ok(self.raft.refuse_vote()),
+            Kind::PreVote => self.raft.handle_pre_vote(request).await,
+            _ => self.raft.handle_vote(request).await,
         }
     }
 

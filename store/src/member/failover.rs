@@ -56,12 +56,13 @@ impl Shared {
 
     /// Campaigns until `dead` has a successor.
     async fn replace(&self, dead: MemberId) {
-        let first = Instant::now() + CAMPAIGN_PAUSE * self.rank_without(dead);
+        let pause = CAMPAIGN_PAUSE + 2 * self.links.farthest();
+        let first = Instant::now() + pause * self.rank_without(dead);
         for attempt in 0..CAMPAIGNS_MAX {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                () = sleep_until(first + CAMPAIGN_PAUSE * attempt) => {}
+                () = sleep_until(first + pause * attempt) => {}
             }
             if self.has_successor(dead) {
                 return;

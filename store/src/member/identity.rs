@@ -1,6 +1,9 @@
 //! Determines this member's id, cluster and peers: from its data, else from the cluster that it joins, else from the
 //! flags.
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
 use super::member_list::{load_peers, peers, save_peers};
 use super::{MemberConfig, StartError};
 use crate::cluster::join::{Addresses, JoinError, MemberList, find, host_names};
@@ -14,7 +17,7 @@ use crate::io::peer::dial::Dialer;
 use crate::io::peer::{JOINER, Kind};
 use crate::io::time::{Instant, sleep, timeout_at};
 use crate::io::wal;
-use crate::limits::{IS_KNOWN_TIMEOUT, JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT};
+use crate::limits::{JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT, PEER_CONNECT_TIMEOUT};
 
 /// How a member with an empty log starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,8 +107,11 @@ async fn fetch_member_list(config: &MemberConfig, dialer: &Dialer) -> Result<Mem
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let mut reason = "--initial-cluster names no other member".to_owned();
-        for url in &urls {
-            let answer = call_url(dialer, JOINER, url, Kind::MemberList, 4 * IS_KNOWN_TIMEOUT).await;
+        // Concurrently, because a dead member takes the whole timeout.
+        let fetch =
+            |url| async move { (url, call_url(dialer, JOINER, url, Kind::MemberList, PEER_CONNECT_TIMEOUT).await) };
+        let mut answers = FuturesUnordered::from_iter(urls.iter().map(|url| fetch(url.as_str())));
+        while let Some((url, answer)) = answers.next().await {
             let answer = answer.map_err(|error| error.to_string());
             match answer.and_then(|answer| codec::decode(&answer).map_err(|error| error.to_string())) {
                 Ok(list) => return Ok(list),

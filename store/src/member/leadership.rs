@@ -27,34 +27,43 @@ pub(super) struct Contact {
     resumed: Notify,
     /// Wakes the election timer while the thread is awake anyway.
     pub(super) heartbeat: Notify,
-    /// The election timer's silence, in milliseconds, and its width.
+    /// What the election timer knows; times in milliseconds.
     silence: AtomicU64,
     width: AtomicU32,
+    round_trip: AtomicU64,
 }
 
 impl Contact {
-    pub(super) fn note(&self, silence: Duration, width: u32) {
-        self.silence.store(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(super) fn note(&self, silence: Duration, width: u32, round_trip: Duration) {
+        self.silence.store(millis(silence), Ordering::Relaxed);
         self.width.store(width, Ordering::Relaxed);
+        self.round_trip.store(millis(round_trip), Ordering::Relaxed);
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.round_trip.load(Ordering::Relaxed))
     }
 
     fn silence(&self) -> Duration {
         Duration::from_millis(self.silence.load(Ordering::Relaxed))
     }
 
-    fn width(&self) -> u32 {
+    pub(super) fn width(&self) -> u32 {
         self.width.load(Ordering::Relaxed).max(1)
     }
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl Shared {
-    /// Records a message from the leader elected with `vote`.
+    /// Records a message from the leader elected with `vote`, unless Raft is going to reject it.
     pub(super) fn heard_from(&self, vote: &Vote) {
-        if self.raft.vote() != *vote {
+        if *vote < self.raft.vote() {
             return;
         }
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.contact.heard.store(now, Ordering::Relaxed);
+        self.contact.heard.store(millis(self.started.elapsed()), Ordering::Relaxed);
         if self.leadership.borrow().leader.is_none() {
             self.contact.resumed.notify_one();
         }
@@ -73,9 +82,9 @@ impl Shared {
         Some(ago.and_then(|ago| Instant::now().checked_sub(ago)).unwrap_or(self.started))
     }
 
-    /// The longest election timeout, as widened by recent hiccups.
+    /// The longest election timeout, as widened by recent hiccups and by distance.
     fn election_timeout(&self) -> Duration {
-        self.contact.width() * self.config.timing.election_max
+        self.contact.width() * self.config.timing.election_max + 2 * self.contact.round_trip()
     }
 
     /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is when it was elected.

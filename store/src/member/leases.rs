@@ -158,7 +158,7 @@ impl Shared {
         let Some(proof) = self.prove_leadership().await else { return encode_times(Lease::NotPrimary) };
         let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
-        match timeout(READ_INDEX_TIMEOUT, applied).await {
+        match timeout(self.links.stretch(READ_INDEX_TIMEOUT), applied).await {
             Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.leases.renew(term, lease)),
             Ok(Ok(_)) => encode_times(self.leases.remaining(term, lease)),
             Ok(Err(_)) | Err(_) => encode_times(Lease::NotPrimary),
@@ -176,7 +176,8 @@ impl Shared {
                 Some(leader) => match self.client(leader.member, Lane::Control) {
                     Some(client) => {
                         let body = Bytes::copy_from_slice(&lease.0.to_le_bytes());
-                        let answer = client.call(kind, body, until(deadline).min(READ_INDEX_TIMEOUT));
+                        let answer =
+                            client.call(kind, body, until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)));
                         self.while_leading(leader, async { answer.await.ok() }).await
                     }
                     None => None,
@@ -217,7 +218,7 @@ impl Shared {
         if *leadership.borrow_and_update() != mine {
             return;
         }
-        self.leases.promote(mine.term, self.config.timing.election_max).await;
+        self.leases.promote(mine.term, self.config.timing.election_max + 2 * self.contact.round_trip()).await;
         loop {
             let (expired, next) = self.leases.expired();
             if !expired.is_empty() {

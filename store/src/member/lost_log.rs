@@ -14,6 +14,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -83,7 +84,7 @@ impl Origin {
 
 /// At the start, so that the usual case ends with an error instead of an exit.
 pub(super) async fn refuse_if_known(config: &MemberConfig, clients: &Clients) -> Result<(), StartError> {
-    match ask(config, clients, None).await {
+    match ask(config, clients, None, IS_KNOWN_TIMEOUT).await {
         Some(Standing::Removed) => Err(StartError::Removed(config.id)),
         Some(Standing::Joined) => Err(StartError::Config(bootstrapped(config.id))),
         Some(Standing::Unknown) | None => Ok(()),
@@ -91,11 +92,11 @@ pub(super) async fn refuse_if_known(config: &MemberConfig, clients: &Clients) ->
 }
 
 /// The gravest answer of the other members, or of `only` one; `None` if none answers.
-async fn ask(config: &MemberConfig, clients: &Clients, only: Option<MemberId>) -> Option<Standing> {
+async fn ask(config: &MemberConfig, clients: &Clients, only: Option<MemberId>, timeout: Duration) -> Option<Standing> {
     let is_asked = |id: &MemberId| *id != config.id && only.is_none_or(|only| only == *id);
     let calls = config.peers.iter().filter(|(id, _)| is_asked(id)).map(|(id, peer)| {
         let client = clients.get(*id, &Address { peer_urls: peer.peer_urls.clone() }, Lane::Control);
-        async move { codec::decode(&client.call(Kind::IsKnown, Bytes::new(), IS_KNOWN_TIMEOUT).await.ok()?).ok() }
+        async move { codec::decode(&client.call(Kind::IsKnown, Bytes::new(), timeout).await.ok()?).ok() }
     });
     let answers: Vec<Option<Standing>> = futures::future::join_all(calls).await;
 
@@ -134,7 +135,7 @@ impl Shared {
     }
 
     async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
-        let standing = ask(&self.config, &self.clients, only).await;
+        let standing = ask(&self.config, &self.clients, only, self.links.stretch(IS_KNOWN_TIMEOUT)).await;
 
         // The name may be the one that this very process has published since it asked.
         if standing == Some(Standing::Joined) && self.origin.is_unconfirmed() {

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
 use super::shared::Shared;
 use super::{MemberConfig, Peer, StartError};
 use crate::cluster::join::{ListedMember, MemberList};
@@ -13,7 +16,7 @@ use crate::io::member_list;
 use crate::io::offload::blocking;
 use crate::io::peer::Kind;
 use crate::io::peer::client::{Clients, call_url};
-use crate::limits::IS_KNOWN_TIMEOUT;
+use crate::limits::PEER_CONNECT_TIMEOUT;
 
 pub(super) fn peers(list: MemberList) -> BTreeMap<MemberId, Peer> {
     let peer = |ListedMember { id, name, peer_urls }| (id, Peer { name, peer_urls });
@@ -47,10 +50,15 @@ pub(super) async fn fetch_peers(
 ) -> Option<BTreeMap<MemberId, Peer>> {
     let calls = urls
         .into_iter()
-        .map(|url| call_url(clients.dialer(), clients.me(), url, Kind::MemberList, 4 * IS_KNOWN_TIMEOUT));
-    let answers = futures::future::join_all(calls).await.into_iter().flatten();
-    let mut lists = answers.filter_map(|answer| codec::decode::<MemberList>(&answer).ok());
-    lists.find(|list| list.cluster == config.cluster_id && !list.members.is_empty()).map(peers)
+        .map(|url| call_url(clients.dialer(), clients.me(), url, Kind::MemberList, PEER_CONNECT_TIMEOUT));
+    let mut answers = FuturesUnordered::from_iter(calls);
+    while let Some(answer) = answers.next().await {
+        let list = answer.ok().and_then(|answer| codec::decode::<MemberList>(&answer).ok());
+        if let Some(list) = list.filter(|list| list.cluster == config.cluster_id && !list.members.is_empty()) {
+            return Some(peers(list));
+        }
+    }
+    None
 }
 
 fn directory(config: &MemberConfig) -> PathBuf {

@@ -108,7 +108,10 @@ impl Shared {
     ) -> Option<Result<(), StoreError>> {
         let client = self.client(leader, Lane::Control)?;
         let body = codec::encode(&(change, strict)).into();
-        let answer = client.call(Kind::MayChange, body, until(deadline).min(READ_INDEX_TIMEOUT)).await.ok()?;
+        let answer = client
+            .call(Kind::MayChange, body, until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)))
+            .await
+            .ok()?;
         wire::decode_reply(answer).ok().map(|reply| reply.map(|_| ()))
     }
 
@@ -116,7 +119,7 @@ impl Shared {
     fn check_change(&self, change: ConfChange, strict: bool) -> Option<Result<(), StoreError>> {
         let view = View::of(self)?;
         let verdict = reconfig_check::check(&self.reader.members(), change, strict, &view);
-        let is_new = view.led_for() < MEMBER_SILENT;
+        let is_new = view.led_for() < self.links.stretch(MEMBER_SILENT);
         match verdict {
             Err(StoreError::UnhealthyCluster | StoreError::LearnerNotReady) if is_new => None,
             verdict => Some(verdict),

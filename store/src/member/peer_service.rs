@@ -109,6 +109,7 @@ fn dispatch(
         Kind::Append => async move { Some(shared.append(body).await) }.boxed(),
         Kind::Heartbeat => async move { Some(shared.heartbeat(body).await) }.boxed(),
         Kind::Propose => async move { shared.propose_for(body, deferred).await }.boxed(),
+        Kind::Version if !body.is_empty() => futures::future::ready(Some(Ok(shared.links.report()))).boxed(),
         _ => async move { Some(shared.call(from, kind, body).await) }.boxed(),
     }
 }
@@ -136,27 +137,18 @@ impl Shared {
     }
 
     async fn connect_to(&self, member: MemberId) {
-        for lane in LANES {
-            let Some(client) = self.client(member, lane) else { return };
-            tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return,
-                // On failure, the connection is opened when the member comes back or is called.
-                _ = client.open_ahead() => {}
-            }
-        }
+        let clients = Vec::from_iter(LANES.into_iter().filter_map(|lane| self.client(member, lane)));
+        // On failure, a connection is opened when the member comes back or is called.
+        let opened = futures::future::join_all(clients.iter().map(|client| client.open_ahead()));
+        self.stop.run_until_cancelled(opened).await;
     }
 
     async fn call(self: Arc<Self>, from: MemberId, kind: Kind, body: Bytes) -> Answer {
         match kind {
             Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
-            Kind::Vote => {
+            Kind::Vote | Kind::PreVote => {
                 let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(&self.raft.handle_vote(request).await.map_err(text)?))
-            }
-            Kind::PreVote => {
-                let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(&self.raft.handle_pre_vote(request).await.map_err(text)?))
+                Ok(encoded(&self.answer_candidate(kind, request).await.map_err(text)?))
             }
             Kind::TransferLeader => {
                 let request = codec::decode(&body).map_err(text)?;
@@ -201,7 +193,7 @@ impl Shared {
     /// The member list after a read barrier, because a joining member was added only just now.
     pub(super) async fn member_list(self: &Arc<Self>) -> MemberList {
         // Without a leader, an old list is better than none.
-        let _ = timeout(limits::IS_KNOWN_TIMEOUT, self.read_barrier()).await;
+        let _ = timeout(self.links.stretch(limits::IS_KNOWN_TIMEOUT), self.read_barrier()).await;
         self.local_member_list()
     }
 

@@ -37,7 +37,9 @@ impl View {
         let now = shared.started.elapsed();
         let connected = shared.clients.connected();
         let heard = raft.followers.iter().map(|(id, follower)| {
-            let last = follower.silent_for.map(|silent_for| now.saturating_sub(silent_for));
+            // An answer is dated to its heartbeat, and the next one comes a round trip later.
+            let under_way = 3 * shared.links.round_trip(*id);
+            let last = follower.silent_for.map(|silent_for| now.saturating_sub(silent_for.saturating_sub(under_way)));
             (*id, Contact { last, is_connected: connected.contains(id) })
         });
         let mut state = shared.reconfiguration.lock();

@@ -40,7 +40,7 @@ impl Shared {
         let confirm = move || {
             let shared = shared.clone();
             async move {
-                let deadline = Instant::now() + READ_INDEX_TIMEOUT;
+                let deadline = Instant::now() + shared.links.stretch(READ_INDEX_TIMEOUT);
                 timeout_at(deadline, shared.raft.read_index()).await.ok().flatten()
             }
         };
@@ -52,7 +52,7 @@ impl Shared {
         let deadline = self.deadline();
         let mut progress = self.progress.clone();
         loop {
-            let attempt = deadline.min(Instant::now() + READ_INDEX_TIMEOUT);
+            let attempt = deadline.min(Instant::now() + self.links.stretch(READ_INDEX_TIMEOUT));
             let leader = self.leader();
             let read_index = match leader {
                 Some(leader) => self.fetch_read_index(leader, attempt).await,
@@ -79,7 +79,7 @@ impl Shared {
 
     async fn fetch_read_index(&self, leader: Leader, attempt: Instant) -> Option<u64> {
         if leader.is_self {
-            return timeout_at(attempt, self.read_index()).await.ok().flatten();
+            return timeout_at(attempt, self.while_leading(leader, self.read_index())).await.ok().flatten();
         }
         let client = self.client(leader.member, Lane::Control)?;
         let answer = client.call(Kind::ReadIndex, Bytes::new(), super::shared::until(attempt));

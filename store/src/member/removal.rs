@@ -71,7 +71,7 @@ impl Shared {
         others.remove(&self.config.id);
         let calls = others.into_iter().map(|(id, peer_urls)| {
             let client = self.clients.get(id, &Address { peer_urls }, Lane::Control);
-            async move { client.call(Kind::IsKnown, Bytes::new(), IS_KNOWN_TIMEOUT).await }
+            async move { client.call(Kind::IsKnown, Bytes::new(), self.links.stretch(IS_KNOWN_TIMEOUT)).await }
         });
         futures::future::join_all(calls).await;
     }

@@ -1,9 +1,11 @@
 //! State shared by a member's handle and its background tasks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kontiki_api::etcdserverpb as pb;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -11,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::authenticator::Authenticator;
 use super::leadership::Contact;
 use super::leases::Leases;
+use super::links::Links;
 use super::lost_log::Origin;
 use super::raft_config::Reconfiguration;
 use super::read_index::Outcome;
@@ -23,7 +26,7 @@ use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Progress;
 use crate::consensus::types::{Address, LeaderId, LogId};
 use crate::error::StoreError;
-use crate::ids::MemberId;
+use crate::ids::{MemberId, Revision};
 use crate::io::checkpoint::Checkpoints;
 use crate::io::peer::Lane;
 use crate::io::peer::client::{Client, Clients};
@@ -50,6 +53,7 @@ pub(super) struct Shared {
     pub(super) progress: watch::Receiver<Progress>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) contact: Contact,
+    pub(super) links: Links,
     pub(super) barrier: Arc<SingleFlight<Outcome>>,
     pub(super) leadership_proof: Arc<SingleFlight<Option<LogId>>>,
     pub(super) leases: Leases,
@@ -73,6 +77,8 @@ pub(super) struct Shared {
     pub(super) raising_alarm: AtomicBool,
     /// Set when this member's hash differs from the majority's; it rejects requests until it is rebuilt.
     pub(super) quarantined: watch::Sender<bool>,
+    /// Answers to HashKV at the revisions of recent compactions.
+    pub(super) compaction_hashes: Mutex<BTreeMap<Revision, pb::HashKvResponse>>,
     pub(super) defragmenting: AtomicBool,
     pub(super) requested_format: watch::Sender<u16>,
     pub(super) state_copies: Outgoing,

@@ -20,6 +20,7 @@ use super::force_new_cluster::append_configuration;
 use super::identity::{StartMode, identify};
 use super::leadership::{self, Contact};
 use super::leases::Leases;
+use super::links::Links;
 use super::lost_log::{self, Origin};
 use super::peer_service::PeerService;
 use super::quota;
@@ -110,6 +111,7 @@ pub(super) async fn start_on(
         barrier: Arc::default(),
         leadership_proof: Arc::default(),
         contact: Contact::default(),
+        links: Links::default(),
         started: Instant::now(),
         reconfiguration: Mutex::default(),
         note: Mutex::default(),
@@ -118,6 +120,7 @@ pub(super) async fn start_on(
         quota: quota::configured(config.maintenance.quota_backend_bytes),
         raising_alarm: AtomicBool::new(false),
         quarantined: watch::Sender::new(reader.agreed().alarms.quarantines(config.id)),
+        compaction_hashes: Mutex::default(),
         defragmenting: AtomicBool::new(false),
         requested_format: watch::Sender::new(0),
         state_copies: Outgoing::new(checkpoints.clone()),
@@ -214,7 +217,7 @@ fn refuse_etcd_data(dir: &Path) -> Result<(), StartError> {
         return Ok(());
     }
     let reason = format!(
-        "it was created by etcd. To migrate its data, stop etcd, run `kontiki snapshot restore {} --skip-hash-check \
+        "it was created by etcd or etcdutl. To migrate its data, stop etcd, run `kontiki snapshot restore {} --skip-hash-check \
          --data-dir NEW` on every member with its --name, --initial-cluster and --initial-advertise-peer-urls (all \
          from the same file), and start with --data-dir NEW",
         database.display()
@@ -242,6 +245,7 @@ fn run_tasks(shared: &Arc<Shared>, leadership: watch::Sender<Leadership>, discon
     let tasks = [
         ("leadership", leadership::follow(shared.clone(), leadership).boxed()),
         ("election timer", shared.clone().run_election_timer().boxed()),
+        ("probes", shared.clone().probe_links().boxed()),
         ("failover", shared.clone().watch_connections(disconnects).boxed()),
         ("leases", shared.clone().run_leases().boxed()),
         ("log compaction", shared.clone().run_log_compaction().boxed()),

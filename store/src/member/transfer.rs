@@ -25,7 +25,7 @@ impl Shared {
         self.raft.transfer_leader(to).await.map_err(|_| StoreError::Stopped)?;
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader.member));
-        match timeout_at(Instant::now() + TRANSFER_TIMEOUT, moved).await {
+        match timeout_at(Instant::now() + self.links.stretch(TRANSFER_TIMEOUT), moved).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StoreError::Stopped),
             Err(_) => Err(StoreError::Timeout),
@@ -65,7 +65,7 @@ impl Shared {
     async fn is_succeeded(&self, leader: LeaderId) -> bool {
         let mut progress = self.progress.clone();
         let succeeded = progress.wait_for(|progress| progress.leader > Some(leader));
-        timeout(TRANSFER_TIMEOUT, succeeded).await.is_ok_and(|progress| progress.is_ok())
+        timeout(self.links.stretch(TRANSFER_TIMEOUT), succeeded).await.is_ok_and(|progress| progress.is_ok())
     }
 }
 

@@ -77,7 +77,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
             kvs.iter_mut().for_each(|kv| kv.lease = 0);
         }
     }
-    Ok(Ranged { kvs, more, count })
+    Ok(Ranged { kvs, more: more && !(planted!(LastPageLost) && count == request.limit + 1), count })
 }
 
 /// The keys that a range reads: one more than its limit, to determine `more`. Filters and sorting need all keys first.

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use super::faults::FAULTS;
 use super::plan::Plan;
 use super::planted::BUGS;
+use super::progress::LASTING;
 use super::{Bug, Run, simulate};
+use crate::member::{Timing, Tuning};
 
 /// The arguments of `cargo xtask simulate`.
 const ARGUMENTS: &str = "KONTIKI_SIMULATE";
@@ -28,6 +30,7 @@ const RARE_PATHS: &[&str] = &[
     "power lost with unsynced writes",
     "removed unsynced frames from the end of the log",
     "state damaged",
+    "replaced a silent connection",
     "transferred leadership",
     "unknown outcomes",
     "watch cut off by a compaction",
@@ -67,7 +70,7 @@ fn a_seed_replays_exactly() {
 /// These show in most runs. `cargo xtask simulate --planted` searches for all.
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::StaleRead, Bug::ProgressAheadOfEvents] {
+    for bug in [Bug::StaleRead, Bug::ProgressAheadOfEvents, Bug::PastReadIsCurrent] {
         assert!((0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()), "{bug:?}");
     }
 }
@@ -84,10 +87,23 @@ fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
     assert!((0..100).any(is_found));
 }
 
+#[test]
+fn a_connected_majority_serves_while_a_fault_lasts() {
+    for (seed, lasting) in (0..).zip(LASTING) {
+        let plan = Plan { length: Duration::ZERO, lasting: Some(*lasting), ..short(seed) };
+        let run = simulate(
+            Plan { timing: Timing::default(), tuning: Tuning { pre_vote: true, ..plan.tuning }, ..plan },
+            None,
+        );
+        assert!(run.failure.is_none(), "{}", report(seed, &run));
+    }
+}
+
 /// A debug build is slower than real time.
 fn short(seed: u64) -> Plan {
     let [length, calm, think_time] = [2000, 700, 100].map(Duration::from_millis);
-    Plan { length, calm, think_time, members: 3, changes_members: false, damages_files: false, ..Plan::draw(seed) }
+    let plan = Plan { length, calm, think_time, members: 3, lasting: None, ..Plan::draw(seed) };
+    Plan { latency: plan.latency.min(Duration::from_millis(3)), changes_members: false, damages_files: false, ..plan }
 }
 
 fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
@@ -101,6 +117,7 @@ fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
     }
     counts.iter().for_each(|(what, count)| println!("{count:9} {what}"));
     let faults = FAULTS.iter().map(|fault| format!("{fault:?}"));
+    let faults = faults.chain(LASTING.iter().map(|lasting| format!("{lasting:?}")));
     let expected = faults.chain(RARE_PATHS.iter().map(|path| (*path).to_owned()));
     let missed = Vec::from_iter(expected.filter(|what| !counts.contains_key(what)));
     assert!(missed.is_empty() || runs < SEEDS_FOR_COVERAGE, "{runs} seeds never reached {missed:?}");

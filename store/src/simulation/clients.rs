@@ -107,12 +107,19 @@ async fn hold_lease(cluster: &Cluster, record: &Record, client: usize, lease: Le
 /// others would never get ahead of it.
 async fn send_impatiently(machine: &Rc<Machine>, record: &Record, client: usize, request: &Request) -> Option<Outcome> {
     let (machine, record, request) = (machine.clone(), record.clone(), request.clone());
-    let sending = spawn_local(async move { send(&machine, &record, client, &request).await });
+    let patience = if one_in(2) { millis(200, 8000) } else { PATIENCE_MAX };
+    let sending = spawn_local(async move { send(&machine, &record, client, &request, patience).await });
     timeout(millis(100, 500), sending).await.ok()?.unwrap()
 }
 
 /// `None` if the member refuses connections.
-async fn send(machine: &Machine, record: &Record, client: usize, request: &Request) -> Option<Outcome> {
+pub(super) async fn send(
+    machine: &Machine,
+    record: &Record,
+    client: usize,
+    request: &Request,
+    patience: Duration,
+) -> Option<Outcome> {
     let mut call = machine.call(|serving| serving.client.send(request))?;
     // Recorded before the answer, because the run may end first.
     let unknown = Outcome::Unknown("no answer".to_owned());
@@ -120,7 +127,6 @@ async fn send(machine: &Machine, record: &Record, client: usize, request: &Reque
     let (request, outcome) = (request.clone(), unknown.clone());
     let operation = Operation { client, member: machine.number, invoked, completed: invoked, request, outcome };
     record.borrow_mut().operations.push(operation);
-    let patience = if one_in(2) { millis(200, 8000) } else { PATIENCE_MAX };
     let outcome = timeout(patience, &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
     // A member notices only sometimes that its client has left.
     if one_in(2) {
@@ -156,7 +162,7 @@ fn watch(
 ) -> Option<(usize, super::task::JoinHandle<()>)> {
     let (index, shared) = (record.borrow().watches.len(), record.clone());
     let watching = machine.call(|serving| async move {
-        let Ok(mut watching) = serving.client.watch(from).await else { return };
+        let Ok(mut watching) = serving.client.previous_values(one_in(2)).watch(from).await else { return };
         while let Some(delivery) = watching.next().await {
             if let Delivery::Compacted(_) = delivery {
                 count("watch cut off by a compaction");
@@ -188,8 +194,8 @@ pub(super) async fn read_all_members(cluster: &Cluster, record: &Record) {
 }
 
 async fn serves(machine: &Machine, record: &Record, client: usize, put: &Request) -> Option<()> {
-    let written = send(machine, record, client, put).await?.revision()?;
-    send(machine, record, client, &Request::List).await?.revision()?;
+    let written = send(machine, record, client, put, PATIENCE_MAX).await?.revision()?;
+    send(machine, record, client, &Request::List, PATIENCE_MAX).await?.revision()?;
     let replica = machine.call(|serving| serving.client.replica(machine.number))?.await.ok()?.ok()?;
     record.borrow_mut().replicas.push(replica);
     let (index, _) = watch(machine, record, client, written, false)?;

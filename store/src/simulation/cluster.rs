@@ -111,6 +111,12 @@ impl Cluster {
         machines.swap_remove(below(machines.len() as u64) as usize)
     }
 
+    /// The newest term that any member knows.
+    pub(super) fn term(&self) -> u64 {
+        let term = |machine: &Rc<Machine>| Some(machine.serving.borrow().as_ref()?.member.status().term.0);
+        self.machines().iter().filter_map(term).max().unwrap_or(0)
+    }
+
     /// The member that leads the newest term, as far as it knows.
     pub(super) fn leader(&self) -> Option<Rc<Machine>> {
         let leading = |machine: Rc<Machine>| {

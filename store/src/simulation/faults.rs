@@ -40,6 +40,9 @@ listed! {
         OneWayPartition,
         /// Between two machines only.
         BrokenLink,
+        /// Of the connections to a machine, or of those that it opens.
+        Firewall,
+        SilentConnections,
         Delay,
         Reset,
         Pause,
@@ -57,7 +60,8 @@ listed! {
 /// Returns when the last fault has ended.
 pub(super) async fn inject(cluster: &Rc<Cluster>) {
     let (plan, mut running) = (&cluster.plan, Vec::new());
-    while now() < plan.length {
+    let end = now() + plan.length;
+    while now() < end {
         sleep(between(Duration::ZERO, plan.calm)).await;
         cluster.rush.notify_waiters();
         sleep(between(Duration::ZERO, 4 * plan.latency + 2 * plan.sync_time)).await;
@@ -125,6 +129,8 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::Isolation => switch.block(&links.concat(), length).await,
         Fault::OneWayPartition => switch.block(&links[below(2) as usize], length).await,
         Fault::BrokenLink => switch.block(&both_ways(&machine, &cluster.any()), length).await,
+        Fault::Firewall => switch.filter(&links[below(2) as usize], length).await,
+        Fault::SilentConnections => switch.silence(&links.concat()),
         Fault::Delay => {
             let (links, delay) = (&links[below(2) as usize], millis(5, 400));
             during(length, |is_on| switch.delay(links, if is_on { delay } else { Duration::ZERO })).await;
@@ -170,7 +176,7 @@ async fn during(length: Duration, switch: impl Fn(bool)) {
     switch(false);
 }
 
-fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
+pub(super) fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
     vec![(one.number, other.number), (other.number, one.number)]
 }
 

@@ -1,4 +1,5 @@
-//! TCP between simulated machines. Bytes are delayed, held back by partitions and cut off by resets, never reordered.
+//! TCP between simulated machines. Bytes are delayed, held back by partitions, lost on silent connections and
+//! cut off by resets, never reordered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -32,6 +33,8 @@ struct State {
     latency: Duration,
     /// The faults that block each link.
     blocks: BTreeMap<Link, u32>,
+    /// The same for connections, by who has opened them to whom: a firewall before the peer port.
+    firewalls: BTreeMap<Link, u32>,
     delays: BTreeMap<Link, Duration>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
@@ -41,6 +44,10 @@ struct State {
 #[derive(Default)]
 struct Pipe {
     link: Link,
+    /// From the machine that has opened the connection.
+    dialed: Link,
+    /// It delivers nothing any more, not even a reset.
+    is_silent: bool,
     /// With the time of arrival. An empty one is the end of the stream.
     segments: VecDeque<(Duration, Bytes)>,
     is_reset: bool,
@@ -86,6 +93,25 @@ impl Switch {
         self.pipes(links, Pipe::wake);
     }
 
+    /// Blocks the connections that are opened along these links, in both directions.
+    pub(super) async fn filter(&self, links: &[Link], length: Duration) {
+        links.iter().for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() += 1);
+        sleep(length).await;
+        links.iter().for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() -= 1);
+
+        let both_ways = Vec::from_iter(links.iter().flat_map(|&(from, to)| [(from, to), (to, from)]));
+        self.pipes(&both_ways, Pipe::wake);
+    }
+
+    /// As when a NAT forgets the open connections, or TCP has backed off during a long partition. New ones work.
+    pub(super) fn silence(&self, links: &[Link]) {
+        self.pipes(links, |pipe| pipe.is_silent = true);
+    }
+
+    pub(super) fn set_latency(&self, latency: Duration) {
+        self.0.lock().latency = latency;
+    }
+
     pub(super) fn delay(&self, links: &[Link], delay: Duration) {
         self.0.lock().delays.extend(links.iter().map(|link| (*link, delay)));
     }
@@ -109,8 +135,9 @@ impl Switch {
         }
     }
 
-    fn is_blocked(&self, link: Link) -> bool {
-        self.0.lock().blocks.get(&link).is_some_and(|faults| *faults > 0)
+    fn is_blocked(&self, link: Link, dialed: Link) -> bool {
+        let state = self.0.lock();
+        [state.blocks.get(&link), state.firewalls.get(&dialed)].into_iter().flatten().any(|faults| *faults > 0)
     }
 
     fn travel_time(&self, link: Link) -> Duration {
@@ -119,15 +146,16 @@ impl Switch {
         between(mean / 2, mean * 3 / 2)
     }
 
-    async fn cross(&self, link: Link) {
+    async fn cross(&self, link: Link, dialed: Link) {
         sleep(self.travel_time(link)).await;
-        while self.is_blocked(link) {
+        while self.is_blocked(link, dialed) {
             sleep(RETRANSMIT).await;
         }
     }
 
     fn pair(&self, (from, to): Link) -> (Socket, Socket) {
-        let [out, back] = [(from, to), (to, from)].map(|link| Arc::new(Mutex::new(Pipe { link, ..Pipe::default() })));
+        let pipe = |link| Arc::new(Mutex::new(Pipe { link, dialed: (from, to), ..Pipe::default() }));
+        let [out, back] = [(from, to), (to, from)].map(pipe);
         self.0.lock().pipes.extend([&out, &back].map(Arc::downgrade));
         let near = Socket { switch: self.clone(), outgoing: out.clone(), incoming: back.clone() };
         (near, Socket { switch: self.clone(), outgoing: back, incoming: out })
@@ -143,11 +171,12 @@ struct Port {
 impl Network for Port {
     async fn connect(&self, to: &str) -> io::Result<Box<dyn Stream>> {
         let to = (0..=u8::MAX.into()).find(|machine| url(*machine) == to).expect("the URL of a machine");
-        self.switch.cross((self.machine, to)).await;
+        let dialed = (self.machine, to);
+        self.switch.cross(dialed, dialed).await;
         let listener = self.switch.0.lock().listeners.get(&to).cloned();
-        let (near, far) = self.switch.pair((self.machine, to));
+        let (near, far) = self.switch.pair(dialed);
         let is_accepted = listener.is_some_and(|listener| listener.send(far).is_ok());
-        self.switch.cross((to, self.machine)).await;
+        self.switch.cross((to, self.machine), dialed).await;
         if is_accepted { Ok(Box::new(near)) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
     }
 
@@ -204,7 +233,7 @@ impl Drop for Socket {
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut pipe = self.incoming.lock();
-        let is_open = !self.switch.is_blocked(pipe.link);
+        let is_open = !pipe.is_silent && !self.switch.is_blocked(pipe.link, pipe.dialed);
         if is_open && pipe.is_reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }

@@ -21,9 +21,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let plan = &cluster.plan;
+    let end = now() + plan.length;
     // A founder that has never started cannot be told from one that has lost its disk.
     until(&cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
-    while now() < plan.length && (plan.changes_members || plan.damages_files) {
+    while now() < end && (plan.changes_members || plan.damages_files) {
         sleep(between(plan.calm, 4 * plan.calm)).await;
         let (size, machine) = (cluster.machines().len(), cluster.any());
         if plan.damages_files && (!plan.changes_members || one_in(2)) {

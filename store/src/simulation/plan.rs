@@ -7,6 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::faults::{FAULTS, Fault};
+use super::progress::{LASTING, Lasting};
 use crate::member::{Timing, Tuning};
 
 /// After the last fault, every member must serve again within this time.
@@ -24,10 +25,13 @@ pub(super) struct Plan {
     pub(super) keys: u16,
     /// The longest pause of a client between two requests.
     pub(super) think_time: Duration,
+    /// One way, with a jitter of half as much.
     pub(super) latency: Duration,
     pub(super) sync_time: Duration,
     /// Only some, because a few kinds that repeat reach deeper than all at once (swarm testing).
     pub(super) faults: Vec<Fault>,
+    /// Tried first, alone.
+    pub(super) lasting: Option<Lasting>,
     /// The longest time between the starts of two faults.
     pub(super) calm: Duration,
     pub(super) changes_members: bool,
@@ -44,8 +48,9 @@ impl Plan {
         let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
         // Faults pile up in a short run. In a long one with as many, the cluster settles and its slow timers fire.
         let tempo = any(&[1, 1, 2, 4, 12]);
-        Self {
+        let mut plan = Self {
             seed,
+            lasting: None,
             length: Duration::from_secs(12 * tempo),
             members: any(&[3, 3, 3, 4, 5]) as usize,
             clients: any(&[2, 3, 5]) as usize,
@@ -53,7 +58,7 @@ impl Plan {
             holders: if tempo <= 2 { 3 } else { 1 },
             keys: any(&[3, 6, 24]) as u16,
             think_time: Duration::from_millis(any(&[100, 400, 1000]) * tempo),
-            latency: Duration::from_micros(any(&[50, 500, 3000])),
+            latency: Duration::from_micros(any(&[50, 50, 500, 500, 3000, 3000, 40_000, 200_000])),
             sync_time: Duration::from_micros(any(&[100, 2000, 8000])),
             faults,
             calm: Duration::from_millis(900 * tempo),
@@ -71,7 +76,13 @@ impl Plan {
                 log_cache_bytes: any(&[0, 1 << 10, 1 << 20]) as usize,
                 write_buffer_bytes: any(&[4 << 10, 1 << 20]) as usize,
             },
+        };
+
+        // Without a pre-vote, a member that is cut off disrupts the others. Slower timeouts promise less.
+        if plan.tuning.pre_vote && plan.timing == Timing::default() {
+            plan.lasting = LASTING.choose(&mut random).copied();
         }
+        plan
     }
 
     /// A clock that jumps ahead ends leases early, in any store.

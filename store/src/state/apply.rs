@@ -209,7 +209,7 @@ impl<'a> Writer<'a> {
         let bare = !(request.prev_kv || self.previous_wanted);
         let kvs = self.with_view(|view| range::all(view, At::Newest, &interval, bare));
         let deleted = i64::try_from(kvs.len()).expect("fewer than 2^63 keys");
-        for kv in &kvs {
+        for kv in &kvs[..kvs.len() - usize::from(planted!(RangeDeleteKeepsLast) && kvs.len() > 1)] {
             self.delete(kv, bare);
         }
         let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };

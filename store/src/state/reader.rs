@@ -82,6 +82,7 @@ impl Reader {
         self.read(|point| {
             let at = match request.revision {
                 ..=0 => point.revision,
+                _ if planted!(PastReadIsCurrent) => point.revision,
                 revision => checked(revision, point)?,
             };
             self.range_at(request, at, point)

@@ -200,7 +200,7 @@ fn scanned(core: &Core, (from, newest): (i64, i64)) -> Chunk {
 
 /// The value of `key` before its change at `revision`; `None` if there was none or it has been compacted.
 pub(crate) fn previous(core: &Core, key: &Bytes, revision: i64) -> Option<KeyValue> {
-    let before = revision - 1;
+    let before = revision - i64::from(!planted!(PreviousIsCurrent));
     if before < core.index.read().floor() {
         return None;
     }

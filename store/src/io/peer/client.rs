@@ -1,4 +1,8 @@
 //! Calls to other members. Each member and lane has its own connection, opened on demand.
+//!
+//! TCP keeps a connection that has gone silent for a quarter of an hour, and backs off for minutes during a partition.
+//! [`Client::probe`] replaces such a connection, but only once a new one works: a member that is just stalled answers
+//! on the old one first, and keeps its calls.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -7,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +25,7 @@ use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::io::task::spawn;
 use crate::io::time::{self, Instant, timeout_at};
-use crate::limits::{PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE};
+use crate::limits::{PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE, SNAPSHOT_CALL_TIMEOUT};
 use crate::metrics::{PeerMetrics, PeerTraffic};
 
 /// Reasons for which other members have rejected this one for good.
@@ -158,7 +164,7 @@ impl Clients {
     /// Whether nothing listens at `address` any more: the process has died, it is not just slow.
     pub async fn is_gone(&self, address: &Address) -> bool {
         for url in &address.peer_urls {
-            let connected = time::timeout(PEER_CONNECT_TIMEOUT, self.dialer.network().connect(url)).await;
+            let connected = time::timeout(PEER_CONNECT_STAGGER, self.dialer.network().connect(url)).await;
             match connected {
                 // `NotFound` is a deleted unix socket.
                 Ok(Err(error))
@@ -234,6 +240,62 @@ impl Client {
         Ok(self.connect().await?.versions)
     }
 
+    pub(crate) fn is_connected(&self) -> bool {
+        self.open_connection().is_some()
+    }
+
+    /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails when the connection
+    /// has been replaced, after `patience` without any response.
+    pub(crate) async fn probe(
+        self: &Arc<Self>,
+        body: Bytes,
+        patience: Duration,
+    ) -> Result<(Bytes, Duration), PeerError> {
+        let connection = self.connect().await?;
+        let sent = Instant::now();
+        let call = connection.call(Kind::Version, body)?;
+
+        tokio::select! {
+            biased;
+            answer = call => {
+                let (answer, round_trip) = (answer?, sent.elapsed());
+                self.traffic.round_trip.observe(round_trip.as_secs_f64());
+                Ok((answer, round_trip))
+            }
+            // Boxed, because it is large and rarely gets beyond its first sleep.
+            fresh = Box::pin(self.open_if_silent(&connection, patience)) => {
+                tracing::info!(member = %self.member, lane = ?self.lane, "replaced a silent connection");
+                let mut live = self.live.lock();
+                if live.as_ref().is_some_and(|live| Arc::ptr_eq(live, &connection)) {
+                    *live = Some(Arc::new(fresh));
+                }
+                connection.abandon();
+                Err(PeerError::Lost("the connection went silent".to_owned()))
+            }
+        }
+    }
+
+    /// Returns a new connection once `old` has stayed silent for `patience`, and throughout the new one's handshake.
+    async fn open_if_silent(&self, old: &Connection, patience: Duration) -> Connection {
+        // Later calls queue behind the probe, so they do not delay it.
+        let patience = patience + old.backlog().min(SNAPSHOT_CALL_TIMEOUT);
+        let mut responses = old.responses();
+        time::sleep(patience).await;
+
+        loop {
+            if old.responses() != responses {
+                responses = old.responses();
+                time::sleep(patience).await;
+                continue;
+            }
+            match self.open().await {
+                Ok(fresh) if old.responses() == responses => return fresh,
+                Ok(_) => {}
+                Err(_) => time::sleep(PEER_CONNECT_STAGGER / 2).await,
+            }
+        }
+    }
+
     /// A connection for calls that must stay in order.
     pub(crate) async fn ordered(self: &Arc<Self>) -> Result<Ordered, PeerError> {
         Ok(Ordered(self.connect().await?))
@@ -275,11 +337,6 @@ impl Client {
                 Ok(connection)
             }
             Err(error) => {
-                match Refusal::of(&error) {
-                    Some(Refusal::Removed) => self.rejection.removed.cancel(),
-                    Some(Refusal::OtherKey) => self.rejection.has_other_key.store(true, Ordering::Relaxed),
-                    _ => {}
-                }
                 let reason = error.to_string();
                 if !self.down.swap(true, Ordering::Relaxed) {
                     let urls = self.urls.lock().join(",");
@@ -292,18 +349,37 @@ impl Client {
         }
     }
 
+    /// Dials all URLs, and again at intervals while an attempt is unanswered. The first to succeed wins.
     async fn open(&self) -> io::Result<Connection> {
-        let urls = self.urls.lock().clone();
+        let deadline = Instant::now() + PEER_CONNECT_TIMEOUT;
+        let mut attempts = FuturesUnordered::new();
         let mut failure = io::Error::other("the member has no peer address");
-        for url in urls {
-            let attempt = self.dialer.connect(&url, (self.me, self.member, self.lane));
-            match time::timeout(PEER_CONNECT_TIMEOUT, attempt).await {
-                Ok(Ok((stream, versions))) => return Ok(Connection::start(stream, versions, self.traffic.clone())),
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::ErrorKind::TimedOut.into(),
+
+        while Instant::now() < deadline {
+            // The member may have moved since the last round.
+            let urls = self.urls.lock().clone();
+            attempts.extend(urls.into_iter().map(|url| self.dial(url)));
+
+            let round_ends = Instant::now() + PEER_CONNECT_STAGGER;
+            while let Ok(attempt) = timeout_at(round_ends, attempts.next()).await {
+                match attempt {
+                    Some(Ok(connection)) => return Ok(connection),
+                    Some(Err(error)) => failure = error,
+                    None => return Err(failure),
+                }
             }
         }
-        Err(failure)
+        Err(io::ErrorKind::TimedOut.into())
+    }
+
+    async fn dial(&self, url: String) -> io::Result<Connection> {
+        let connected = self.dialer.connect(&url, (self.me, self.member, self.lane)).await;
+        let (stream, versions) = connected.inspect_err(|error| match Refusal::of(error) {
+            Some(Refusal::Removed) => self.rejection.removed.cancel(),
+            Some(Refusal::OtherKey) => self.rejection.has_other_key.store(true, Ordering::Relaxed),
+            _ => {}
+        })?;
+        Ok(Connection::start(stream, versions, self.traffic.clone()))
     }
 }
 

@@ -1,4 +1,6 @@
 //! The calling end of a connection: sends numbered calls and matches the responses, which arrive in any order.
+//!
+//! A call's number is the count of bytes sent up to its end, so a response also tells how much has been delivered.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -6,8 +8,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{AbortHandle, Abortable};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio::sync::{mpsc, oneshot};
@@ -17,7 +21,7 @@ use super::{Kind, PeerError};
 use crate::cluster::versions::Versions;
 use crate::io::network::Stream;
 use crate::io::task::spawn;
-use crate::limits::PEER_CALLS_WAITING;
+use crate::limits::{PEER_BYTES_PER_SECOND_MIN, PEER_CALLS_WAITING};
 use crate::metrics::PeerTraffic;
 
 /// Tags of responses.
@@ -31,13 +35,17 @@ struct Waiting {
     calls: HashMap<u64, oneshot::Sender<Answer>>,
     /// Set once the connection is closed, with the reason.
     closed: Option<String>,
+    /// The highest number that has been answered.
+    delivered: u64,
+    responses: u64,
 }
 
 /// A connection, closed on drop.
 pub(super) struct Connection {
     out: mpsc::Sender<Frame>,
     waiting: Arc<Mutex<Waiting>>,
-    next: AtomicU64,
+    queued_bytes: AtomicU64,
+    reader: AbortHandle,
     sent: IntCounter,
     /// What the other end announced when the connection was opened.
     pub(super) versions: Versions,
@@ -57,12 +65,30 @@ impl Connection {
         });
         let from_reader = waiting.clone();
         let received = traffic.received_bytes.clone();
+        let (reader, abortion) = AbortHandle::new_pair();
         spawn(async move {
-            let reason = receive(FrameReader::new(read), &from_reader, &received).await;
-            close(&from_reader, &reason);
+            let receiving = Abortable::new(receive(FrameReader::new(read), &from_reader, &received), abortion);
+            close(&from_reader, &receiving.await.unwrap_or_else(|_| "it went silent".to_owned()));
             writer.abort();
         });
-        Self { out, waiting, next: AtomicU64::new(0), sent: traffic.sent_bytes, versions }
+        Self { out, waiting, queued_bytes: AtomicU64::new(0), reader, sent: traffic.sent_bytes, versions }
+    }
+
+    /// Fails all calls and closes the socket, without waiting for the other end.
+    pub(super) fn abandon(&self) {
+        self.reader.abort();
+    }
+
+    /// The number of responses so far.
+    pub(super) fn responses(&self) -> u64 {
+        self.waiting.lock().responses
+    }
+
+    /// How long the slowest link would take for the bytes that are not known to be delivered.
+    pub(super) fn backlog(&self) -> Duration {
+        let delivered = self.waiting.lock().delivered;
+        let undelivered = self.queued_bytes.load(Ordering::Relaxed).saturating_sub(delivered);
+        Duration::from_millis(undelivered * 1000 / PEER_BYTES_PER_SECOND_MIN)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -71,7 +97,10 @@ impl Connection {
 
     /// Queues a call without waiting; calls are sent in this order.
     pub(super) fn call(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let mut frame = Frame { tag: kind.number(), number: 0, body };
+        let number = self.queued_bytes.fetch_add(frame.wire_bytes(), Ordering::Relaxed) + frame.wire_bytes();
+        frame.number = number;
+
         let (sender, answer) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
@@ -81,7 +110,6 @@ impl Connection {
             waiting.calls.insert(number, sender);
         }
         let call = Call { number, answer, waiting: self.waiting.clone() };
-        let frame = Frame { tag: kind.number(), number, body };
         self.sent.inc_by(frame.wire_bytes());
         // On failure, dropping `call` removes it from `waiting`.
         self.out.try_send(frame).map_err(|error| match error {
@@ -108,8 +136,12 @@ async fn receive(
             DONE => Ok(frame.body),
             _ => Err(String::from_utf8_lossy(&frame.body).into_owned()),
         };
+
+        let mut waiting = waiting.lock();
+        waiting.delivered = waiting.delivered.max(frame.number);
+        waiting.responses += 1;
         // The caller may have timed out.
-        if let Some(call) = waiting.lock().calls.remove(&frame.number) {
+        if let Some(call) = waiting.calls.remove(&frame.number) {
             let _ = call.send(answer);
         }
     }

@@ -20,7 +20,7 @@ use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
 use crate::io::network::{Listener, Stream};
 use crate::io::task::spawn;
 use crate::io::time::{sleep, timeout};
-use crate::limits::{PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_CONNECT_TIMEOUT};
+use crate::limits::{PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_HANDSHAKE_TIMEOUT};
 use crate::metrics::PeerTraffic;
 
 /// Accepts connections until `stop`.
@@ -77,7 +77,7 @@ async fn receive(
                 .map(Protocol::Peer),
         }
     };
-    let caller = match timeout(PEER_CONNECT_TIMEOUT, introduction).await {
+    let caller = match timeout(PEER_HANDSHAKE_TIMEOUT, introduction).await {
         Ok(Ok(Protocol::Peer(caller))) => caller,
         Ok(Ok(Protocol::Http(opening))) => {
             if let Some(endpoint) = admission.endpoint() {

@@ -20,7 +20,7 @@ use super::trusted::ServerVerifier;
 use super::{Certificates, TlsError, files, origin, suites};
 use crate::config::tls::TlsSettings;
 use crate::config::url::Address;
-use crate::io::network::{Listener, Network, Stream, Tcp, host_port};
+use crate::io::network::{Listener, Network, Stream, Tcp, accept_peer, host_port};
 
 /// The configuration for outgoing connections; `None` if there is nothing to verify servers against.
 pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, TlsError> {
@@ -95,8 +95,7 @@ struct SecureListener {
 impl Listener for SecureListener {
     /// Defers the handshake to the first read or write, so that a slow caller does not block the accept loop.
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
-        let (stream, from) = self.listener.accept().await?;
-        stream.set_nodelay(true)?;
+        let (stream, from) = accept_peer(&self.listener).await?;
         let certificates = self.certificates.clone();
         let handshake = async move {
             let stream = TlsAcceptor::from(certificates.server()).accept(stream).await?;
