@@ -169,8 +169,10 @@ impl Settings {
 /// Writes the administrator's kubeconfig, and returns when its certificate is due for renewal.
 pub fn write_kubeconfig(control: &Running, path: &Path) -> Result<SystemTime> {
     let identity = control.issue_own_admin().context("cannot issue the administrator's certificate")?;
-    let server = control.url();
-    let text = pki::kubeconfig(control.pki().ca_pem(), "kubernetes-admin", &identity, &[server]);
+    // `local` relies on this order.
+    let shared = control.api_address().map(|address| format!("https://{address}"));
+    let servers = Vec::from_iter(shared.into_iter().chain([control.url()]));
+    let text = pki::kubeconfig(control.pki().ca_pem(), "kubernetes-admin", &identity, &servers);
     pki::write_private(path, &text)?;
     Ok(pki::renewal_time(&identity.cert_pem)?)
 }

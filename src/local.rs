@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_control::pki::store::StoreFiles;
+use kube::config::KubeConfigOptions;
 use rustix::fs::{AtFlags, CWD, FlockOperation, StatxAttributes, StatxFlags, flock, statx};
 use rustix::process::Pid;
 
@@ -42,23 +43,45 @@ fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
 }
 
 impl Server {
-    /// Connects to the server's member. Certificates of the user's own come from `ETCDCTL_CACERT` and the like.
+    /// The server on this machine, in the default directory.
+    pub fn here() -> Self {
+        Self { data_dir: DATA_DIR.into() }
+    }
+
+    /// Connects to the server's member.
     pub async fn store(&self) -> Result<Connection> {
+        let (endpoint, access) = self.store_access(Access::from_environment()?)?;
+        access.connect(&endpoint).await.context("the server on this machine does not answer")
+    }
+
+    /// The endpoint of the server's member, and `access` with its certificates unless they are the user's own.
+    pub fn store_access(&self, access: Access) -> Result<(String, Access)> {
         let file = self.data_dir.join(ETCDCTL_ENV);
         let text = std::fs::read_to_string(&file).with_context(|| self.absent(&file))?;
         let endpoint = etcd::first_endpoint(&text).with_context(|| format!("{} has no endpoint", file.display()))?;
+
         let files = StoreFiles::in_folder(&self.data_dir.join("pki"));
-        let access = Access::from_environment()?;
         let is_certified = text.contains("ETCDCTL_CERT");
         let access = if is_certified { access.with_certificate(files.authority, files.client) } else { access };
-        access.connect(endpoint).await.context("the server on this machine does not answer")
+        Ok((endpoint.to_owned(), access))
     }
 
-    /// The administrator's access to the server's API.
+    /// The administrator's access to the server's own API, which it has without a quorum too.
     pub async fn api_config(&self) -> Result<kube::Config> {
         let file = self.data_dir.join(KUBECONFIG);
         File::open(&file).with_context(|| self.absent(&file))?;
-        kubeconfig::load(Some(&file)).await
+
+        let mut kubeconfig = kubeconfig::read(Some(&file))?;
+        kubeconfig.current_context = kubeconfig.contexts.last().map(|own| own.name.clone());
+        kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default()).await.context("invalid kubeconfig")
+    }
+
+    /// The URL of the cluster's `--api-address`, if it has one.
+    pub fn shared_url(&self) -> Option<String> {
+        match kubeconfig::read(Some(&self.data_dir.join(KUBECONFIG))).ok()?.clusters.as_slice() {
+            [shared, _own] => shared.cluster.as_ref()?.server.clone(),
+            _ => None,
+        }
     }
 
     pub async fn api(&self) -> Result<kube::Client> {

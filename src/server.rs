@@ -3,6 +3,7 @@
 //! The member runs on its own thread, so that encoding a large list never delays a heartbeat. The control plane calls
 //! it through the same gRPC services as remote clients, but in process.
 
+mod api_address;
 pub mod ballast;
 mod encryption;
 pub mod founding;
@@ -14,6 +15,7 @@ mod place;
 pub mod quota;
 mod readiness;
 mod settings;
+mod steadiness;
 mod welcome;
 
 use std::fs::File;
@@ -22,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures::FutureExt as _;
 use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::join::client::API_PORT;
 use kontiki_control::server::{ControlConfig, Running};
@@ -158,13 +161,16 @@ impl Arguments {
         tokio::spawn(member_hooks::lock_out_removed(member.clone(), storage.clone()));
         let removal = tokio::spawn(readiness::end_on_removal(member.clone(), shutdown.clone()));
         let mut api = self.api(&membership, host_name, &place);
-        api.member = Some(std::sync::Arc::new(encryption::Embedded(member.clone())));
+        api.member = Some(std::sync::Arc::new(encryption::Embedded::new(member.clone())));
         let served = match self.control.start(api, storage, leads(&member), &shutdown).await {
             Ok(Some(control)) => {
                 member_hooks::serve_metrics(&control, &member, &edge);
                 member_hooks::serve_status(&control, &membership.data_dir);
                 waiting.abort();
-                self.run_control_plane(&membership, &control, findings, &shutdown).await
+                let holding = api_address::hold_while_leading(control.api_address(), leads(&member));
+                let holding = shutdown.run_until_cancelled(holding);
+                let running = self.run_control_plane(&membership, &control, findings, &shutdown);
+                tokio::join!(running.inspect(|_| shutdown.cancel()), holding).0
             }
             Ok(None) => Ok(()),
             Err(error) => Err(error),

@@ -48,6 +48,8 @@ pub struct ControlConfig {
     pub address: IpAddr,
     /// A DNS name of this machine, which agents and kubeconfigs then use. It must be one of `names`.
     pub advertise_name: Option<String>,
+    /// A virtual address of the leading server, for certificates and kubeconfigs. The embedding program holds it.
+    pub api_address: Option<Ipv4Addr>,
     /// Additional names and addresses for the serving certificate.
     pub names: Vec<String>,
     /// The cluster's keys are cached in its `pki` subdirectory.
@@ -88,6 +90,7 @@ impl ControlConfig {
             advertise: Vec::new(),
             address: Ipv4Addr::LOCALHOST.into(),
             advertise_name: None,
+            api_address: None,
             names: Vec::new(),
             data_dir: data_dir.into(),
             admits_servers: false,
@@ -129,6 +132,7 @@ pub struct ControlPlane;
 /// A running control plane. Dropping it does not stop it: call [`Running::shutdown`], also after
 /// [`Running::failed`].
 pub struct Running {
+    api_address: Option<Ipv4Addr>,
     address: SocketAddr,
     registration: Registration,
     pki: Arc<ClusterPki>,
@@ -231,12 +235,12 @@ impl ControlPlane {
         tasks.spawn_essential("compaction", compaction::run(storage.clone(), leadership.clone(), shutdown.clone()));
         let collection = revocation::collect(storage.clone(), leadership.clone(), shutdown.clone());
         tasks.spawn_essential("expired certificates", collection);
-        let member = config.member.as_ref().map(|member| member.id());
+        let (member, api_address) = (config.member.as_ref().map(|member| member.id()), config.api_address);
         let leading =
             run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
         tasks.spawn_essential("controllers and scheduler", leading);
         tracing::info!(%address, "serving the Kubernetes API");
-        Ok(Running { address, registration, pki, client, clients, http, member, tasks })
+        Ok(Running { address, api_address, registration, pki, client, clients, http, member, tasks })
     }
 }
 
@@ -251,6 +255,12 @@ impl Running {
     #[must_use]
     pub fn advertised(&self) -> SocketAddr {
         self.registration.address
+    }
+
+    /// [`ControlConfig::api_address`], with the API's port.
+    #[must_use]
+    pub fn api_address(&self) -> Option<SocketAddr> {
+        self.api_address.map(|address| (address, self.address.port()).into())
     }
 
     /// The URL that other machines use.
@@ -347,6 +357,7 @@ fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {
 fn certificate_names(config: &ControlConfig, advertised: &[SocketAddr]) -> (Vec<String>, Vec<std::net::IpAddr>) {
     let mut addresses: Vec<std::net::IpAddr> = advertised.iter().map(SocketAddr::ip).collect();
     addresses.extend([config.address, bootstrap::kubernetes_service_ip(&config.ranges)]);
+    addresses.extend(config.api_address.map(IpAddr::from));
     let mut hostnames = Vec::new();
     for name in &config.names {
         match name.parse() {
@@ -379,6 +390,7 @@ async fn run_while_leading(
         let term = shutdown.child_token();
         let mut authorities = pki.ca_changes();
         pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
+        controllers.steady_revision = config.member.as_ref().and_then(|member| member.steady_revision());
         let mut restores = storage.restores().subscribe();
         let work = async {
             if config.run_controllers {

@@ -51,7 +51,11 @@ pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 /// A server that sends no response headers within this time is skipped for the next one.
 pub const API_RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The same for the first attempt to renew the node lease, so that the second is in time for the cluster's grace period.
+/// It then follows the time that renewals take. The lower bound keeps a dead server from looking like an outage, which
+/// begins after two seconds without most nodes; the upper one covers a renewal across 500 ms of round trip.
 pub const LEASE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+pub const LEASE_RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(700);
+pub const LEASE_RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 pub const API_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const API_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const API_RETRY_MAX: Duration = Duration::from_secs(5);
@@ -207,6 +211,10 @@ pub const OPEN_ATTEMPTS_MAX: u32 = 128;
 
 /// How long a pod may take to accept a connection of the Ingress proxy. Then another one is tried.
 pub const INGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A pod that has not accepted a connection in time is tried last for this long, by when its node is NotReady.
+pub const INGRESS_SUSPECT_FOR: Duration = Duration::from_secs(6);
+/// Time without a response on a kept connection after which the proxy checks that the pod can still be reached.
+pub const INGRESS_CHECK_AFTER: Duration = Duration::from_secs(1);
 /// Pods that are tried for one request. Then it fails.
 pub const INGRESS_ATTEMPTS_MAX: usize = 3;
 /// Without any data in either direction, the proxy closes its connection to a pod after this time, also during a request.

@@ -1,5 +1,6 @@
 //! The flags that all servers of a cluster share through the store.
 
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use kontiki_control::server::{ControlConfig, PodNetwork};
 use kontiki_encodings::duration;
 use kontiki_rules::network::{Network, Networks};
 
+const API_ADDRESS: &str = "api-address";
 const POOL: &str = "load-balancer-pool";
 const NODE_GRACE: &str = "node-grace";
 const TOLERATION: &str = "unreachable-toleration";
@@ -28,11 +30,15 @@ pub struct Settings {
     /// 10.96.0.0/16,fd00:96::/112 [default: 10.96.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     service_network: Option<Networks>,
+    /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl reaches the cluster there
+    /// whichever server fails. Not for `kontiki control`.
+    #[arg(long, value_name = "IP", help_heading = HEADING)]
+    api_address: Option<Ipv4Addr>,
     /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets
     /// one address [default: they share the addresses of the nodes].
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
     load_balancer_pool: Vec<Network>,
-    /// Seconds without a heartbeat after which a node becomes NotReady. After a start, an election or an outage of the
+    /// Seconds without a heartbeat after which a node becomes NotReady. After a start or an outage of the
     /// servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100 nodes].
     #[arg(long, help_heading = HEADING)]
     node_grace: Option<u64>,
@@ -67,6 +73,7 @@ impl Settings {
         let all = [
             (POD_NETWORK, self.pod_network.map(|network| text_of(network.0))),
             (SERVICE_NETWORK, self.service_network.map(text_of)),
+            (API_ADDRESS, self.api_address.map(|address| address.to_string())),
             (POOL, Some(pool).filter(|pool| !pool.is_empty())),
             (NODE_GRACE, self.node_grace.map(|seconds| seconds.to_string())),
             (TOLERATION, self.unreachable_toleration.map(|seconds| seconds.to_string())),
@@ -93,6 +100,10 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     let grace = Duration::from_secs(parse(flags, NODE_GRACE)?.unwrap_or(NODE_GRACE_S));
     (config.ranges.pods, config.ranges.services) = (Some(pods), services);
     config.ranges.load_balancers.clone_from(&pool);
+    config.api_address = parse(flags, API_ADDRESS)?;
+    if let Some(address) = config.api_address {
+        check_api_address(address, config).map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
+    }
     config.controllers.load_balancer_pool = pool;
     (config.controllers.node_grace, config.controllers.force_remove_after) = (grace, Some(grace));
     config.stretches_heartbeats = !flags.contains_key(NODE_GRACE);
@@ -104,6 +115,25 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         config.history_retention = retention(text).map_err(|_| invalid(HISTORY_RETENTION))?;
     }
     Ok(())
+}
+
+fn check_api_address(address: Ipv4Addr, config: &ControlConfig) -> Result<(), &'static str> {
+    let pods = config.ranges.pods.unwrap_or_default().0;
+    let mut taken = pods.iter().chain(config.ranges.services.iter()).chain(config.ranges.load_balancers.clone());
+
+    if config.member.is_none() {
+        Err("needs `kontiki server` or `kontiki up`, whose leader holds it")
+    } else if !config.listen.ip().is_unspecified() {
+        Err("needs an --api-listen on all addresses, such as 0.0.0.0:6443")
+    } else if address.is_loopback() || address.is_unspecified() || address.is_multicast() || address.is_broadcast() {
+        Err("is not the address of a host")
+    } else if config.address == address {
+        Err("is this machine's own: choose an unused one on its link")
+    } else if taken.any(|network| network.contains(address.into())) {
+        Err("lies in --pod-network, --service-network or --load-balancer-pool")
+    } else {
+        Ok(())
+    }
 }
 
 fn parse<T: FromStr>(flags: &Flags, flag: &str) -> Result<Option<T>, String> {

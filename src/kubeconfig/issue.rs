@@ -17,6 +17,8 @@ use super::store::{Cluster, in_time};
 
 pub const ADMINISTRATOR: &str = "kubernetes-admin";
 
+const LOCAL_URL: &str = "https://127.0.0.1:6443";
+
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
@@ -30,8 +32,9 @@ pub struct Arguments {
     /// Lifetime of the credentials, such as 90m or 720h.
     #[arg(long, value_name = "DURATION", default_value = "8760h", value_parser = lifetime)]
     ttl: Duration,
-    /// Comma-separated URLs of the API servers; each gets its own cluster and context.
-    #[arg(long, value_delimiter = ',', default_value = "https://127.0.0.1:6443")]
+    /// Comma-separated URLs of the API servers; each gets its own cluster and context [default: that of --api-address,
+    /// or else https://127.0.0.1:6443].
+    #[arg(long, value_delimiter = ',')]
     servers: Vec<String>,
     /// Create credentials for the node agent of this name instead of an administrator.
     #[arg(long)]
@@ -88,11 +91,15 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     }
     let keys = cluster.keys().await?;
     let authority = keys.ca_pem();
+    let servers = match arguments.servers.as_slice() {
+        [] => vec![cluster.server.shared_url().unwrap_or_else(|| LOCAL_URL.to_owned())],
+        given => given.to_vec(),
+    };
     let store = reach(cluster, arguments.node.as_deref()).await;
     let (identity, text) = if let Some(node) = &arguments.node {
         let epoch = store.as_ref().map_or(0, |(_, epoch)| *epoch);
         let identity = keys.issue_node(node, &arguments.node_addresses, epoch, Some(arguments.ttl))?;
-        let text = pki::agent_kubeconfig(authority, node, &identity, &arguments.servers);
+        let text = pki::agent_kubeconfig(authority, node, &identity, &servers);
         (identity, text)
     } else {
         let (user, groups) = match &arguments.user {
@@ -100,7 +107,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             None => (ADMINISTRATOR, vec!["system:masters"]),
         };
         let identity = keys.issue_user(user, &groups, arguments.ttl)?;
-        let text = pki::kubeconfig(authority, user, &identity, &arguments.servers);
+        let text = pki::kubeconfig(authority, user, &identity, &servers);
         (identity, text)
     };
     let Some(certificate) = Certificate::from_pem(identity.cert_pem.as_bytes()) else {

@@ -9,6 +9,7 @@ use kontiki_control::encryption::{self, FORMAT};
 use kontiki_control::rotation::LocalMember;
 use kontiki_data_dir::format;
 use kontiki_store::member::Member;
+use tokio::sync::watch;
 
 /// Runs before a member starts for the first time. With keys of the cluster's, no older release can be a member, so the
 /// format need not wait for the others.
@@ -23,7 +24,13 @@ pub fn prepare(data_dir: &Path, creates_key: bool) -> Result<()> {
     Ok(())
 }
 
-pub struct Embedded(pub Member);
+pub struct Embedded(Member, watch::Receiver<Option<u64>>);
+
+impl Embedded {
+    pub fn new(member: Member) -> Self {
+        Self(member.clone(), super::steadiness::follow(member))
+    }
+}
 
 impl fmt::Debug for Embedded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -38,6 +45,10 @@ impl LocalMember for Embedded {
 
     fn term(&self) -> u64 {
         self.0.leadership().borrow().term.0
+    }
+
+    fn steady_revision(&self) -> Option<u64> {
+        *self.1.borrow()
     }
 
     fn quota(&self) -> Option<u64> {

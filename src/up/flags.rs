@@ -12,7 +12,7 @@ use super::{AGENT, DATA_DIR, SERVER};
 use crate::{node_agent, server};
 
 /// Those that `--help` shows, and not only `--help-all`.
-const COMMON: [&str; 17] = [
+const COMMON: [&str; 18] = [
     "join",
     "token",
     "token-file",
@@ -21,6 +21,7 @@ const COMMON: [&str; 17] = [
     "name",
     "address",
     "advertise-name",
+    "api-address",
     "tls-san",
     "manifests",
     "pod-network",

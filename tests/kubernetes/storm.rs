@@ -87,7 +87,6 @@ fn round(dev: &Dev, round: usize) -> Option<Outage> {
             let deletions = "jsonpath={range .items[*]}[{.metadata.deletionTimestamp}]{end}";
             (!kubectl.run(&["get", "pods", "-l", "app", &here, "-o", deletions]).contains("[]")).then_some(())
         });
-        // Only now, because a new leader would give the node 40 seconds.
         dev.kill(server);
         dev.restart(&node);
         await_ready("True");

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use kube::api::{Api, ListParams};
 
@@ -183,10 +182,6 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         .into_iter()
         .find_map(|pod| pod.spec.and_then(|spec| spec.node_name))
         .context("no replica is running")?;
-    // A node that the new leader has never heard would get 40 seconds to find it.
-    let leases = Api::<Lease>::namespaced(cluster.client().await?, "kube-node-lease");
-    let before = leases.get(&victim).await?.spec;
-    until("a heartbeat", || async { Ok(leases.get(&victim).await?.spec != before) }).await?;
     let killed = Instant::now();
     cluster.kill_agent(&victim)?;
     println!("killed the agent of {victim}");

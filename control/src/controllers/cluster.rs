@@ -241,7 +241,7 @@ impl Cluster {
             graph,
             namespaced_kinds: None,
             measurements: BTreeMap::new(),
-            heartbeats: Heartbeats::new(config.node_grace),
+            heartbeats: Heartbeats::new(config.node_grace, config.steady_revision),
             unreachable_toleration_s: config.unreachable_toleration_s,
         }
     }

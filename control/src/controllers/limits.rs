@@ -82,8 +82,7 @@ pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
 pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.
 pub(crate) const ORPHANED_POD_GRACE: Duration = Duration::from_secs(40);
-/// Time that nodes get to return after a start, an election or an outage of the control plane, if their grace period is
-/// shorter.
+/// Time that nodes get to return after a start or an outage of the control plane, if their grace period is shorter.
 pub(crate) const NODE_RETURN_GRACE: Duration = Duration::from_secs(40);
 /// While heartbeats lag, a silent node keeps its pods for this many times the lag longer, up to [`NODE_RETURN_GRACE`]. Its
 /// agent may have to time out, connect to another server and try again, and each step is as slow.

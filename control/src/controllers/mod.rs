@@ -114,6 +114,9 @@ pub struct ControllersConfig {
     pub signer: Option<Signer>,
     /// Time without a heartbeat after which a node becomes Unknown.
     pub node_grace: Duration,
+    /// The store has served without an outage from this revision until the controllers' start. `None` if it has not, or
+    /// if that is unknown: all nodes then get time to return.
+    pub steady_revision: Option<u64>,
     /// Replaces the default toleration of nodes that are unreachable or not ready, for replicas and all other pods.
     pub unreachable_toleration_s: Option<i64>,
     /// Time after its deletion at which a pod on an unreachable node is removed without confirmation by the agent;
@@ -133,6 +136,7 @@ impl Default for ControllersConfig {
             root_ca_pem: String::new(),
             signer: None,
             node_grace: Duration::from_secs(40),
+            steady_revision: None,
             unreachable_toleration_s: None,
             force_remove_after: Some(Duration::from_secs(30)),
             job_backoff: Duration::from_secs(10),
@@ -161,7 +165,13 @@ pub(crate) async fn lead(
     shutdown: &CancellationToken,
 ) {
     clock::beat(pulse);
-    clock::follow(clock::wall, shutdown, |clock, stop| run_with(clients, config, pulse, clock, stop)).await;
+    // After a jump of the clock, as at the end of a suspend, that no longer holds.
+    let mut steady_revision = config.steady_revision;
+    let run = |clock, stop| {
+        let config = ControllersConfig { steady_revision: steady_revision.take(), ..config.clone() };
+        async move { run_with(clients, &config, pulse, clock, stop).await }
+    };
+    clock::follow(clock::wall, shutdown, run).await;
     pulse.stop();
 }
 

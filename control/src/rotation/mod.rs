@@ -143,6 +143,10 @@ pub trait LocalMember: fmt::Debug + Send + Sync {
     fn term(&self) -> u64 {
         0
     }
+    /// The revision since which this member has run and had a leader, but for quick elections.
+    fn steady_revision(&self) -> Option<u64> {
+        None
+    }
     /// The store's quota in bytes, if it has one.
     fn quota(&self) -> Option<u64> {
         None

@@ -8,7 +8,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock, draws jitter and starts a task")]
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -29,7 +29,10 @@ use crate::client::api_backoff::retry;
 use crate::client::failover::FailOverAfter;
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
-use crate::limits::{API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT};
+use crate::limits::{
+    API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT, LEASE_RESPONSE_TIMEOUT_MAX,
+    LEASE_RESPONSE_TIMEOUT_MIN,
+};
 use crate::pod::machine::Note;
 use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
@@ -78,14 +81,22 @@ impl NodeLease {
 
     async fn renew_forever(self) {
         let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
-        let mut pacer = Pacer::default();
+        let (mut pacer, mut usual_timeout) = (Pacer::default(), LEASE_RESPONSE_TIMEOUT);
         loop {
             tokio::time::sleep(wait).await;
-            (wait, timeout) = match self.renew(pacer.pace(), timeout).await {
+            let sent = Instant::now();
+            let renewed = self.renew(pacer.pace(), timeout).await;
+            let took = sent.elapsed();
+            usual_timeout = next_timeout(usual_timeout, took);
+
+            (wait, timeout) = match renewed {
                 Ok(announced) => {
                     let paced = pacer.answered(announced.as_deref().filter(|_| self.follows_pace), rand::random());
-                    let is_stretched = pacer.pace() != Pace::FASTEST;
-                    (if is_stretched { paced } else { self.renew_interval }, LEASE_RESPONSE_TIMEOUT)
+                    match pacer.pace() {
+                        // A far server must not slow the pace down.
+                        Pace::FASTEST => (self.renew_interval.saturating_sub(took).max(API_RETRY_FIRST), usual_timeout),
+                        _ => (paced, usual_timeout.max(LEASE_RESPONSE_TIMEOUT)),
+                    }
                 }
                 Err(error) => {
                     warn_unless_outage!(%error, "cannot renew the node lease");
@@ -93,7 +104,7 @@ impl NodeLease {
                     let least =
                         (API_RETRY_FIRST * 4).min(self.renew_interval).mul_f64(pacer.pace().interval().as_secs_f64());
                     // All servers may just be slow, so retries wait longer for them.
-                    ((wait / 8).max(least), API_RESPONSE_TIMEOUT)
+                    ((wait / 8).max(least).saturating_sub(took), API_RESPONSE_TIMEOUT)
                 }
             };
         }
@@ -168,6 +179,11 @@ impl NodeLease {
     }
 }
 
+/// Four times the slowest recent renewal: it rises at once, and falls slowly.
+fn next_timeout(timeout: Duration, took: Duration) -> Duration {
+    (timeout * 15 / 16).max(4 * took).clamp(LEASE_RESPONSE_TIMEOUT_MIN, LEASE_RESPONSE_TIMEOUT_MAX)
+}
+
 /// Until when a renewal lets the fenced pods run, and the seconds that it has to state for that.
 ///
 /// A lease is never shortened, because a shim sleeps until the end that it has read. So after a step to a faster pace,
@@ -181,6 +197,15 @@ fn extension(now: Duration, duration: Duration, end: Duration) -> (Duration, u64
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_timeout_of_a_renewal_follows_the_distance_of_the_server() {
+        let after = |took_ms, renewals| {
+            let took = Duration::from_millis(took_ms);
+            (0..renewals).fold(LEASE_RESPONSE_TIMEOUT, |timeout, _| next_timeout(timeout, took)).as_millis()
+        };
+        assert_eq!([after(5, 20), after(300, 20), after(1600, 1)], [700, 1200, 3000]);
+    }
 
     #[test]
     fn a_renewal_never_states_less_than_the_pods_may_still_run() {

@@ -84,6 +84,8 @@ pub(crate) const REMEMBERED_CLIENTS_MAX: u32 = 65_536;
 /// How often a node that takes over the address of a load balancer tells its neighbours, in case packets get lost.
 pub const ARP_ANNOUNCEMENTS: u32 = 5;
 pub const ARP_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// A virtual address that is not renewed for this long leaves its link. The kernel counts whole seconds.
+pub const VIRTUAL_ADDRESS_LIFETIME: Duration = Duration::from_secs(2);
 /// A CNI plugin that takes longer is killed.
 pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
 

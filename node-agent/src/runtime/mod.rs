@@ -31,7 +31,7 @@ pub use client::{
 pub use container::{User, UserError, lookup_user};
 pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::{Cni, Netlink, announce};
+pub use network::{Cni, Netlink, announce, hold_address};
 pub use shim::shim_main;
 pub(crate) use sys::is_clock_synchronised;
 pub use sys::{freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread};

@@ -8,6 +8,9 @@
 //! get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a server. Hiccups shorter than the
 //! grace period do not start that time again, or an overloaded server would never find a node dead.
 //!
+//! A quick election is no outage. A node whose Lease was renewed since the last one keeps its standing under the new
+//! leader, and its silence counts from that leader's start.
+//!
 //! An overloaded control plane hears most nodes just in time, and so is never deaf. But their heartbeats lag. The worse
 //! that is, the longer a silent node keeps its pods.
 //!
@@ -35,6 +38,10 @@ const LAG_SAMPLE_PART: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Heartbeats {
     grace: Duration,
+    /// See [`ControllersConfig::steady_revision`].
+    ///
+    /// [`ControllersConfig::steady_revision`]: crate::controllers::ControllersConfig::steady_revision
+    steady_revision: Option<u64>,
     nodes: BTreeMap<String, Heartbeat>,
     /// Before the first lists are complete, a heartbeat may be of any age.
     is_listed: bool,
@@ -70,6 +77,8 @@ struct Heartbeat {
     interval: Duration,
     lag: Lag,
     standing: Standing,
+    /// Only the last leader has heard it.
+    is_inherited: bool,
     /// The Node exists, and is not known to have failed.
     is_expected: bool,
     is_ready: bool,
@@ -103,8 +112,9 @@ impl Heartbeat {
 }
 
 impl Heartbeats {
-    pub(crate) fn new(grace: Duration) -> Self {
+    pub(crate) fn new(grace: Duration, steady_revision: Option<u64>) -> Self {
         Self {
+            steady_revision,
             grace: grace.clamp(limits::NODE_GRACE_MIN, limits::NODE_GRACE_MAX),
             nodes: BTreeMap::new(),
             is_listed: false,
@@ -128,12 +138,20 @@ impl Heartbeats {
 
     pub(crate) fn record_lease(&mut self, lease: &Lease, now: Timestamp) {
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()).map(|time| time.0);
+        let is_inherited =
+            !self.is_listed && self.steady_revision.is_some_and(|steady| lease.resource_version_number() > steady);
+        let grace = self.grace;
+
         let is_new = self.update(lease.name(), now, |heartbeat| {
             // Any change counts, because the agent's clock may be set back.
             let Some(sent) = renewed.filter(|_| renewed != heartbeat.lease) else { return false };
             heartbeat.interval = now.duration_since(heartbeat.renewed_at).try_into().unwrap_or_default();
             (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
             heartbeat.lag.record(sent, now);
+            if is_inherited {
+                // The longest interval, because its agent may have to leave the server that has died.
+                (heartbeat.standing, heartbeat.is_inherited, heartbeat.interval) = (Standing::Steady, true, grace);
+            }
             if let Some(duration) = stretched_duration(lease) {
                 heartbeat.excused_until = heartbeat.excused_until.max(now + duration);
             }
@@ -178,6 +196,7 @@ impl Heartbeats {
             interval: Duration::ZERO,
             lag: Lag::default(),
             standing: Standing::Unheard,
+            is_inherited: false,
             is_expected: false,
             is_ready: false,
             excused_until: Timestamp::MIN,
@@ -196,6 +215,7 @@ impl Heartbeats {
         (heartbeat.seen_at, self.heard_at) = (now, now);
         if self.is_listed {
             heartbeat.standing = if is_steady { Standing::Steady } else { Standing::Heard };
+            heartbeat.is_inherited = false;
         }
     }
 
@@ -254,7 +274,8 @@ impl Heartbeats {
         let heartbeat = self.nodes.get(lease.name())?;
         let mut duration = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
         // We have not seen what it stated before.
-        if heartbeat.standing == Standing::Unheard && lease.annotation(RENEW_SECONDS).is_some() {
+        let is_unheard = heartbeat.standing == Standing::Unheard || heartbeat.is_inherited;
+        if is_unheard && lease.annotation(RENEW_SECONDS).is_some() {
             duration = duration.max(Pace::SLOWEST.duration());
         }
         // The node counts from before the renewal that we have seen.

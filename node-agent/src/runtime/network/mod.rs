@@ -15,6 +15,7 @@ pub(crate) mod netlink;
 pub(crate) mod nftables;
 mod repair;
 pub(crate) mod sysctls;
+mod virtual_address;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,6 +40,7 @@ use ipam::Ipam;
 pub use netlink::Netlink;
 use nftables::Socket;
 use sysctls::set;
+pub use virtual_address::hold_address;
 
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";

@@ -11,6 +11,7 @@ mod wireguard;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
+use std::time::Duration;
 
 use kontiki_rules::network::{Family, octets};
 pub(crate) use notices::{Notices, bind_as_agent};
@@ -21,6 +22,7 @@ pub(crate) use wireguard::WireGuard;
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 const VETH_INFO_PEER: u16 = 1;
+const IPV4_BITS: u8 = 32;
 pub(crate) const ETHERNET_MTU: u32 = 1500;
 
 /// A netlink socket in the network namespace in which it was opened.
@@ -145,14 +147,20 @@ impl Netlink {
     }
 
     pub fn add_address(&mut self, index: u32, address: IpAddr, prefix_length: u8) -> io::Result<()> {
-        let mut request = Encoder::new(libc::RTM_NEWADDR, CREATE_OR_REPLACE);
-        // Duplicate address detection would block an IPv6 address for a second.
-        let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
-        request.raw(&[family(address), prefix_length, flags, 0]);
-        request.raw(&index.to_ne_bytes());
-        request.attribute(libc::IFA_LOCAL, &octets(address));
-        request.attribute(libc::IFA_ADDRESS, &octets(address));
+        self.exchange(address_request((libc::RTM_NEWADDR, CREATE_OR_REPLACE), index, address, prefix_length))
+    }
+
+    /// Adds an IPv4 address without a network, or renews its lifetime.
+    pub(crate) fn add_host_address(&mut self, index: u32, address: IpAddr, lifetime: Duration) -> io::Result<()> {
+        let mut request = address_request((libc::RTM_NEWADDR, CREATE_OR_REPLACE), index, address, IPV4_BITS);
+        // `ifa_cacheinfo`: the preferred and the valid lifetime, and two time stamps.
+        let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        request.attribute(libc::IFA_CACHEINFO, [seconds, seconds, 0, 0].map(u32::to_ne_bytes).as_flattened());
         self.exchange(request)
+    }
+
+    pub(crate) fn delete_host_address(&mut self, index: u32, address: IpAddr) -> io::Result<()> {
+        self.exchange(address_request((libc::RTM_DELADDR, 0), index, address, IPV4_BITS))
     }
 
     /// Sends everything through a gateway on the link of an interface, even if no address shares a network with it.
@@ -182,6 +190,17 @@ impl Netlink {
             }
         }
     }
+}
+
+fn address_request((kind, flags): (u16, i32), index: u32, address: IpAddr, prefix_length: u8) -> Encoder {
+    let mut request = Encoder::new(kind, flags);
+    // Duplicate address detection would block an IPv6 address for a second.
+    let flags = if address.is_ipv6() { libc::IFA_F_NODAD as u8 } else { 0 };
+    request.raw(&[family(address), prefix_length, flags, 0]);
+    request.raw(&index.to_ne_bytes());
+    request.attribute(libc::IFA_LOCAL, &octets(address));
+    request.attribute(libc::IFA_ADDRESS, &octets(address));
+    request
 }
 
 fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {

@@ -52,12 +52,35 @@ fn a_node_keeps_its_pods_longer_while_the_heartbeats_of_most_others_lag() {
 }
 
 #[test]
-fn after_a_start_or_an_election_a_node_has_40_seconds_to_return() {
+fn after_a_start_a_node_has_40_seconds_to_return() {
     let mut timeline = Timeline::of(&["a", "b"]);
     assert_eq!(timeline.verdicts("a", &["b"]), (Some(40), Some(40)));
     let wake_at = timeline.plan(&NodeHealth, &Key::cluster("a")).wake_at;
     assert_eq!(wake_at, Some(at(4)), "it may return and fail before");
     assert_eq!(timeline.until(1, &["a", "b"]).verdicts("a", &["b"]), (Some(5), Some(5)));
+}
+
+/// The leases of `a`, `b` and `c` were last renewed at revision 10.
+fn elected(steady_revision: u64) -> Timeline {
+    let objects = ["a", "b", "c"].into_iter().flat_map(|name| {
+        let mut lease = lease(name, 0);
+        lease["metadata"]["resourceVersion"] = "10".into();
+        [node(name, "True", Value::Null), lease]
+    });
+    let config = ControllersConfig { steady_revision: Some(steady_revision), ..config() };
+    Timeline { cluster: Cluster::new(&config).with(objects), second: 0, version: 10 }
+}
+
+#[test]
+fn a_quick_election_is_no_outage() {
+    assert_eq!(elected(9).verdicts("a", &["b", "c"]), (Some(4), Some(4)));
+    assert_eq!(elected(9).until(2, &[]).verdicts("a", &["b", "c"]), (Some(4), Some(4)), "agents that change servers");
+}
+
+#[test]
+fn after_an_election_the_short_grace_needs_most_nodes_and_a_recent_lease() {
+    assert_eq!(elected(9).verdicts("a", &["b"]), (Some(40), None));
+    assert_eq!(elected(10).verdicts("a", &["b", "c"]), (Some(40), Some(40)), "it has not returned from an outage");
 }
 
 #[test]
