@@ -37,9 +37,13 @@ pub(super) struct Tls {
 }
 
 impl Link {
+    pub(super) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        timeout(self.timeouts.connect.unwrap_or(INGRESS_CONNECT_TIMEOUT), TcpStream::connect(address)).await?
+    }
+
     pub(super) async fn open(&self, address: SocketAddr) -> io::Result<Stream> {
-        let Timeouts { connect, read, send } = self.timeouts;
-        let stream = timeout(connect.unwrap_or(INGRESS_CONNECT_TIMEOUT), TcpStream::connect(address)).await??;
+        let Timeouts { read, send, .. } = self.timeouts;
+        let stream = self.connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = Watched::new(stream, read.unwrap_or(INGRESS_SILENCE_MAX), send.unwrap_or(INGRESS_SILENCE_MAX));
         let Some(tls) = &self.tls else { return Ok(Either::Left(stream)) };

@@ -1,7 +1,8 @@
 //! Connections of the Ingress proxy to pods.
 //!
 //! They are kept for the next request. If a pod cannot be reached, the next one is tried. A request that a pod may have seen
-//! is repeated only if it does no harm twice, and only after the pod has closed a kept connection.
+//! is repeated only if it does no harm twice, and only after the pod has closed a kept connection or has become
+//! unreachable: a machine that loses power closes nothing.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock and spawns tasks")]
 
@@ -21,7 +22,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 
 use super::link::Link;
-use crate::limits::{INGRESS_ATTEMPTS_MAX, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR, INGRESS_KEPT_MAX};
+use crate::limits::{
+    INGRESS_ATTEMPTS_MAX, INGRESS_CHECK_AFTER, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR, INGRESS_KEPT_MAX,
+    INGRESS_SUSPECT_FOR,
+};
 use crate::network::ingress::endpoints::Protocol;
 
 pub(crate) type RequestBody = Either<Limited<Incoming>, Empty<Bytes>>;
@@ -70,6 +74,8 @@ pub(crate) struct Pods(Mutex<Kept>);
 struct Kept {
     connections: HashMap<Key, Vec<(Connection, Instant)>>,
     swept: Option<Instant>,
+    /// When pods could last not be reached.
+    suspects: HashMap<SocketAddr, Instant>,
 }
 
 enum Connection {
@@ -87,20 +93,43 @@ impl Pods {
         mut request: Request<RequestBody>,
     ) -> Result<(Response<Incoming>, SocketAddr), Failure> {
         let mut last = Failure::Unreachable(io::ErrorKind::NotFound.into());
-        for address in addresses.iter().take(INGRESS_ATTEMPTS_MAX) {
-            match self.send_to(&(*address, link.clone()), request).await {
+        let order = self.in_order(addresses);
+        for (attempt, address) in order.iter().enumerate() {
+            let has_other = attempt + 1 < order.len();
+            match self.send_to(&(*address, link.clone()), request, has_other).await {
                 Ok(response) => return Ok((response, *address)),
                 Err((failure, Some(unsent))) => (last, request) = (failure, unsent),
                 Err((failure, None)) => return Err(failure),
+            }
+            if matches!(&last, Failure::Unreachable(error) if is_silent(error)) {
+                self.0.lock().suspects.insert(*address, Instant::now());
             }
         }
         Err(last)
     }
 
-    async fn send_to(&self, key: &Key, mut request: Request<RequestBody>) -> Attempt {
+    /// The pods to try, suspects last.
+    fn in_order(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut kept = self.0.lock();
+        kept.suspects.retain(|_, since| since.elapsed() < INGRESS_SUSPECT_FOR);
+
+        let suspects = &kept.suspects;
+        let only = |is_suspect| addresses.iter().filter(move |address| suspects.contains_key(address) == is_suspect);
+        only(false).chain(only(true)).take(INGRESS_ATTEMPTS_MAX).copied().collect()
+    }
+
+    async fn send_to(&self, key: &Key, mut request: Request<RequestBody>, has_other: bool) -> Attempt {
         while let Some(connection) = self.take(key) {
             let copy = repeatable(&request);
-            match self.send_on(connection, key, request).await {
+            let sent = tokio::select! {
+                biased;
+                sent = self.send_on(connection, key, request) => sent,
+                error = unreachable(key), if has_other && copy.is_some() => {
+                    self.0.lock().connections.remove(key);
+                    return Err((Failure::Unreachable(error), copy));
+                }
+            };
+            match sent {
                 Ok(response) => return Ok(response),
                 // The pod may close a connection at the moment of the next request.
                 Err((error, unsent)) => match unsent.or_else(|| copy.filter(|_| is_closed(&error))) {
@@ -200,6 +229,19 @@ impl Connection {
             Self::Http2(sender) => sender.is_ready(),
         }
     }
+}
+
+/// Returns only if the pod's machine does not answer. A pod that refuses is there, and may be finishing its requests.
+async fn unreachable((address, link): &Key) -> io::Error {
+    tokio::time::sleep(INGRESS_CHECK_AFTER).await;
+    match link.connect(*address).await.map(drop) {
+        Err(error) if is_silent(&error) => error,
+        _ => std::future::pending().await,
+    }
+}
+
+fn is_silent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable)
 }
 
 /// A copy of a request that does no harm when a pod gets it twice.

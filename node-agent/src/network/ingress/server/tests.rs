@@ -300,6 +300,39 @@ async fn only_harmless_requests_are_repeated() {
     }
 }
 
+/// Answers one request, and then neither that connection nor a new one, whose SYN finds the backlog full.
+async fn pod_that_loses_power(address: SocketAddr, lost: tokio::sync::oneshot::Sender<()>) -> AbortOnDropHandle<()> {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(address).unwrap();
+    let listener = socket.listen(0).unwrap();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let _in_backlog = TcpStream::connect(address).await.unwrap();
+        let _ = stream.read(&mut [0; 4096]).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlast").await.unwrap();
+        let _ = stream.read(&mut [0; 4096]).await;
+        lost.send(()).unwrap();
+        std::future::pending::<()>().await;
+    }))
+}
+
+#[tokio::test]
+async fn a_request_on_a_kept_connection_to_a_dead_machine_goes_to_another_pod() {
+    let port = pod().await;
+    let (lost, mut has_lost_a_request) = tokio::sync::oneshot::channel();
+    let _dying = pod_that_loses_power(([127, 0, 0, 2], port).into(), lost).await;
+    let world = World::start(port, &[1, 2], None).await;
+
+    for _ in 0..100 {
+        let response = world.ask("GET / HTTP/1.1\nHost: shop.org\nConnection: close\n\n").await;
+        assert!(summary(&response).starts_with("200 "), "{response}");
+        if has_lost_a_request.try_recv().is_ok() {
+            return;
+        }
+    }
+    panic!("the second pod was never tried again");
+}
+
 #[tokio::test]
 async fn restrictions_of_access_hold() {
     let world = World::start(pod().await, &[1], None).await;
