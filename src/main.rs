@@ -180,7 +180,9 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Image(arguments) => image::run(&arguments),
-        Command::Bench(arguments) => kontiki_bench::run(&arguments),
+        Command::Bench(arguments) => {
+            kontiki_bench::run_beside(&arguments, &|access| local::Server::here().store_access(access))
+        }
         Command::Backup(arguments) => backup::run(&arguments),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),

@@ -1,5 +1,6 @@
 //! What an operator does after the first day, on simulated machines: `docs/operations.md`.
 
+mod api_address;
 mod backup;
 mod drill;
 mod identity;

@@ -2,6 +2,7 @@
 
 mod alert_rules;
 mod bench;
+mod bench_faults;
 mod hostile_clients;
 mod memory;
 mod python_clients;

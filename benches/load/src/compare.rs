@@ -170,6 +170,7 @@ mod tests {
             operations: 1,
             errors: 0,
             error: None,
+            gap_us: 0,
             seconds: 1.0,
             per_second,
             latency_us: Latency::of(&latency),

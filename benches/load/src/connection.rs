@@ -5,9 +5,12 @@
 
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -18,16 +21,41 @@ use http::{HeaderValue, Request, Response};
 use http_body::Frame;
 use http_body_util::BodyExt as _;
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
 use tonic::body::Body;
-use tower::Service;
+use tonic::{Code, Status};
+use tower::{Service, ServiceExt as _};
 
 use crate::access::{self, Access, CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than servers work on a request.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+const UNACKNOWLEDGED_MS_MAX: u32 = 5000;
+/// A step that must succeed gives up after this time.
+pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// After a failure, so as not to flood a server that rejects requests immediately.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// A connection that sends the user's token.
+/// A connection that sends the user's token. After a failure, it goes on with the next endpoint, as etcd's client does.
+/// It repeats no request. Clones share it.
 #[derive(Clone)]
-pub(crate) enum Connection {
+pub(crate) struct Connection(Arc<Route>);
+
+struct Route {
+    access: Access,
+    endpoints: Vec<String>,
+    /// The number of endpoints given up so far, which selects the current one.
+    turn: AtomicUsize,
+    /// With the turn in which it was opened.
+    open: Mutex<Option<(usize, Transport)>>,
+}
+
+#[derive(Clone)]
+enum Transport {
     Plain(Direct),
     /// Through tonic's channel: encryption costs more than the second write.
     Secure(access::Connection),
@@ -38,12 +66,85 @@ pub(crate) enum Connection {
 /// # Errors
 /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
 pub(crate) async fn connect(access: &Access, endpoint: &str) -> Result<Connection> {
-    if endpoint.starts_with("https://") {
-        return access.connect(endpoint).await.map(Connection::Secure);
+    connect_to_any(access, vec![endpoint.to_owned()]).await
+}
+
+/// [`connect`] to the first of `endpoints` that can be reached.
+pub(crate) async fn connect_to_any(access: &Access, endpoints: Vec<String>) -> Result<Connection> {
+    let route = Route { access: access.clone(), endpoints, turn: AtomicUsize::new(0), open: Mutex::default() };
+    route.transport().await?;
+    Ok(Connection(Arc::new(route)))
+}
+
+impl Connection {
+    /// Moves on to the next endpoint, because this one has stopped delivering.
+    pub(crate) fn leave(&self) {
+        self.0.turn.fetch_add(1, Ordering::Relaxed);
     }
-    let token = access.token(endpoint).await?;
-    let direct = Direct::connect(endpoint.trim_start_matches("http://").trim_end_matches('/'), token).await;
-    direct.map(Connection::Plain).with_context(|| format!("cannot reach {endpoint}"))
+}
+
+impl Route {
+    /// Tries each endpoint once if there is no connection.
+    async fn transport(&self) -> Result<(usize, Transport)> {
+        let mut open = self.open.lock().await;
+        let mut first_error = None;
+        for _ in &self.endpoints {
+            let turn = self.turn.load(Ordering::Relaxed);
+            if let Some(current) = open.as_ref().filter(|(opened, _)| *opened == turn) {
+                return Ok(current.clone());
+            }
+
+            let endpoint = &self.endpoints[turn % self.endpoints.len()];
+            let connected = timeout(CONNECT_TIMEOUT, Transport::connect(&self.access, endpoint)).await;
+            match connected.unwrap_or_else(|_| Err(anyhow!("cannot reach {endpoint}: timed out"))) {
+                Ok(transport) => return Ok(open.insert((turn, transport)).clone()),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+            self.give_up(turn);
+        }
+        Err(first_error.unwrap_or_else(|| anyhow!("there is no endpoint")))
+    }
+
+    /// Of all calls that fail in one turn, only the first moves on.
+    fn give_up(&self, turn: usize) {
+        let _ = self.turn.compare_exchange(turn, turn + 1, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        let (turn, transport) = self.transport().await.map_err(|error| Status::unavailable(format!("{error:#}")))?;
+        let answer = timeout(RESPONSE_TIMEOUT, transport.call(request)).await;
+        let answer = answer.unwrap_or_else(|_| Err(Status::unavailable("no response in time").into()));
+
+        // A member that is cut off from the others says so in the headers.
+        let is_unavailable = |response: &Response<Body>| {
+            Status::from_header_map(response.headers()).is_some_and(|status| status.code() == Code::Unavailable)
+        };
+        if answer.is_err() || (self.endpoints.len() > 1 && answer.as_ref().is_ok_and(is_unavailable)) {
+            self.give_up(turn);
+        }
+        answer
+    }
+}
+
+impl Transport {
+    async fn connect(access: &Access, endpoint: &str) -> Result<Self> {
+        if endpoint.starts_with("https://") {
+            return access.connect(endpoint).await.map(Self::Secure);
+        }
+        let token = access.token(endpoint).await?;
+        let direct = Direct::connect(endpoint.trim_start_matches("http://").trim_end_matches('/'), token).await;
+        direct.map(Self::Plain).with_context(|| format!("cannot reach {endpoint}"))
+    }
+
+    async fn call(self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        match self {
+            Self::Plain(mut direct) => {
+                std::future::poll_fn(|context| direct.sender.poll_ready(context)).await?;
+                direct.send(request).await
+            }
+            Self::Secure(channel) => Ok(Box::pin(channel.oneshot(request)).await?.map(Body::new)),
+        }
+    }
 }
 
 impl Service<Request<Body>> for Connection {
@@ -51,27 +152,37 @@ impl Service<Request<Body>> for Connection {
     type Error = Failure;
     type Future = BoxFuture<'static, Result<Response<Body>, Failure>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        match self {
-            Self::Plain(direct) => direct.sender.poll_ready(context).map_err(Into::into),
-            Self::Secure(channel) => channel.poll_ready(context).map_err(Into::into),
-        }
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        match self {
-            Self::Plain(direct) => Box::pin(direct.send(request)),
-            Self::Secure(channel) => {
-                let answer = channel.call(request);
-                Box::pin(async { Ok(answer.await?.map(Body::new)) })
-            }
+        Box::pin(self.0.clone().call(request))
+    }
+}
+
+/// Repeats a step that does no harm twice, for as long as an outage may last. Fails at once for any other reason, such
+/// as a missing permission.
+pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
+    mut step: impl FnMut() -> F,
+) -> Result<T, Status> {
+    let deadline = Instant::now() + OUTAGE_MAX;
+    loop {
+        match step().await {
+            Err(status) if is_outage(&status) && Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            outcome => return outcome,
         }
     }
 }
 
+pub(crate) fn is_outage(status: &Status) -> bool {
+    use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
+    matches!(status.code(), Unavailable | Unknown | Internal | Cancelled | DeadlineExceeded)
+}
+
 /// An HTTP/2 connection in plaintext.
 #[derive(Clone)]
-pub(crate) struct Direct {
+struct Direct {
     sender: SendRequest<Bytes>,
     authority: Authority,
     token: Option<HeaderValue>,
@@ -82,6 +193,8 @@ impl Direct {
         let token = token.map(HeaderValue::try_from).transpose().context("the server returned an invalid token")?;
         let stream = TcpStream::connect(authority).await?;
         stream.set_nodelay(true)?;
+        // A machine that loses power closes no connection.
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let (sender, connection) = builder.handshake(stream).await?;

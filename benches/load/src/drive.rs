@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
 use rustix::process::Signal;
+use tokio::task::JoinSet;
 use tonic::Status;
 
+use crate::connection::RETRY_PAUSE;
 use crate::load::{Kind, Load};
 use crate::measure::{self, Latency, Meter, Sample, histogram, micros};
 use crate::operations::{self, Keys, Known};
@@ -55,37 +57,64 @@ pub(crate) struct Tally {
     pub operations: u64,
     pub errors: u64,
     pub error: Option<String>,
+    /// The longest time for which a client got only errors.
+    pub gap: Duration,
+    /// When the first of the latest operations that failed was due.
+    failing_since: Option<Instant>,
     /// The time in which these operations ran.
     pub span: Option<(Instant, Instant)>,
 }
 
 impl Default for Tally {
     fn default() -> Self {
-        Self { latency: histogram(), operations: 0, errors: 0, error: None, span: None }
+        Self {
+            latency: histogram(),
+            operations: 0,
+            errors: 0,
+            error: None,
+            gap: Duration::ZERO,
+            failing_since: None,
+            span: None,
+        }
     }
 }
 
 impl Tally {
+    pub(crate) fn over(span: (Instant, Instant)) -> Self {
+        Self { span: Some(span), ..Self::default() }
+    }
+
     pub(crate) fn note(&mut self, window: &Window, from: Instant, outcome: Result<(), Status>) {
-        if !window.counts(from) {
-            return;
+        if window.counts(from) {
+            self.count(from, outcome);
         }
-        match outcome {
+    }
+
+    pub(crate) fn count(&mut self, from: Instant, outcome: Result<(), Status>) {
+        let failing_since = match outcome {
             Ok(()) => {
                 self.operations += 1;
                 self.latency.saturating_record(micros(from.elapsed()));
+                self.failing_since.take()
             }
             Err(status) => {
                 self.errors += 1;
                 self.error.get_or_insert_with(|| status.message().to_owned());
+                Some(*self.failing_since.get_or_insert(from))
             }
-        }
+        };
+        self.gap = self.gap.max(failing_since.map_or(Duration::ZERO, |since| since.elapsed()));
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.latency.add(&other.latency).expect("all have the same bounds");
         self.operations += other.operations;
+        self.add_failures(other);
+    }
+
+    pub(crate) fn add_failures(&mut self, other: &Self) {
         self.errors += other.errors;
+        self.gap = self.gap.max(other.gap);
         if self.error.is_none() {
             self.error.clone_from(&other.error);
         }
@@ -114,6 +143,7 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
         operations: tally.operations,
         errors: tally.errors,
         error: tally.error,
+        gap_us: micros(tally.gap),
         seconds,
         per_second: tally.operations as f64 / seconds,
         latency_us: Latency::of(&tally.latency),
@@ -140,6 +170,7 @@ pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
         operations: 1,
         errors: 0,
         error: None,
+        gap_us: 0,
         seconds: took.as_secs_f64(),
         per_second: 1.0 / took.as_secs_f64(),
         latency_us: Latency::of(&latency),
@@ -210,17 +241,15 @@ const CONNECTIONS_MAX: u32 = 100;
 async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan: &Plan) -> Tally {
     let window = Window::starting_now(plan);
     let count = u32::try_from(clients.len()).unwrap_or(u32::MAX).max(1);
-    let tasks: Vec<_> = clients
-        .enumerate()
-        .map(|(number, client)| {
-            let pace = plan.rate.map(|rate| Pace::of(rate, count, number as u32, window.begin));
-            tokio::spawn(one_client(client, window, pace))
-        })
-        .collect();
-    let mut all = Tally { span: Some((window.from, window.until)), ..Tally::default() };
-    for task in tasks {
-        all.add(&task.await.expect("clients do not panic"));
+    // A set, so that an interruption stops the clients.
+    let mut tasks = JoinSet::new();
+    for (number, client) in clients.enumerate() {
+        let pace = plan.rate.map(|rate| Pace::of(rate, count, number as u32, window.begin));
+        tasks.spawn(one_client(client, window, pace));
     }
+
+    let mut all = Tally::over((window.from, window.until));
+    tasks.join_all().await.iter().for_each(|tally| all.add(tally));
     all
 }
 
@@ -263,8 +292,11 @@ async fn one_client<O: Operate>(mut client: O, window: Window, mut pace: Option<
         let failed = outcome.is_err();
         tally.note(&window, start, outcome);
         if failed {
-            // Back off, so as not to flood a server that rejects requests immediately.
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            // An open loop would go on with all that fell due during an outage that outlasts the run.
+            if Instant::now() >= window.until {
+                return tally;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
@@ -300,6 +332,17 @@ mod tests {
         let slow: u64 = slow.map(|value| value.count_since_last_iteration()).sum();
         assert!((5..=15).contains(&slow), "{slow} of {}", tally.operations);
         assert!((30..=40).contains(&tally.operations), "{}", tally.operations);
+    }
+
+    #[test]
+    fn a_gap_lasts_from_the_first_failure_to_the_next_success() {
+        let (mut tally, now) = (Tally::default(), Instant::now());
+        let ago = |seconds| now - Duration::from_secs(seconds);
+        tally.count(ago(9), Ok(()));
+        tally.count(ago(4), Err(Status::unavailable("down")));
+        tally.count(ago(2), Err(Status::unavailable("still down")));
+        tally.count(ago(0), Ok(()));
+        assert_eq!((tally.gap.as_secs(), tally.errors, tally.failing_since), (4, 2, None));
     }
 
     #[tokio::test]

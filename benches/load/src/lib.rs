@@ -4,18 +4,22 @@
 //! interval of the paired ratios excludes 1. CPU time, bytes written and memory are measured only for servers that the
 //! benchmark starts itself, with `--start` or `--etcd-bin`.
 //!
-//! [`kubernetes`] does the same for Kubernetes clusters. [`verify`] checks guarantees instead of speed.
+//! [`kubernetes`] does the same for Kubernetes clusters. [`verify`] checks guarantees instead of speed, and [`live`] a
+//! fail-over of the user's own cluster.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
 
 pub mod access;
+mod clean_up;
 mod compare;
 mod connection;
 mod disk;
+mod distance;
 mod drive;
 mod failover;
 mod isolation;
 mod kubernetes;
+mod live;
 mod load;
 mod measure;
 mod namespace;
@@ -26,7 +30,9 @@ mod responses;
 mod servers;
 mod table;
 mod threads;
+mod timeline;
 mod verify;
+mod watch_stream;
 mod watchers;
 
 use std::io::IsTerminal;
@@ -49,8 +55,16 @@ use self::servers::{Server, Servers};
 /// Only the debug profile has debug assertions, and it optimises neither Kontiki nor RocksDB.
 const IS_OPTIMISED: bool = !cfg!(debug_assertions);
 const NOT_OPTIMISED: &str = "this is an unoptimised build, several times slower than a release: build with --release";
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
+const ENDPOINTS_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
+/// Time for the puts of interrupted clients to take effect, so that the clean-up finds them.
+const STRAGGLER_TIME: Duration = Duration::from_millis(300);
+
+/// Finds the store of a server on this machine: its endpoint, and the given access with its certificates.
+pub type LocalStore<'a> = &'a dyn Fn(Access) -> Result<(String, Access)>;
 
 /// `kontiki bench`.
+#[allow(rustdoc::bare_urls, reason = "these comments are the help text")]
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
@@ -62,9 +76,10 @@ pub struct Arguments {
     /// List the available loads and exit.
     #[arg(long)]
     list: bool,
-    /// Comma-separated client URLs of the server to measure.
-    #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379", env = "ETCDCTL_ENDPOINTS")]
-    endpoints: String,
+    /// Comma-separated client URLs of the server to measure [default: ETCDCTL_ENDPOINTS for named loads, or else
+    /// http://127.0.0.1:2379].
+    #[arg(long, value_name = "URLS")]
+    endpoints: Option<String>,
     /// Comma-separated client URLs of a second server to compare with the first.
     #[arg(long, value_name = "URLS", conflicts_with = "etcd_bin")]
     vs: Option<String>,
@@ -78,6 +93,12 @@ pub struct Arguments {
     /// directory].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Delay the traffic between the members that are started by this much there and back, such as 200ms.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    round_trip: Option<Duration>,
+    /// Leave the keys of the loads on the server, below bench/.
+    #[arg(long)]
+    keep_keys: bool,
     /// Pairs of runs per comparison.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pairs: u32,
@@ -119,6 +140,8 @@ enum Subcommand {
     Kubernetes(kubernetes::Benchmark),
     /// Check that a new cluster of Kontiki or etcd keeps etcd's guarantees while its members fail.
     Verify(verify::Arguments),
+    /// Measure how your own cluster of Kontiki or etcd gets through a fault, such as a pulled plug.
+    Failover(live::Arguments),
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,9 +162,15 @@ struct Results {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
+    run_beside(arguments, &|access| Ok((DEFAULT_ENDPOINT.to_owned(), access)))
+}
+
+/// [`run`] on a machine that may have a server of Kontiki.
+pub fn run_beside(arguments: &Arguments, local: LocalStore) -> Result<()> {
     match arguments.subcommand.as_deref() {
         Some(Subcommand::Kubernetes(benchmark)) => return kubernetes::run(benchmark),
         Some(Subcommand::Verify(verification)) => return verify::run(verification),
+        Some(Subcommand::Failover(trial)) => return live::run(trial, local),
         None => {}
     }
     if arguments.list {
@@ -149,15 +178,47 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     }
     let owned = arguments.start || arguments.etcd_bin.is_some();
+    ensure!(owned || arguments.round_trip.is_none(), "--round-trip needs --start or --etcd-bin");
+    let possible = |fault: Fault| {
+        let is_relayed = fault == Fault::Partition && arguments.round_trip.is_some();
+        ensure!(!is_relayed, "{fault} does not work with --round-trip");
+        fault.ensure_possible(owned)
+    };
     let loads = Loads::select(&arguments.loads, |kind| match kind {
-        Kind::Failover(fault) => fault.ensure_possible(owned).is_ok(),
+        Kind::Failover(fault) => possible(fault).is_ok(),
         Kind::Restart => owned,
         _ => true,
     })?;
+
     // Fail before the first load rather than in the middle.
-    loads.faults().try_for_each(|fault| fault.ensure_possible(owned))?;
+    loads.faults().try_for_each(possible)?;
+    let endpoints = if owned { None } else { Some(arguments.chosen_endpoints()?) };
     label_build(arguments.output);
-    runtime()?.block_on(async { Signals::listen()?.interrupt(measure(arguments, &loads)).await })
+
+    runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        match endpoints {
+            Some(endpoints) => measure_running(arguments, &loads, &endpoints, &mut signals).await,
+            None => signals.interrupt(measure_started(arguments, &loads)).await,
+        }
+    })
+}
+
+impl Arguments {
+    fn chosen_endpoints(&self) -> Result<String> {
+        match (&self.endpoints, endpoints_from_environment()) {
+            (Some(given), _) => Ok(given.clone()),
+            (None, Some(found)) if self.loads.is_empty() => bail!(
+                "{ENDPOINTS_VARIABLE} names {found}, and all loads together put over a million keys there: name a \
+                 load, such as `put:1` (see --list), or the server with --endpoints, or use --start"
+            ),
+            (None, found) => Ok(found.unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned())),
+        }
+    }
+}
+
+fn endpoints_from_environment() -> Option<String> {
+    std::env::var(ENDPOINTS_VARIABLE).ok().filter(|endpoints| !endpoints.is_empty())
 }
 
 /// The label goes where the table goes, so that it stays with figures that are saved to a file.
@@ -192,7 +253,7 @@ impl Signals {
     }
 
     /// Drops the future at the next signal, which stops everything that it started.
-    async fn interrupt(&mut self, work: impl Future<Output = Result<()>>) -> Result<()> {
+    async fn interrupt<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             done = work => done,
             _ = self.interrupt.recv() => bail!("interrupted"),
@@ -202,9 +263,36 @@ impl Signals {
     }
 }
 
-async fn measure(arguments: &Arguments, loads: &Loads) -> Result<()> {
+async fn measure_started(arguments: &Arguments, loads: &Loads) -> Result<()> {
     let shared = loads.iter().any(|load| !load.kind.needs_isolation());
-    let mut servers = if shared { servers(arguments).await? } else { Servers::running(Vec::new()) };
+    let mut servers = if shared { start(arguments, Isolation::Shared).await? } else { Servers::running(Vec::new()) };
+
+    let measured = measure(arguments, loads, &mut servers).await;
+    let stopped = servers.stop().await;
+    measured.and(stopped)
+}
+
+/// Cleans up after a signal too; a second one ends that.
+async fn measure_running(arguments: &Arguments, loads: &Loads, endpoints: &str, signals: &mut Signals) -> Result<()> {
+    let mut servers = vec![signals.interrupt(Server::at("A", endpoints, &arguments.access)).await?];
+    if let Some(vs) = &arguments.vs {
+        servers.push(signals.interrupt(Server::at("B", vs, &arguments.access)).await?);
+    }
+    let mut servers = Servers::running(servers);
+
+    let measured = signals.interrupt(measure(arguments, loads, &mut servers)).await;
+    if measured.is_err() {
+        tokio::time::sleep(STRAGGLER_TIME).await;
+    }
+    for server in servers.iter().filter(|_| !arguments.keep_keys) {
+        if let Err(error) = signals.interrupt(clean_up::after(loads, server)).await {
+            eprintln!("warning: cannot remove the keys below bench/ from {}: {error:#}", server.name());
+        }
+    }
+    measured
+}
+
+async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) -> Result<()> {
     let mut results = Results {
         optimised: IS_OPTIMISED,
         servers: servers.describe(),
@@ -213,11 +301,12 @@ async fn measure(arguments: &Arguments, loads: &Loads) -> Result<()> {
         failovers: Vec::new(),
     };
     let table = arguments.output == Output::Table;
-    if table && shared {
+    if table {
         table::print_servers(&results.servers);
     }
-    // Report partial results when a load fails, and before stopping the servers, which may fail too.
-    let measured = measure_all(arguments, loads, &mut servers, &mut results).await;
+
+    // Report partial results when a load fails.
+    let measured = measure_all(arguments, loads, servers, &mut results).await;
     if let Some(dir) = &arguments.report {
         let page = report::write(dir, &results).with_context(|| format!("cannot write to {}", dir.display()))?;
         eprintln!("{}", page.display());
@@ -225,8 +314,11 @@ async fn measure(arguments: &Arguments, loads: &Loads) -> Result<()> {
     if !table {
         println!("{}", serde_json::to_string_pretty(&results)?);
     }
-    let stopped = servers.stop().await;
-    measured.and(stopped)
+    measured?;
+
+    let troubled = results.runs.iter().filter(|run| run.errors > 0).count();
+    ensure!(troubled == 0, "{troubled} of {} runs had errors, which their latencies leave out", results.runs.len());
+    Ok(())
 }
 
 async fn measure_all(arguments: &Arguments, loads: &Loads, servers: &mut Servers, results: &mut Results) -> Result<()> {
@@ -297,18 +389,7 @@ async fn fail_isolated(arguments: &Arguments, fault: Fault) -> Result<(Vec<serve
 }
 
 async fn start(arguments: &Arguments, isolation: Isolation) -> Result<Servers> {
-    Servers::start(isolation, arguments.dir.as_deref(), arguments.etcd_bin.as_deref()).await
-}
-
-async fn servers(arguments: &Arguments) -> Result<Servers> {
-    if arguments.start || arguments.etcd_bin.is_some() {
-        return start(arguments, Isolation::Shared).await;
-    }
-    let mut servers = vec![Server::at("A", &arguments.endpoints, &arguments.access).await?];
-    if let Some(vs) = &arguments.vs {
-        servers.push(Server::at("B", vs, &arguments.access).await?);
-    }
-    Ok(Servers::running(servers))
+    Servers::start(isolation, arguments.dir.as_deref(), arguments.etcd_bin.as_deref(), arguments.round_trip).await
 }
 
 /// Runs one load: on A alone, or on A and B in the order A B, B A, A B …

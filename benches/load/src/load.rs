@@ -133,6 +133,21 @@ impl Kind {
         matches!(self, Self::Failover(fault) if fault.needs_isolation())
     }
 
+    /// The directories below `bench/` that it writes to.
+    pub(crate) fn directories(self) -> &'static [&'static str] {
+        match self {
+            Self::Put | Self::Txn | Self::Get | Self::GetSerializable => &["spread"],
+            Self::Mixed => &["spread", "mixed"],
+            Self::Range(_) => &["range"],
+            Self::PutBesideSlowWatchers | Self::WatchLatency => &["watched"],
+            Self::WatchFanOut => &["fan-out"],
+            Self::WatchResume => &["resumed"],
+            Self::Fill => &["fill"],
+            // The last two run only on members that are removed afterwards.
+            Self::LeaseGrant | Self::LeaseKeepAlive | Self::Restart | Self::Failover(_) => &[],
+        }
+    }
+
     fn named(self) -> &'static Named {
         ALL.iter().find(|named| named.kind == self).expect("every kind has a name")
     }

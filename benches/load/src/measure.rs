@@ -52,6 +52,8 @@ pub(crate) struct Sample {
     pub errors: u64,
     /// The first error.
     pub error: Option<String>,
+    /// The longest time for which a client got only errors. The latencies do not include it.
+    pub gap_us: u64,
     pub seconds: f64,
     pub per_second: f64,
     pub latency_us: Latency,
@@ -63,6 +65,17 @@ pub(crate) struct Sample {
     pub fdatasync_us: Option<Probe>,
     /// One-minute load average before the run.
     pub load_average: f64,
+}
+
+impl Sample {
+    /// `None` for a run without errors.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        let error = self.error.as_ref()?.escape_debug();
+        let (server, round, errors, gap_s) = (&self.server, self.round + 1, self.errors, self.gap_us as f64 / 1e6);
+        Some(format!(
+            "{server}, round {round}: {errors} errors, up to {gap_s:.3} s without service; the first: {error}"
+        ))
+    }
 }
 
 /// Cost of an operation, summed over all members of a server.

@@ -17,13 +17,13 @@ use rand::Rng as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::connection::Connection;
+use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, is_outage, persist};
 use crate::drive::{Operate, Tally};
 use crate::load::{Kind, Load};
-use crate::measure::micros;
 use crate::servers::Server;
 use crate::watchers;
 
@@ -67,17 +67,18 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
     };
     let connection = server.connect(1).await?.remove(0);
     let all = pb::RangeRequest { range_end: key(prefix, count), count_only: true, ..get(key(prefix, 0)) };
-    if KvClient::new(connection.clone()).range(all).await?.into_inner().count == i64::from(count) {
+    let kv = || KvClient::new(connection.clone());
+    if persist(|| async { kv().range(all.clone()).await }).await?.into_inner().count == i64::from(count) {
         return Ok(());
     }
+
     let value = keys.value();
-    let fill = |first: u32| {
-        let (mut client, value) = (KvClient::new(connection.clone()), value.clone());
-        async move {
-            let put = |number| pb::RequestOp { request: Some(Request::RequestPut(put(key(prefix, number), &value))) };
-            let success = (first..count.min(first + TXN_OPS)).map(put).collect();
-            client.txn(pb::TxnRequest { success, ..Default::default() }).await.map(drop)
-        }
+    let (kv, value) = (&kv, &value);
+    let fill = |first: u32| async move {
+        let put = |number| pb::RequestOp { request: Some(Request::RequestPut(put(key(prefix, number), value))) };
+        let txn =
+            pb::TxnRequest { success: (first..count.min(first + TXN_OPS)).map(put).collect(), ..Default::default() };
+        persist(|| async { kv().txn(txn.clone()).await }).await.map(drop)
     };
     let all = futures::stream::iter((0..count).step_by(TXN_OPS as usize).map(fill));
     all.buffered(8).try_collect::<()>().await.context("cannot put keys")
@@ -249,21 +250,33 @@ impl Operate for Grant {
 }
 
 pub(crate) struct KeepAlive {
-    requests: mpsc::Sender<pb::LeaseKeepAliveRequest>,
-    answers: Streaming<pb::LeaseKeepAliveResponse>,
+    client: LeaseClient<Connection>,
+    /// `None` after a failure.
+    stream: Option<Renewals>,
     id: i64,
 }
 
+type Renewals = (mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>);
+
 impl KeepAlive {
     pub(crate) async fn open(to: Connection) -> Result<Self, Status> {
-        let mut client = LeaseClient::new(to);
-        let id = client.lease_grant(pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }).await?.into_inner().id;
+        let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
+        let id = persist(|| async { LeaseClient::new(to.clone()).lease_grant(grant).await }).await?.into_inner().id;
+        Ok(Self { client: LeaseClient::new(to), stream: None, id })
+    }
+
+    /// Sends a renewal, on a new stream if there is none.
+    async fn send(&mut self) -> Result<Renewals, Status> {
+        let renewal = pb::LeaseKeepAliveRequest { id: self.id };
+        if let Some((requests, answers)) = self.stream.take() {
+            requests.send(renewal).await.map_err(|_| closed())?;
+            return Ok((requests, answers));
+        }
+
         let (requests, waiting) = mpsc::channel(1);
         // etcd sends response headers only after the first request.
-        requests.send(pb::LeaseKeepAliveRequest { id }).await.map_err(|_| closed())?;
-        let mut answers = client.lease_keep_alive(ReceiverStream::new(waiting)).await?.into_inner();
-        answers.message().await?;
-        Ok(Self { requests, answers, id })
+        requests.send(renewal).await.map_err(|_| closed())?;
+        Ok((requests, self.client.lease_keep_alive(ReceiverStream::new(waiting)).await?.into_inner()))
     }
 }
 
@@ -273,8 +286,11 @@ pub(crate) fn closed() -> Status {
 
 impl Operate for KeepAlive {
     async fn operate(&mut self) -> Result<(), Status> {
-        self.requests.send(pb::LeaseKeepAliveRequest { id: self.id }).await.map_err(|_| closed())?;
-        let answer = self.answers.message().await?.ok_or_else(closed)?;
+        let (requests, mut answers) = self.send().await?;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answers.message()).await.map_err(|_| closed())?;
+        let answer = answer?.ok_or_else(closed)?;
+
+        self.stream = Some((requests, answers));
         (answer.ttl > 0).then_some(()).ok_or_else(|| Status::not_found("the lease has expired"))
     }
 }
@@ -283,25 +299,43 @@ impl Operate for KeepAlive {
 pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Result<Tally> {
     let next = Arc::new(AtomicUsize::new(0));
     let begin = Instant::now();
-    let writers = clients.into_iter().map(|to| {
+    let mut writers = JoinSet::new();
+    for to in clients {
         let (mut client, next, value) = (KvClient::new(to), next.clone(), keys.value());
-        tokio::spawn(async move {
+        writers.spawn(async move {
             let mut tally = Tally::default();
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed) as u32;
                 if number >= count {
                     return Ok::<_, Status>(tally);
                 }
-                let start = Instant::now();
-                client.put(put(key("fill", number), &value)).await?;
-                tally.operations += 1;
-                tally.latency.saturating_record(micros(start.elapsed()));
+                put_counted(&mut client, put(key("fill", number), &value), &mut tally).await?;
             }
-        })
-    });
-    let mut all = Tally::default();
-    for writer in writers.collect::<Vec<_>>() {
-        all.add(&writer.await.expect("writers do not panic")?);
+        });
     }
-    Ok(Tally { span: Some((begin, Instant::now())), ..all })
+
+    let mut tallies = Vec::new();
+    while let Some(writer) = writers.join_next().await {
+        tallies.push(writer.expect("writers do not panic")?);
+    }
+    let mut all = Tally::over((begin, Instant::now()));
+    tallies.iter().for_each(|tally| all.add(tally));
+    Ok(all)
+}
+
+/// Repeats the put through an outage, and counts each attempt.
+async fn put_counted(client: &mut KvClient<Connection>, put: pb::PutRequest, tally: &mut Tally) -> Result<(), Status> {
+    let first = Instant::now();
+    loop {
+        let start = Instant::now();
+        match client.put(put.clone()).await {
+            Ok(_) => {
+                tally.count(start, Ok(()));
+                return Ok(());
+            }
+            Err(status) if is_outage(&status) && first.elapsed() < OUTAGE_MAX => tally.count(start, Err(status)),
+            Err(status) => return Err(status),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
 }

@@ -47,6 +47,9 @@ fn html(results: &Results) -> String {
     for load in loads {
         let runs: Vec<&Sample> = results.runs.iter().filter(|run| run.load == load).collect();
         let _ = writeln!(page, "<section><h2>{}</h2>", escaped(load));
+        for trouble in runs.iter().filter_map(|run| run.trouble()) {
+            let _ = writeln!(page, "<p class=\"worse\">{}</p>", escaped(&trouble));
+        }
         page.push_str(&percentiles(&runs));
         if let Some(comparison) = results.comparisons.iter().find(|comparison| comparison.load == load) {
             page.push_str(&table(comparison));

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::TryFutureExt as _;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,13 +17,15 @@ use serde::Serialize;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
+use tonic::Status;
 
 use crate::access::Access;
 use crate::connection::{self, Connection};
 use crate::disk::Disk;
+use crate::distance::Distance;
 use crate::failover::Fault;
 use crate::isolation::{Isolation, Site};
-use crate::measure::Usage;
+use crate::measure::{Usage, micros};
 use crate::netns::Link;
 use crate::threads::{PinnedConnection, Threads};
 
@@ -30,6 +33,8 @@ const MEMBERS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval while a member starts; also the accuracy of the load `restart`.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A read on a follower takes up to six round trips.
+const READY_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than any load needs.
 const QUOTA_BYTES: u64 = 8 << 30;
@@ -45,6 +50,8 @@ pub(crate) struct Description {
     pub command: Option<String>,
     /// The fault for which the server was started separately.
     pub only_for: Option<Fault>,
+    /// Added between the members.
+    pub round_trip_us: Option<u64>,
     /// Memory of the largest member before the first request.
     pub idle_bytes: Option<u64>,
 }
@@ -69,8 +76,8 @@ impl Server {
     }
 
     async fn version(&self) -> Result<String> {
-        let mut client = MaintenanceClient::new(self.connect_to(0).await?);
-        let status = client.status(pb::StatusRequest {}).await;
+        let connection = connection::connect_to_any(&self.access, self.description.endpoints.clone()).await?;
+        let status = MaintenanceClient::new(connection).status(pb::StatusRequest {}).await;
         let status =
             status.map_err(|status| anyhow::anyhow!("{}: {}", self.description.endpoints[0], status.message()));
         Ok(status?.into_inner().version)
@@ -166,25 +173,32 @@ impl Server {
     /// Opens `count` connections, spread over the endpoints and starting with the leader's, so that a single client
     /// reaches the leader directly on every server.
     pub(crate) async fn connect(&self, count: u32) -> Result<Vec<Connection>> {
-        let endpoints = self.endpoints(count).await;
-        futures::future::try_join_all(endpoints.map(|endpoint| connection::connect(&self.access, endpoint))).await
+        let routes = self.routes(count).await;
+        futures::future::try_join_all(routes.map(|route| connect_when_up(self.access.clone(), route))).await
     }
 
     /// Like [`Server::connect`], but spreads the connections over `threads`.
     pub(crate) async fn connect_pinned(&self, threads: &Threads, count: u32) -> Result<Vec<PinnedConnection>> {
-        let connections = self.endpoints(count).await.enumerate().map(|(turn, endpoint)| async move {
-            let (access, endpoint, thread) = (self.access.clone(), endpoint.clone(), threads.thread(turn));
-            let connected = thread.spawn(async move { connection::connect(&access, &endpoint).await });
+        let connections = self.routes(count).await.enumerate().map(|(turn, route)| async move {
+            let thread = threads.thread(turn);
+            let connected = thread.spawn(connect_when_up(self.access.clone(), route));
             let connection = connected.await.expect("connecting does not panic")?;
             Ok(PinnedConnection { connection, thread })
         });
         futures::future::try_join_all(connections).await
     }
 
-    async fn endpoints(&self, count: u32) -> impl Iterator<Item = &String> {
-        let first = self.find_leader().await.unwrap_or(0);
-        self.description.endpoints.iter().cycle().skip(first).take(count as usize)
+    /// For each connection, all endpoints in the order in which it tries them.
+    async fn routes(&self, count: u32) -> impl Iterator<Item = Vec<String>> {
+        let (leader, endpoints) = (self.find_leader().await.unwrap_or(0), &self.description.endpoints);
+        let route = |first| endpoints.iter().cycle().skip(first).take(endpoints.len()).cloned().collect();
+        (leader..leader + count as usize).map(route)
     }
+}
+
+async fn connect_when_up(access: Access, endpoints: Vec<String>) -> Result<Connection> {
+    let connect = || connection::connect_to_any(&access, endpoints.clone());
+    Ok(connection::persist(|| connect().map_err(|error| Status::unavailable(format!("{error:#}")))).await?)
 }
 
 /// A member that the benchmark started. The order of the fields matters: link and disk must outlive the process.
@@ -242,18 +256,27 @@ impl Member {
 pub(crate) struct Servers {
     servers: Vec<Server>,
     isolation: Isolation,
+    /// Between the members.
+    distance: Option<Distance>,
     /// Removed on drop.
     dir: Option<TempDir>,
 }
 
 impl Servers {
     pub(crate) fn running(servers: Vec<Server>) -> Self {
-        Self { servers, isolation: Isolation::Shared, dir: None }
+        Self { servers, isolation: Isolation::Shared, distance: None, dir: None }
     }
 
     /// Starts three members of Kontiki, and three of the program `etcd` if given, with their default settings.
-    pub(crate) async fn start(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
-        let mut servers = Self::start_one(isolation, dir, None).await?;
+    pub(crate) async fn start(
+        isolation: Isolation,
+        dir: Option<&Path>,
+        etcd: Option<&Path>,
+        round_trip: Option<Duration>,
+    ) -> Result<Self> {
+        let mut servers = Self::none(isolation, dir)?;
+        servers.distance = round_trip.map(Distance::new).transpose()?;
+        servers.add_kontiki().await?;
         if let Some(etcd) = etcd {
             servers.add("etcd", etcd, &[]).await?;
         }
@@ -262,20 +285,27 @@ impl Servers {
 
     /// Starts three members of the program `etcd` if given, and otherwise of Kontiki.
     pub(crate) async fn start_one(isolation: Isolation, dir: Option<&Path>, etcd: Option<&Path>) -> Result<Self> {
+        let mut servers = Self::none(isolation, dir)?;
+        match etcd {
+            Some(etcd) => servers.add("etcd", etcd, &[]).await?,
+            None => servers.add_kontiki().await?,
+        }
+        Ok(servers)
+    }
+
+    fn none(isolation: Isolation, dir: Option<&Path>) -> Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("kontiki-bench-");
         let dir = match dir {
             Some(dir) => builder.tempdir_in(dir).with_context(|| format!("cannot use {}", dir.display()))?,
             None => builder.tempdir().context("cannot use the temporary directory")?,
         };
-        let mut servers = Self { servers: Vec::new(), isolation, dir: Some(dir) };
-        if let Some(etcd) = etcd {
-            servers.add("etcd", etcd, &[]).await?;
-        } else {
-            let own = std::env::current_exe().context("cannot locate this program's executable")?;
-            servers.add("kontiki", &own, &["store"]).await?;
-        }
-        Ok(servers)
+        Ok(Self { servers: Vec::new(), isolation, distance: None, dir: Some(dir) })
+    }
+
+    async fn add_kontiki(&mut self) -> Result<()> {
+        let own = std::env::current_exe().context("cannot locate this program's executable")?;
+        self.add("kontiki", &own, &["store"]).await
     }
 
     async fn add(&mut self, name: &str, program: &Path, first: &[&str]) -> Result<()> {
@@ -284,8 +314,10 @@ impl Servers {
         let sites = self.isolation.sites(&dir, MEMBERS)?;
         let url = |address: SocketAddr| format!("http://{address}");
         let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
+        let advertise = |site: &Site| self.distance.as_ref().map_or(Ok(site.peers), |far| far.relay_to(site.peers));
+        let advertised: Vec<SocketAddr> = sites.iter().map(advertise).collect::<Result<_>>()?;
         let cluster: Vec<String> =
-            sites.iter().enumerate().map(|(i, site)| format!("m{i}={}", url(site.peers))).collect();
+            advertised.iter().enumerate().map(|(i, peers)| format!("m{i}={}", url(*peers))).collect();
         let mut members = Vec::new();
         for (i, Site { clients, peers, data_dir, link, disk }) in sites.into_iter().enumerate() {
             let words = |flags: &[(&str, String)]| -> Vec<OsString> {
@@ -298,7 +330,7 @@ impl Servers {
                 ("listen-client-urls", url(clients)),
                 ("advertise-client-urls", url(clients)),
                 ("listen-peer-urls", url(peers)),
-                ("initial-advertise-peer-urls", url(peers)),
+                ("initial-advertise-peer-urls", url(advertised[i])),
                 ("initial-cluster", cluster.join(",")),
                 ("quota-backend-bytes", QUOTA_BYTES.to_string()),
             ]));
@@ -313,6 +345,7 @@ impl Servers {
             server.await_ready(i).await?;
         }
         server.description.version = server.version().await?;
+        server.description.round_trip_us = self.distance.as_ref().map(|far| micros(far.round_trip));
         server.description.idle_bytes = Usage::by(&server.pids()).map(Usage::resident_bytes);
         self.servers.push(server);
         Ok(())
@@ -324,6 +357,10 @@ impl Servers {
 
     pub(crate) fn get(&self, which: usize) -> &Server {
         &self.servers[which]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Server> {
+        self.servers.iter()
     }
 
     pub(crate) fn get_mut(&mut self, which: usize) -> &mut Server {
@@ -351,8 +388,8 @@ async fn await_ready(access: &Access, endpoint: &str) -> Result<()> {
         let tried = async {
             let get = pb::RangeRequest { key: "bench".into(), ..Default::default() };
             let connection = connection::connect(access, endpoint).await?;
-            let read = tokio::time::timeout(Duration::from_secs(2), KvClient::new(connection).range(get)).await;
-            read.context("no response within two seconds")?.map_err(|status| anyhow::anyhow!("{}", status.message()))
+            let read = tokio::time::timeout(READY_READ_TIMEOUT, KvClient::new(connection).range(get)).await;
+            read.context("no response in time")?.map_err(|status| anyhow::anyhow!("{}", status.message()))
         };
         match tried.await {
             Ok(_) => return Ok(()),

@@ -13,6 +13,9 @@ pub(crate) fn print_servers(servers: &[Description]) {
         if let Some(command) = &server.command {
             println!("         {command}");
         }
+        if let Some(micros) = server.round_trip_us {
+            println!("         {} ms of round trip between the members", micros as f64 / 1e3);
+        }
         if let Some(bytes) = server.idle_bytes {
             println!("         {:.1} MB of memory when idle", bytes as f64 / 1e6);
         }
@@ -26,10 +29,7 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
         Some(comparison) => print_comparison(comparison),
         None => samples.iter().for_each(print_alone),
     }
-    for run in samples.iter().filter(|run| run.errors > 0) {
-        let error = run.error.as_deref().unwrap_or_default();
-        println!("  {}, round {}: {} errors, the first: {error}", run.server, run.round + 1, run.errors);
-    }
+    samples.iter().filter_map(Sample::trouble).for_each(|trouble| println!("  {trouble}"));
     let probes: Vec<f64> = samples.iter().filter_map(|run| run.fdatasync_us).map(|probe| probe.p50 as f64).collect();
     if !probes.is_empty() {
         println!("  fdatasync: {:.0} µs", median(&probes));

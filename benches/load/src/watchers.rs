@@ -2,31 +2,27 @@
 //! revision.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use futures::StreamExt as _;
-use kontiki_api::etcdserverpb as pb;
+use futures::future::try_join_all;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
-use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use kontiki_api::mvccpb;
-use pb::watch_request::RequestUnion;
 use prost::Message as _;
-use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, persist};
 use crate::drive::{Operate, Pace, Plan, Tally, Window};
-use crate::measure::micros;
 use crate::operations::{Keys, closed, get, key, put};
-use crate::responses::{self, Notification, Responses};
+use crate::responses;
 use crate::servers::Server;
 use crate::threads::PinnedConnection;
+use crate::watch_stream::WatchStream;
 
 const WATCHERS_PER_STREAM: u32 = 100;
 /// Revisions in the history per watcher that catches up. Each watches a different key, so most of the history does not
@@ -37,52 +33,31 @@ pub(crate) async fn make_history(server: &Server, keys: Keys, watchers: u32) -> 
     let connections = server.connect(16).await?;
     let value = keys.value();
     let writers = connections.into_iter().zip(0..).map(|(to, writer): (Connection, u32)| {
-        let (mut client, value) = (KvClient::new(to), value.clone());
+        let value = value.clone();
         async move {
             for number in (writer..watchers * HISTORY_PER_WATCHER).step_by(16) {
-                client.put(put(key("resumed", number % watchers), &value)).await?;
+                let put = put(key("resumed", number % watchers), &value);
+                persist(|| async { KvClient::new(to.clone()).put(put.clone()).await }).await?;
             }
             Ok::<_, Status>(())
         }
     });
-    futures::future::try_join_all(writers).await.map(drop).context("cannot create a history")
+    try_join_all(writers).await.map(drop).context("cannot create a history")
 }
 
-/// Opens a stream, and creates `watchers` on one key.
-async fn watch(pinned: PinnedConnection, watched: Bytes, watchers: u32) -> Result<WatchStream, Status> {
-    let (requests, waiting) = mpsc::channel(watchers as usize);
-    for _ in 0..watchers {
-        let create = pb::WatchCreateRequest { key: watched.clone(), ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.send(create).await.map_err(|_| closed())?;
-    }
-    let mut responses = Responses::open(pinned.connection, ReceiverStream::new(waiting)).await?;
-    let mut created = 0;
-    while created < watchers {
-        let count = |notification: Notification<'_>| match notification {
-            Notification::Created => {
-                created += 1;
-                Ok(())
-            }
-            Notification::Event(_) => Err(Status::internal("an event before the watcher was created")),
-        };
-        responses.read(count).await?;
-    }
-    Ok(WatchStream { responses, thread: pinned.thread, _requests: requests })
+/// The store's revision, and that of the key's last change.
+async fn revisions(to: &Connection, key: &Bytes) -> Result<(i64, i64), Status> {
+    let found = persist(|| async { KvClient::new(to.clone()).range(get(key.clone())).await }).await?.into_inner();
+    Ok((found.header.map_or(0, |header| header.revision), found.kvs.first().map_or(0, |kv| kv.mod_revision)))
 }
 
-struct WatchStream {
-    responses: Responses,
-    /// The thread that reads it.
-    thread: Handle,
-    /// Kept open: some servers end the stream with its requests.
-    _requests: mpsc::Sender<pb::WatchRequest>,
+fn decode(event: &[u8]) -> Result<mvccpb::KeyValue, Status> {
+    Ok(mvccpb::Event::decode(event).map_err(responses::invalid)?.kv.unwrap_or_default())
 }
 
 /// Encodes the time at which a put was due as its value: microseconds since the run began.
-fn stamp(window: &Window, at: Instant) -> Bytes {
-    let micros = at.duration_since(window.begin).as_micros() as u64;
-    Bytes::copy_from_slice(&micros.to_le_bytes())
+fn stamp(window: &Window, at: Instant) -> u64 {
+    at.duration_since(window.begin).as_micros() as u64
 }
 
 fn stamped(window: &Window, value: &[u8]) -> Option<Instant> {
@@ -93,19 +68,21 @@ fn stamped(window: &Window, value: &[u8]) -> Option<Instant> {
 /// watchers have received the previous put.
 pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Connection, plan: &Plan) -> Result<Tally> {
     let watched = key("watched", 0);
-    let streams =
-        futures::future::try_join_all(watchers.into_iter().map(|pinned| watch(pinned, watched.clone(), 1))).await?;
-    let window = Window::starting_now(plan);
-    let watchers = streams.len();
-    let outstanding = Arc::new(Outstanding::default());
-    let mut seen = JoinSet::new();
-    for stream in streams {
-        let thread = stream.thread.clone();
+    let (revision, _) = revisions(&writer, &watched).await?;
+    let open = watchers.into_iter().map(|pinned| WatchStream::open(pinned, watched.clone(), 1, 0));
+    let streams = try_join_all(open).await?;
+
+    let (window, watchers) = (Window::starting_now(plan), streams.len());
+    let (outstanding, mut seen) = (Arc::new(Outstanding::default()), JoinSet::new());
+    for mut stream in streams {
+        stream.resume_from = revision + 1;
+        let thread = stream.thread();
         seen.spawn_on(note_events(stream, window, outstanding.clone()), &thread);
     }
+
     let mut client = KvClient::new(writer);
     let mut pace = plan.rate.map(|rate| Pace::of(rate, 1, 0, window.begin));
-    let mut all = Tally { span: Some((window.from, window.until)), ..Tally::default() };
+    let mut puts = Tally::default();
     loop {
         let due = match &mut pace {
             Some(pace) => pace.due().await,
@@ -114,102 +91,123 @@ pub(crate) async fn watch_latency(watchers: Vec<PinnedConnection>, writer: Conne
         if due >= window.until {
             break;
         }
+        let stamp = stamp(&window, due);
         if pace.is_none() {
-            outstanding.events.store(watchers, Ordering::Release);
+            outstanding.expect(stamp, watchers);
         }
-        match client.put(put(watched.clone(), &stamp(&window, due))).await {
-            Ok(_) if pace.is_none() => {
-                if outstanding.wait().await.is_err() {
-                    break;
-                }
-            }
-            Ok(_) => {}
-            Err(status) => {
-                all.note(&window, due, Err(status));
-                // The put may have succeeded, and its events would be counted for the next one.
-                if pace.is_none() {
-                    break;
-                }
-            }
+
+        let mut outcome = client.put(put(watched.clone(), &stamp_value(stamp))).await.map(drop);
+        if pace.is_none() && outcome.is_ok() {
+            outcome = outstanding.wait().await;
+        }
+        let has_failed = outcome.is_err();
+        puts.note(&window, due, outcome);
+        if has_failed && Instant::now() >= window.until {
+            break;
+        }
+        if has_failed {
+            sleep(RETRY_PAUSE).await;
         }
     }
-    // The last put ends the watchers.
-    client.put(put(watched, &stamp(&window, window.until))).await?;
-    while let Some(watcher) = seen.join_next().await {
-        all.add(&watcher.expect("watchers do not panic")?);
-    }
+
+    // The last put ends the watchers. If it fails, their deadline does.
+    let _ = client.put(put(watched, &stamp_value(stamp(&window, window.until)))).await;
+    let mut all = Tally::over((window.from, window.until));
+    all.add_failures(&puts);
+    seen.join_all().await.iter().for_each(|tally| all.add(tally));
     Ok(all)
 }
 
-async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<Outstanding>) -> Result<Tally, Status> {
-    let (mut tally, mut done) = (Tally::default(), false);
-    while !done {
-        let note = |notification: Notification<'_>| {
-            let Notification::Event(event) = notification else { return Ok(()) };
-            let event = mvccpb::Event::decode(event).map_err(responses::invalid)?;
-            match event.kv.and_then(|kv| stamped(&window, &kv.value)) {
-                Some(sent) if sent >= window.until => done = true,
-                Some(sent) => {
-                    tally.note(&window, sent, Ok(()));
-                    outstanding.seen(1);
+fn stamp_value(stamp: u64) -> Bytes {
+    Bytes::copy_from_slice(&stamp.to_le_bytes())
+}
+
+async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<Outstanding>) -> Tally {
+    let (mut tally, mut is_done) = (Tally::default(), false);
+    let noting = async {
+        while !is_done {
+            let (asked, mut newest) = (Instant::now(), None);
+            let note = |event: &[u8]| {
+                let kv = decode(event)?;
+                newest = Some(kv.mod_revision);
+                // The stamp of the last put is rounded down.
+                match stamped(&window, &kv.value) {
+                    Some(sent) if stamp(&window, sent) >= stamp(&window, window.until) => is_done = true,
+                    Some(sent) => {
+                        tally.note(&window, sent, Ok(()));
+                        outstanding.seen(stamp(&window, sent), 1);
+                    }
+                    None => {}
                 }
-                None => {}
+                Ok(())
+            };
+            let read = stream.read(note).await;
+
+            stream.resume_from = newest.map_or(stream.resume_from, |newest| newest + 1);
+            if read.is_err() {
+                tally.note(&window, asked, read);
             }
-            Ok(())
-        };
-        outstanding.read(&mut stream, note).await?;
+        }
+    };
+    if timeout_at((window.until + RESPONSE_TIMEOUT).into(), noting).await.is_err() {
+        tally.count(window.until, Err(Status::deadline_exceeded("a watcher did not get the last event")));
     }
-    Ok(tally)
+    tally
 }
 
 /// Measures how long watchers need to catch up with the history of [`make_history`], all at once.
 pub(crate) async fn resume(watchers: Vec<PinnedConnection>) -> Result<Tally> {
-    let newest = KvClient::new(watchers[0].connection.clone()).range(get(key("resumed", 0))).await?.into_inner();
-    let newest = newest.header.context("an answer without a header")?.revision;
+    let (newest, _) = revisions(&watchers[0].connection, &key("resumed", 0)).await?;
     let from = newest - watchers.len() as i64 * i64::from(HISTORY_PER_WATCHER) + 1;
+
     let begin = Instant::now();
     let mut catching_up = JoinSet::new();
     for (pinned, number) in watchers.into_iter().zip(0..) {
-        catching_up.spawn_on(catch_up(pinned.connection, key("resumed", number), from), &pinned.thread);
+        let thread = pinned.thread.clone();
+        catching_up.spawn_on(catch_up(pinned, key("resumed", number), from), &thread);
     }
-    let mut tally = Tally::default();
-    while let Some(took) = catching_up.join_next().await {
-        tally.latency.saturating_record(micros(took.expect("watchers do not panic")?));
-        tally.operations += 1;
-    }
-    Ok(Tally { span: Some((begin, Instant::now())), ..tally })
+    let tallies: Vec<Tally> = catching_up.join_all().await.into_iter().collect::<Result<_, _>>()?;
+
+    let mut all = Tally::over((begin, Instant::now()));
+    tallies.iter().for_each(|tally| all.add(tally));
+    Ok(all)
 }
 
-/// Watches a key from an old revision to its newest event, and returns how long that took.
-async fn catch_up(to: Connection, watched: Bytes, from: i64) -> Result<Duration, Status> {
-    let current = KvClient::new(to.clone()).range(get(watched.clone())).await?.into_inner();
-    let last = current.kvs.first().map_or(0, |kv| kv.mod_revision);
-    let start = Instant::now();
-    let create = pb::WatchCreateRequest { key: watched, start_revision: from, ..Default::default() };
-    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::once(create).chain(futures::stream::pending());
-    let mut events = WatchClient::new(to).watch(requests).await?.into_inner();
-    loop {
-        let response = events.message().await?.ok_or_else(closed)?;
-        if response.canceled {
-            return Err(Status::cancelled(response.cancel_reason));
-        }
-        if response.events.last().is_some_and(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision >= last)) {
-            return Ok(start.elapsed());
+/// Watches a key from an old revision to its newest event, which is one operation.
+async fn catch_up(pinned: PinnedConnection, watched: Bytes, from: i64) -> Result<Tally, Status> {
+    let (_, last) = revisions(&pinned.connection, &watched).await?;
+    let (start, mut tally) = (Instant::now(), Tally::default());
+    let mut stream = WatchStream::open(pinned, watched, 1, from).await?;
+
+    while stream.resume_from <= last {
+        let (asked, mut newest) = (Instant::now(), None);
+        let read = stream.read(|event| decode(event).map(|kv| newest = Some(kv.mod_revision))).await;
+        stream.resume_from = newest.map_or(stream.resume_from, |newest| newest + 1);
+        match read {
+            Ok(()) => {}
+            Err(status) if start.elapsed() < OUTAGE_MAX => tally.count(asked, Err(status)),
+            Err(status) => return Err(status),
         }
     }
+    tally.count(start, Ok(()));
+    Ok(tally)
 }
 
 /// Opens watchers of one key. The first `slow` never read from their streams.
 pub(crate) async fn watch_and_stall(watchers: Vec<PinnedConnection>, slow: usize) -> Result<Stalled, Status> {
-    let watched = key("watched", 1);
-    let mut streams =
-        futures::future::try_join_all(watchers.into_iter().map(|pinned| watch(pinned, watched.clone(), 1))).await?;
-    let quick = streams.split_off(slow.min(streams.len()));
+    let open = watchers.into_iter().map(|pinned| WatchStream::open(pinned, key("watched", 1), 1, 0));
+    let mut streams = try_join_all(open).await?;
+
     let mut readers = JoinSet::new();
-    for mut stream in quick {
-        let thread = stream.thread.clone();
-        readers.spawn_on(async move { while stream.responses.read(|_| Ok(())).await.is_ok() {} }, &thread);
+    for mut stream in streams.split_off(slow.min(streams.len())) {
+        let thread = stream.thread();
+        let read = async move {
+            loop {
+                // The writer reports an outage.
+                let _ = stream.read(|_| Ok(())).await;
+            }
+        };
+        readers.spawn_on(read, &thread);
     }
     Ok(Stalled { _slow: streams, _readers: readers })
 }
@@ -245,79 +243,106 @@ pub(crate) async fn fan_out(
     writer: Connection,
     plan: &Plan,
 ) -> Result<Tally> {
-    let watched = key("fan-out", 0);
-    let streams = watchers.div_ceil(WATCHERS_PER_STREAM);
-    let open = (0..streams).map(|number| {
-        let here = WATCHERS_PER_STREAM.min(watchers - number * WATCHERS_PER_STREAM);
-        watch(connections[number as usize % connections.len()].clone(), watched.clone(), here)
-    });
-    let streams = futures::future::try_join_all(open).await?;
-    let outstanding = Arc::new(Outstanding::default());
-    let mut counting = JoinSet::new();
-    for stream in streams {
-        let thread = stream.thread.clone();
-        counting.spawn_on(count_events(stream, outstanding.clone()), &thread);
-    }
+    let (watched, value) = (key("fan-out", 0), Keys { value_bytes: plan.value_bytes }.value());
     let mut client = KvClient::new(writer);
-    let value = Keys { value_bytes: plan.value_bytes }.value();
+    let mut audience = Audience::gather(watchers, connections, &watched).await?;
+
     let window = Window::starting_now(plan);
-    let mut tally = Tally { span: Some((window.from, window.until)), ..Tally::default() };
+    let mut tally = Tally::over((window.from, window.until));
     while Instant::now() < window.until {
         let start = Instant::now();
-        outstanding.events.store(watchers as usize, Ordering::Release);
-        let outcome = client.put(put(watched.clone(), &value)).await.map(drop);
-        let failed = outcome.is_err();
-        if !failed {
-            outstanding.wait().await?;
-        }
+        audience.outstanding.expect(UNSTAMPED, watchers as usize);
+        let outcome = match client.put(put(watched.clone(), &value)).await {
+            Ok(_) => audience.outstanding.wait().await,
+            Err(status) => Err(status),
+        };
+
+        let has_failed = outcome.is_err();
         tally.note(&window, start, outcome);
-        if failed {
-            break;
+        if has_failed {
+            // Events are only counted, so late ones would be taken for those of the next put.
+            audience.counting.shutdown().await;
+            sleep(RETRY_PAUSE).await;
+            match timeout_at(window.until.into(), Audience::gather(watchers, connections, &watched)).await {
+                Ok(gathered) => audience = gathered?,
+                Err(_) => tally.note(&window, start, Err(closed())),
+            }
         }
     }
     Ok(tally)
 }
 
+/// Watchers whose events are counted without decoding them.
+struct Audience {
+    outstanding: Arc<Outstanding>,
+    counting: JoinSet<()>,
+}
+
+const UNSTAMPED: u64 = 0;
+
+impl Audience {
+    async fn gather(watchers: u32, connections: &[PinnedConnection], watched: &Bytes) -> Result<Self, Status> {
+        let open = (0..watchers.div_ceil(WATCHERS_PER_STREAM)).map(|number| {
+            let here = WATCHERS_PER_STREAM.min(watchers - number * WATCHERS_PER_STREAM);
+            WatchStream::open(connections[number as usize % connections.len()].clone(), watched.clone(), here, 0)
+        });
+
+        let (outstanding, mut counting) = (Arc::new(Outstanding::default()), JoinSet::new());
+        for stream in try_join_all(open).await? {
+            let thread = stream.thread();
+            counting.spawn_on(count_events(stream, outstanding.clone()), &thread);
+        }
+        Ok(Self { outstanding, counting })
+    }
+}
+
+async fn count_events(mut stream: WatchStream, outstanding: Arc<Outstanding>) {
+    loop {
+        let mut events = 0;
+        let count = |_: &[u8]| {
+            events += 1;
+            Ok(())
+        };
+        if stream.read(count).await.is_err() {
+            return outstanding.broken.notify_one();
+        }
+        outstanding.seen(UNSTAMPED, events);
+    }
+}
+
 /// Counts the events of a put that are outstanding.
 #[derive(Default)]
 struct Outstanding {
+    /// Of that put. A put that failed may still cause events.
+    stamp: AtomicU64,
     events: AtomicUsize,
     all: Notify,
-    /// Set when a stream has ended, so that not all events will arrive.
+    /// Set when a stream has ended for good, so that not all events will arrive.
     broken: Notify,
 }
 
 impl Outstanding {
-    async fn read(
-        &self,
-        stream: &mut WatchStream,
-        notify: impl FnMut(Notification<'_>) -> Result<(), Status>,
-    ) -> Result<(), Status> {
-        stream.responses.read(notify).await.inspect_err(|_| self.broken.notify_one())
+    fn expect(&self, stamp: u64, events: usize) {
+        self.stamp.store(stamp, Ordering::Release);
+        self.events.store(events, Ordering::Release);
     }
 
     async fn wait(&self) -> Result<(), Status> {
+        let all = async {
+            while self.events.load(Ordering::Acquire) > 0 {
+                self.all.notified().await;
+            }
+        };
         tokio::select! {
-            () = self.all.notified() => Ok(()),
+            all = timeout(RESPONSE_TIMEOUT, all) => all.map_err(|_| Status::deadline_exceeded("events are missing")),
             () = self.broken.notified() => Err(closed()),
         }
     }
 
-    fn seen(&self, events: usize) {
-        if events > 0 && self.events.fetch_sub(events, Ordering::AcqRel) == events {
+    fn seen(&self, stamp: u64, events: usize) {
+        let is_awaited = events > 0 && stamp == self.stamp.load(Ordering::Acquire);
+        if is_awaited && self.events.fetch_sub(events, Ordering::AcqRel) == events {
             self.all.notify_one();
         }
-    }
-}
-
-async fn count_events(mut stream: WatchStream, outstanding: Arc<Outstanding>) -> Result<(), Status> {
-    loop {
-        let mut events = 0;
-        let count = |notification: Notification<'_>| {
-            events += usize::from(matches!(notification, Notification::Event(_)));
-            Ok(())
-        };
-        outstanding.read(&mut stream, count).await?;
-        outstanding.seen(events);
     }
 }

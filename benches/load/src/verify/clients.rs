@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::access::Access;
 use crate::connection::{self, Connection};
+use crate::timeline::Leadership;
 
 const KEYS: u16 = 12;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,13 +30,6 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_LIFETIME: Duration = Duration::from_secs(7);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_PER_REPLICA: u32 = 10;
-
-/// A time during which a member said that it was the leader.
-pub(super) struct Leadership {
-    pub member: usize,
-    pub from: Duration,
-    pub until: Duration,
-}
 
 pub(super) struct Clients {
     shared: Arc<Shared>,
@@ -204,7 +198,7 @@ async fn watch(shared: Arc<Shared>, watcher: usize, first: Revision) {
     for member in (0..shared.endpoints.len()).cycle().skip(watcher) {
         let from = shared.resume_from(watcher).unwrap_or(first);
         let Some(connection) = shared.connect(member).await else { continue };
-        let watching = Client::new(connection).watch(from);
+        let watching = Client::new(connection).previous_values(watcher % 2 == 1).watch(from);
         if let Some(mut watching) = in_time(watching).await {
             let index = {
                 let watches = &mut shared.history.lock().watches;

@@ -5,7 +5,6 @@
 
 mod clients;
 mod faults;
-mod page;
 mod schedule;
 
 use std::fmt::Write as _;
@@ -17,9 +16,10 @@ use clap::ValueEnum as _;
 use kontiki_encodings::duration;
 use kontiki_history::{History, Outcome, Violation};
 
-use self::clients::{Clients, Leadership};
+use self::clients::Clients;
 use self::faults::{Fault, Injected};
 use crate::servers::{Description, Servers};
+use crate::timeline::{self, Band, Chart, Leadership};
 use crate::{Signals, runtime};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -97,11 +97,13 @@ async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Resul
         runs.push(run);
         // After each run, because the next cluster may fail to start.
         if let Some(dir) = &arguments.report {
-            page::write(dir, seed, &runs).with_context(|| format!("cannot write to {}", dir.display()))?;
+            let charts = Vec::from_iter(runs.iter().map(Run::chart));
+            timeline::write(dir, &format!("verify, seed {seed}"), &charts)
+                .with_context(|| format!("cannot write to {}", dir.display()))?;
         }
     }
     if let Some(dir) = &arguments.report {
-        eprintln!("{}", dir.join(page::FILE).display());
+        eprintln!("{}", dir.join(timeline::FILE).display());
     }
     let failed: Vec<&str> = runs.iter().filter(|run| !run.passed()).map(|run| &*run.server.name).collect();
     ensure!(failed.is_empty(), "{} failed with seed {seed}", failed.join(" and "));
@@ -128,6 +130,26 @@ async fn verify(mut servers: Servers, arguments: &Arguments, faults: &[Fault], s
 impl Run {
     fn passed(&self) -> bool {
         self.violation.is_none() && self.error.is_none()
+    }
+
+    fn chart(&self) -> Chart<'_> {
+        let band = |&Injected { fault, member, from, until }: &Injected| Band {
+            lane: member,
+            label: fault.to_string(),
+            from,
+            until,
+        };
+        Chart {
+            title: &self.server.name,
+            summary: self.summary(),
+            verdict: self.verdict(),
+            has_passed: self.passed(),
+            lanes: (0..self.server.endpoints.len()).map(|member| format!("member {member}")).collect(),
+            faults: self.faults.iter().map(band).collect(),
+            leaders: self.leaders.clone(),
+            history: &self.history,
+            violation: self.violation.as_ref(),
+        }
     }
 
     fn summary(&self) -> String {

@@ -1,4 +1,4 @@
-//! The HTML page of a verification: faults, leaders and latency of each run on one timeline, and the verdict.
+//! Faults, leaders and the latency of each request of a history on one timeline, with the verdict, as HTML.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -6,12 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use kontiki_history::Outcome;
+use kontiki_history::{History, Outcome, Violation};
 
-use super::Run;
 use crate::report::{HEAD, escaped};
 
-pub(super) const FILE: &str = "index.html";
+pub(crate) const FILE: &str = "index.html";
 
 const WIDTH: f64 = 1100.0;
 /// Space for the labels.
@@ -27,14 +26,43 @@ const ANSWERED: &str = "#0b6e99";
 const FAILED: &str = "#8e44ad";
 const VIOLATION: &str = "#b3261e";
 
-pub(super) fn write(dir: &Path, seed: u64, runs: &[Run]) -> io::Result<()> {
-    let mut page = format!("{HEAD}<p>verify, seed {seed}</p>\n");
-    for run in runs {
-        let class = if run.passed() { "better" } else { "worse" };
-        let _ = writeln!(page, "<section><h2>{}</h2><p>{}</p>", escaped(&run.server.name), escaped(&run.summary()));
-        let verdict = escaped(&run.verdict());
+/// What happened to one cluster.
+pub(crate) struct Chart<'a> {
+    pub title: &'a str,
+    pub summary: String,
+    pub verdict: String,
+    pub has_passed: bool,
+    /// The members, and whatever else has faults.
+    pub lanes: Vec<String>,
+    pub faults: Vec<Band>,
+    pub leaders: Vec<Leadership>,
+    pub history: &'a History,
+    pub violation: Option<&'a Violation>,
+}
+
+pub(crate) struct Band {
+    pub lane: usize,
+    pub label: String,
+    pub from: Duration,
+    pub until: Duration,
+}
+
+/// A time during which a member was the leader.
+#[derive(Clone, Copy)]
+pub(crate) struct Leadership {
+    pub member: usize,
+    pub from: Duration,
+    pub until: Duration,
+}
+
+pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<()> {
+    let mut page = format!("{HEAD}<p>{}</p>\n", escaped(heading));
+    for chart in charts {
+        let class = if chart.has_passed { "better" } else { "worse" };
+        let _ = writeln!(page, "<section><h2>{}</h2><p>{}</p>", escaped(chart.title), escaped(&chart.summary));
+        let verdict = escaped(&chart.verdict);
         let _ = writeln!(page, "<pre class=\"{class}\" style=\"white-space:pre-wrap\">{verdict}</pre>");
-        let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(run));
+        let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(chart));
         for (colour, name) in
             [(LEADER, "leader"), (FAULT, "fault"), (ANSWERED, "answered"), (FAILED, "failed"), (VIOLATION, "violation")]
         {
@@ -54,17 +82,17 @@ struct Timeline {
 }
 
 impl Timeline {
-    fn draw(run: &Run) -> String {
-        let ends = run.history.operations.iter().map(|operation| operation.completed);
-        let length_s = ends.chain(run.faults.iter().map(|fault| fault.until)).max().unwrap_or_default().as_secs_f64();
-        let lanes = run.server.endpoints.len() as f64 * MEMBER_HEIGHT;
+    fn draw(chart: &Chart) -> String {
+        let ends = chart.history.operations.iter().map(|operation| operation.completed);
+        let length_s = ends.chain(chart.faults.iter().map(|fault| fault.until)).max().unwrap_or_default().as_secs_f64();
+        let lanes = chart.lanes.len() as f64 * MEMBER_HEIGHT;
         let bottom = lanes + 16.0 + (LATENCIES.len() - 1) as f64 * DECADE_HEIGHT;
         let svg = format!("<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">", bottom + 24.0);
         let mut timeline = Self { svg, length_s: length_s.max(1.0), bottom };
         timeline.axes();
-        timeline.members(run);
-        timeline.latencies(run);
-        timeline.violation(run);
+        timeline.members(chart);
+        timeline.latencies(chart);
+        timeline.violation(chart);
         timeline.svg + "</svg>"
     }
 
@@ -92,26 +120,26 @@ impl Timeline {
         }
     }
 
-    fn members(&mut self, run: &Run) {
+    fn members(&mut self, chart: &Chart) {
         let top = |member: usize| member as f64 * MEMBER_HEIGHT;
-        for member in 0..run.server.endpoints.len() {
-            self.text((LEFT - 6.0, top(member) + 16.0), "end", &format!("member {member}"));
+        for (member, name) in chart.lanes.iter().enumerate() {
+            self.text((LEFT - 6.0, top(member) + 16.0), "end", name);
         }
-        for fault in &run.faults {
+        for fault in &chart.faults {
             let (x, width) = (self.x(fault.from), self.x(fault.until) - self.x(fault.from));
             self.rectangle((x, 0.0), (width, self.bottom), "#f0b35b22");
-            self.rectangle((x, top(fault.member) + 2.0), (width, 16.0), FAULT);
-            self.text((x + 2.0, top(fault.member) + 14.0), "start", &fault.fault.to_string());
+            self.rectangle((x, top(fault.lane) + 2.0), (width, 16.0), FAULT);
+            self.text((x + 2.0, top(fault.lane) + 14.0), "start", &fault.label);
         }
-        for leader in &run.leaders {
+        for leader in &chart.leaders {
             let (x, width) = (self.x(leader.from), self.x(leader.until) - self.x(leader.from));
             self.rectangle((x, top(leader.member) + 20.0), (width, 6.0), LEADER);
         }
     }
 
     /// One mark for all requests that fall on the same spot, which bounds the size of the page.
-    fn latencies(&mut self, run: &Run) {
-        let spots = run.history.operations.iter().map(|operation| {
+    fn latencies(&mut self, chart: &Chart) {
+        let spots = chart.history.operations.iter().map(|operation| {
             let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
             (!matches!(operation.outcome, Outcome::Done(_)), x as u32 / 2 * 2, y as u32 / 2 * 2)
         });
@@ -120,11 +148,11 @@ impl Timeline {
         }
     }
 
-    fn violation(&mut self, run: &Run) {
-        let Some(violation) = &run.violation else { return };
+    fn violation(&mut self, chart: &Chart) {
+        let Some(violation) = chart.violation else { return };
         self.rectangle((self.x(violation.at), 0.0), (1.5, self.bottom), VIOLATION);
         for index in &violation.operations {
-            let operation = &run.history.operations[*index];
+            let operation = &chart.history.operations[*index];
             let (x, y) = (self.x(operation.invoked), self.y(operation.completed - operation.invoked));
             let title = escaped(&format!("#{index} {operation}"));
             let _ = write!(
