@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::cluster::Cluster;
 use super::faults::FAULTS;
-use super::plan::Plan;
+use super::plan::{Plan, RECOVERY_MAX};
 use super::planted::BUGS;
 use super::progress::LASTING;
-use super::{Bug, Run, simulate};
+use super::time::timeout;
+use super::{Bug, Run, executor, operator, planted, simulate, timeline};
 use crate::member::{Timing, Tuning};
 
 /// The arguments of `cargo xtask simulate`.
@@ -77,14 +79,21 @@ fn planted_bugs_are_found() {
 
 #[test]
 fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
-    let plan = |seed| Plan { damages_files: true, ..short(seed) };
-    let is_found = |seed: u64| {
-        let run = simulate(plan(seed), None);
-        assert!(run.failure.is_none(), "{}", report(seed, &run));
-        run.timeline.counts.contains_key("log lost")
-            && simulate(plan(seed), Some(Bug::LostLogTrusted)).failure.is_some()
+    let failure = |seed, bug| {
+        let story = async move {
+            let cluster = Cluster::start(short(seed));
+            operator::await_founders(&cluster).await;
+            if timeout(RECOVERY_MAX, operator::lose_log(&cluster, &cluster.any())).await.is_err() {
+                timeline::fail("the member is not replaced".to_owned());
+            }
+        };
+        planted::with(bug, || timeline::record(|| executor::run(seed, story))).1.failure
     };
-    assert!((0..100).any(is_found));
+
+    let seed = (0..30).find(|seed| failure(*seed, Some(Bug::LostLogTrusted)).is_some());
+    for seed in 0..=seed.expect("the planted bug is found") {
+        assert_eq!(failure(seed, None), None, "seed {seed}");
+    }
 }
 
 #[test]

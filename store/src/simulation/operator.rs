@@ -22,8 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let plan = &cluster.plan;
     let end = now() + plan.length;
-    // A founder that has never started cannot be told from one that has lost its disk.
-    until(&cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
+    await_founders(&cluster).await;
     while now() < end && (plan.changes_members || plan.damages_files) {
         sleep(between(plan.calm, 4 * plan.calm)).await;
         let (size, machine) = (cluster.machines().len(), cluster.any());
@@ -39,6 +38,11 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
             remove(&cluster, &machine).await;
         }
     }
+}
+
+/// A founder that has never started cannot be told from one that has lost its disk.
+pub(super) async fn await_founders(cluster: &Cluster) {
+    until(cluster, async |member| listed(&member).await?.iter().all(|one| !one.name.is_empty()).then_some(())).await;
 }
 
 /// Tries `request` on any member until it returns something.
@@ -139,7 +143,7 @@ async fn damage_log(cluster: &Rc<Cluster>, machine: &Machine) {
 }
 
 /// The member starts with its old flags, perhaps while it cannot ask anybody. It must never take part, and is replaced.
-async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
+pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     // A member that has not heard of another one cannot give it away.
     for other in cluster.machines() {
         while !knows_name(&other, machine.number).await {
