@@ -61,7 +61,8 @@ impl Shared {
         let targets: BTreeSet<String> = known.chain(seeds.iter().cloned()).filter(|url| !urls.contains(url)).collect();
         let body: Bytes = codec::encode(&urls).into();
         let (dialer, me) = (self.clients.dialer(), self.clients.me());
-        let call = |url| call_url_with(dialer, me, url, (Kind::Moved, body.clone()), MOVE_ANNOUNCE_INTERVAL);
+        let timeout = self.links.stretch(MOVE_ANNOUNCE_INTERVAL);
+        let call = |url| call_url_with(dialer, me, url, (Kind::Moved, body.clone()), timeout);
         // Those that fail are called again in the next round.
         futures::future::join_all(targets.iter().map(String::as_str).map(call)).await;
     }
