@@ -141,7 +141,7 @@ pub const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SILENT_ELECTIONS: u32 = 2;
 /// Least time for the answer to a heartbeat or a vote; a later one is discarded.
 pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// openraft's own leader lease, which is fixed at its start. It is longer than any that the member derives.
+/// The Raft core's own leader lease, which is fixed at its start. It is longer than any that the member derives.
 pub const RAFT_LEASE_MIN: Duration = Duration::from_secs(6);
 /// Bound up to which hiccups widen the election timeout. One that is configured longer stays as it is.
 pub const ELECTION_TIMEOUT_WIDEST: Duration = Duration::from_millis(2600);
