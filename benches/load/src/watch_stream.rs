@@ -16,6 +16,8 @@ use crate::threads::PinnedConnection;
 
 /// Every load puts its key at least once a second, so a longer silence is a dead server, or an outage.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A watcher that starts in the past waits for the server to scan its history, beside a thousand others.
+const CATCH_UP_SILENCE_MAX: Duration = Duration::from_secs(45);
 
 pub(crate) struct WatchStream {
     pinned: PinnedConnection,
@@ -23,6 +25,7 @@ pub(crate) struct WatchStream {
     watchers: u32,
     /// Where a new stream starts; 0 is the present. The reader keeps it up to date.
     pub resume_from: i64,
+    silence_max: Duration,
     /// `None` after a failure.
     responses: Option<Responses>,
 }
@@ -39,7 +42,8 @@ impl WatchStream {
             Ok(responses)
         };
         let responses = Some(persist(create).await?);
-        Ok(Self { pinned, key, watchers, resume_from: from, responses })
+        let silence_max = if from == 0 { SILENCE_MAX } else { CATCH_UP_SILENCE_MAX };
+        Ok(Self { pinned, key, watchers, resume_from: from, silence_max, responses })
     }
 
     /// The thread that should read it.
@@ -61,7 +65,7 @@ impl WatchStream {
             Notification::Event(event) => note(event),
             Notification::Created => Ok(()),
         });
-        let Ok(read) = timeout(SILENCE_MAX, reading).await else {
+        let Ok(read) = timeout(self.silence_max, reading).await else {
             self.pinned.connection.leave();
             return Err(silent());
         };

@@ -130,8 +130,8 @@ async fn note_events(mut stream: WatchStream, window: Window, outstanding: Arc<O
             let note = |event: &[u8]| {
                 let kv = decode(event)?;
                 newest = Some(kv.mod_revision);
-                // The stamp of the last put is rounded down.
                 match stamped(&window, &kv.value) {
+                    // Compared as stamps, which are rounded down.
                     Some(sent) if stamp(&window, sent) >= stamp(&window, window.until) => is_done = true,
                     Some(sent) => {
                         tally.note(&window, sent, Ok(()));

@@ -28,7 +28,7 @@ impl Members {
 pub(super) async fn find(given: &str, access: &Access) -> Result<Members> {
     let given = Vec::from_iter(given.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned));
     let mut cluster = ClusterClient::new(connection::connect_to_any(access, given.clone()).await?);
-    let list = cluster.member_list(pb::MemberListRequest::default()).await;
+    let list = cluster.member_list(pb::MemberListRequest { linearizable: true }).await;
     let list = list.map_err(|status| anyhow!("cannot list the members: {}", status.message()))?.into_inner();
     let cluster_id = list.header.context("the response has no header")?.cluster_id;
 
