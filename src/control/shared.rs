@@ -30,8 +30,8 @@ pub struct Settings {
     /// 10.96.0.0/16,fd00:96::/112 [default: 10.96.0.0/16].
     #[arg(long, value_name = "RANGE", help_heading = HEADING)]
     service_network: Option<Networks>,
-    /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl reaches the cluster there
-    /// whichever server fails. Not for `kontiki control`.
+    /// Unused IPv4 address on the link of the servers. The leading server holds it, so kubectl reaches the cluster
+    /// there whichever server fails. Not for `kontiki control`.
     #[arg(long, value_name = "IP", help_heading = HEADING)]
     api_address: Option<Ipv4Addr>,
     /// Unused IPv4 networks on the link of the nodes, such as 192.168.1.224/28. Each Service of type LoadBalancer gets

@@ -62,7 +62,8 @@ impl ElectionTimer {
         self.round_trip = round_trip;
     }
 
-    /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed pre-vote changes no vote.
+    /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed pre-vote changes no
+    /// vote, and so does not restart the timer.
     pub(super) fn campaigned(&mut self, round_trip: Duration, jitter: f64) {
         self.jitter = jitter;
         self.retry_at = self.silence + self.randomized(self.timing.election_min, round_trip);

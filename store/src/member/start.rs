@@ -217,9 +217,9 @@ fn refuse_etcd_data(dir: &Path) -> Result<(), StartError> {
         return Ok(());
     }
     let reason = format!(
-        "it was created by etcd or etcdutl. To migrate its data, stop etcd, run `kontiki snapshot restore {} --skip-hash-check \
-         --data-dir NEW` on every member with its --name, --initial-cluster and --initial-advertise-peer-urls (all \
-         from the same file), and start with --data-dir NEW",
+        "it was created by etcd or etcdutl. To migrate its data, stop etcd, run `kontiki snapshot restore {} \
+         --skip-hash-check --data-dir NEW` on every member with its --name, --initial-cluster and \
+         --initial-advertise-peer-urls (all from the same file), and start with --data-dir NEW",
         database.display()
     );
     Err(StartError::Data { dir: dir.to_owned(), reason })
