@@ -81,7 +81,7 @@ async fn a_failover_is_measured_through_all_members_beside_other_writers() {
     );
     assert_eq!((&findings["verdict"], findings["members"].as_array().unwrap().len()), (&"linearizable".into(), 3));
     assert!(findings["leaders"].as_array().unwrap().len() > 1, "{findings:#}");
-    let is_stopped = |gap: &Value| gap["member"].is_string() && gap["length_s"].as_f64() > Some(1.0);
+    let is_stopped = |gap: &Value| gap["member"].is_string() && gap["length_s"].as_f64() > Some(4.0);
     assert!(findings["gaps"].as_array().unwrap().iter().any(is_stopped), "{findings:#}");
 
     assert!(text(&output.stderr).contains(" s  writes "));
