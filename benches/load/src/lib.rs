@@ -97,7 +97,7 @@ pub struct Arguments {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     round_trip: Option<Duration>,
     /// Leave the keys of the loads on the server, below bench/.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["start", "etcd_bin"])]
     keep_keys: bool,
     /// Pairs of runs per comparison.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
