@@ -53,7 +53,7 @@ pub const AUTHORITY: Target = (authority, || {
     // `:method: POST`, `:scheme: http` and `:authority: http://127.0.0.1:2379`.
     let headers =
         b"\0\0\x13\x01\x04\0\0\0\x01\x83\x86\x41\x8f\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f";
-    vec![[PREFACE, settings, headers].concat(), headers.to_vec()]
+    vec![[PREFACE, settings, headers].concat(), [PREFACE, headers, headers].concat()]
 });
 pub const FLAG_URL: Target = (flag_url, || {
     let seeds =
@@ -132,28 +132,22 @@ fn fill<W: Write>(mut writer: Writer<W>) -> io::Result<(bolt::Layout, W)> {
 /// The input as the start of a connection. Accepted means repaired.
 fn authority(data: &[u8]) -> bool {
     let whole = read_in_two(data, data.len());
-    let changed = data.iter().zip(&whole).filter(|(sent, read)| sent != read).count();
-    assert!(whole.len() == data.len() && changed <= 1, "a repair changes one byte");
+    assert!(whole.len() == data.len(), "a repair keeps the length");
 
-    // A cut may prevent the repair, but must not cause another. `h2` closes a connection that repeats its preface.
-    for cut in (1..data.len().min(100)).filter(|cut| !data[*cut..].starts_with(PREFACE)) {
-        let read = read_in_two(data, cut);
-        assert!(read == whole || read == data, "a cut at {cut} causes no other change");
+    for cut in 1..data.len().min(100) {
+        assert!(read_in_two(data, cut) == whole, "a cut at {cut} changes nothing");
     }
 
-    changed == 1
+    whole != data
 }
 
 /// What the server reads if `sent` arrives in two pieces.
 fn read_in_two(sent: &[u8], cut: usize) -> Vec<u8> {
-    let mut connection = UrlAuthority::new(sent);
-    let mut read = vec![0; sent.len()];
+    let (first, second) = sent.split_at(cut);
+    let mut read = Vec::new();
 
-    let (first, second) = read.split_at_mut(cut);
-    for piece in [first, second] {
-        let result = connection.read_exact(piece).now_or_never();
-        assert!(matches!(result, Some(Ok(_))), "every byte that was sent is read");
-    }
+    let result = UrlAuthority::new(first.chain(second)).read_to_end(&mut read).now_or_never();
+    assert!(matches!(result, Some(Ok(_))), "no read waits or fails");
     read
 }
 

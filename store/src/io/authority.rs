@@ -1,76 +1,131 @@
-//! Accepts requests from etcdctl 3.4 with a URL as `:authority`, which `h2` would reset.
+//! Accepts gRPC requests whose `:authority` is no host and port, which etcd ignores and `h2` would reset.
 //!
-//! `endpoint status`, `endpoint hashkv`, `defrag` and `move-leader` send `:authority: http://host:port`, because
-//! grpc-go's `passthrough` resolver uses the URL as it is. Renaming the field to `host` in the first request is enough:
-//! it changes one byte, and later requests refer to the same entry of the HPACK table.
-//!
-//! A request that arrives in several reads is not repaired. grpc-go sends it in one write of about 150 bytes.
+//! etcdctl 3.4 sends a URL there, the Go client 3.5.0 `#initially=[ENDPOINTS]`, and clients on a Unix socket its path.
+//! Such a value is overwritten before `h2` reads it. A client whose first request needs that is inspected for as long
+//! as it is connected, because it repeats the value whenever its HPACK table has evicted it. Other connections are
+//! passed through after their first request.
+
+mod hpack;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
+/// HTTP/2's default, which the server does not raise.
+const FRAME_BYTES_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 
-/// HPACK literals with incremental indexing, named by an entry of the static table (RFC 7541 §6.2.1).
-const AUTHORITY: u8 = 0x40 | 1;
-const HOST: u8 = 0x40 | 38;
-/// `http://` in HPACK's Huffman code, without the last bit.
-const HTTP_URL: &[u8] = &[0x9d, 0x29, 0xae, 0xe3, 0x0c];
+/// Flags of a HEADERS frame, each with the bytes that it puts before the fields.
+const PREFIXES: [(u8, usize); 2] = [(0x08, 1), (0x20, 5)];
 
 /// An accepted connection.
 #[derive(Debug)]
 pub struct UrlAuthority<I> {
     io: I,
-    awaits_request: bool,
+    frames: Frames,
 }
 
 impl<I> UrlAuthority<I> {
     pub fn new(io: I) -> Self {
-        Self { io, awaits_request: true }
+        Self { io, frames: Frames::default() }
     }
 }
 
-/// Repairs the first request if `read` contains it. Returns whether to inspect the next read too.
-fn repair(read: &mut [u8]) -> bool {
-    let mut frames = match read.starts_with(PREFACE) {
-        true => &mut read[PREFACE.len()..],
-        false => read,
-    };
-    while !frames.is_empty() {
-        let Some((head, rest)) = frames.split_at_mut_checked(FRAME_HEAD_BYTES) else { return false };
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-        // Also ends the inspection of HTTP/1.1, whose first letters are an impossible length.
-        let Some((payload, next)) = rest.split_at_mut_checked(length) else { return false };
-        if head[3] == HEADERS {
-            rename_url_authority(payload);
-            return false;
+/// Holds back each HEADERS frame until it is complete.
+#[derive(Debug, Default)]
+struct Frames {
+    stage: Stage,
+    held: BytesMut,
+    /// The bytes at the start of `held` that may be read.
+    inspected: usize,
+    /// The bytes of the current frame that need no inspection.
+    to_skip: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Preface,
+    FirstRequest,
+    EveryRequest,
+    Done,
+}
+
+impl Frames {
+    /// An empty `read` is the end of the connection.
+    fn push(&mut self, read: &[u8]) {
+        if read.is_empty() {
+            self.stage = Stage::Done;
         }
-        frames = next;
-    }
-    true
-}
+        self.held.extend_from_slice(read);
 
-fn rename_url_authority(block: &mut [u8]) {
-    // The byte between name and value is the value's length.
-    let is_url = |field: &[u8]| field[0] == AUTHORITY && field[2..] == *HTTP_URL;
-    if let Some(at) = block.windows(2 + HTTP_URL.len()).position(is_url) {
-        block[at] = HOST;
+        while self.stage != Stage::Done {
+            let skipped = self.to_skip.min(self.held.len() - self.inspected);
+            (self.inspected, self.to_skip) = (self.inspected + skipped, self.to_skip - skipped);
+
+            let Some(length) = self.inspect() else { return };
+            self.to_skip = length;
+        }
+        self.inspected = self.held.len();
+    }
+
+    /// Inspects the preface or the next frame, and returns its length. `None` if too little of it has arrived.
+    fn inspect(&mut self) -> Option<usize> {
+        let rest = &mut self.held[self.inspected..];
+        if self.stage == Stage::Preface {
+            let is_http2 = rest.iter().zip(PREFACE).all(|(read, expected)| read == expected);
+            if is_http2 && rest.len() < PREFACE.len() {
+                return None;
+            }
+            self.stage = if is_http2 { Stage::FirstRequest } else { Stage::Done };
+            return Some(PREFACE.len());
+        }
+
+        let (&mut [high, middle, low, kind, flags, ..], rest) = rest.split_first_chunk_mut::<FRAME_HEAD_BYTES>()?;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        if kind == HEADERS && length <= FRAME_BYTES_MAX {
+            let prefixes = PREFIXES.iter().filter(|(flag, _)| flags & flag != 0);
+            let fields = rest.get_mut(..length)?.get_mut(prefixes.map(|(_, bytes)| bytes).sum::<usize>()..);
+            let is_repaired = fields.is_some_and(hpack::repair_authority);
+            if self.stage == Stage::FirstRequest {
+                self.stage = if is_repaired { Stage::EveryRequest } else { Stage::Done };
+            }
+        }
+
+        Some(FRAME_HEAD_BYTES + length)
+    }
+
+    fn pop(&mut self, buf: &mut ReadBuf<'_>) {
+        let length = self.inspected.min(buf.remaining());
+        buf.put_slice(&self.held.split_to(length));
+        self.inspected -= length;
+
+        if self.stage == Stage::Done && self.held.is_empty() {
+            self.held = BytesMut::new();
+        }
     }
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
+        let Self { io, frames } = self.get_mut();
         let start = buf.filled().len();
-        ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
-        if this.awaits_request {
-            this.awaits_request = repair(&mut buf.filled_mut()[start..]);
+
+        while frames.inspected == 0 {
+            if frames.stage == Stage::Done || buf.remaining() == 0 {
+                return Pin::new(io).poll_read(cx, buf);
+            }
+            ready!(Pin::new(&mut *io).poll_read(cx, buf))?;
+            frames.push(&buf.filled()[start..]);
+            buf.set_filled(start);
         }
+
+        frames.pop(buf);
         Poll::Ready(Ok(()))
     }
 }
@@ -108,40 +163,45 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for UrlAuthority<I> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
 
-    /// HEADERS from `etcdctl --endpoints http://127.0.0.1:2379 endpoint status` (3.4.23), up to `:authority`.
-    const REQUEST: &[u8] = b"\x00\x00\x2c\x01\x04\x00\x00\x00\x01\x83\x86\
-        \x45\x97\x60\xa9\x24\x88\x2d\x9d\xcb\x65\x71\xaf\xa0\x66\xa9\x25\xa8\x75\x10\xac\x6e\x48\xd3\x6a\x3f\
-        \x41\x8f\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xb8\x6e\x09\x97\x5f";
     const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    /// Its payload looks like a request.
+    const DATA: &[u8] = b"\0\0\x0c\0\0\0\0\0\x01\0\0\x03\x01\x04\0\0\0\x01\x41\x01/";
 
-    #[test]
-    fn a_url_authority_becomes_a_host_header() {
-        let name = REQUEST.iter().position(|byte| *byte == AUTHORITY).unwrap();
-        for before in [&[][..], SETTINGS, &[PREFACE, SETTINGS].concat()] {
-            let sent = [before, REQUEST].concat();
-            let mut read = sent.clone();
-            assert!(!repair(&mut read));
-            let mut expected = sent;
-            expected[before.len() + name] = HOST;
-            assert_eq!(read, expected);
-        }
+    fn request(authority: &[u8; 3]) -> Vec<u8> {
+        [b"\0\0\x07\x01\x04\0\0\0\x01\x83\x86\x41\x03", &authority[..]].concat()
     }
 
-    #[test]
-    fn only_the_first_request_is_inspected() {
-        for (read, awaits_request) in [
-            (PREFACE.to_vec(), true),
-            ([PREFACE, SETTINGS].concat(), true),
-            ([SETTINGS, &REQUEST[..30]].concat(), false),
-            // `:authority: localhost`, and a URL in the next frame.
-            ([b"\0\0\x08\x01\x04\0\0\0\x01\x41\x86\xa0\xe4\x1d\x13\x9d\x09", REQUEST].concat(), false),
-            (b"GET / HTTP/1.1\r\nhost: http://localhost\r\n\r\n".to_vec(), false),
+    /// What the server reads, wherever the bytes are cut in two.
+    async fn read(sent: &[u8]) -> Vec<u8> {
+        let mut results = Vec::new();
+        for cut in 0..sent.len() {
+            let mut read = Vec::new();
+            UrlAuthority::new(sent[..cut].chain(&sent[cut..])).read_to_end(&mut read).await.unwrap();
+            results.push(read);
+        }
+        results.dedup();
+        assert_eq!(results.len(), 1);
+        results.remove(0)
+    }
+
+    #[tokio::test]
+    async fn every_request_of_such_a_client_is_repaired() {
+        let session = |authority| [PREFACE, SETTINGS, &request(authority), DATA, &request(authority)].concat();
+        assert_eq!(read(&session(b"a/b")).await, session(b"xxx"));
+    }
+
+    #[tokio::test]
+    async fn other_connections_are_unchanged() {
+        for sent in [
+            [PREFACE, SETTINGS, &request(b"a:1"), &request(b"a/b")].concat(),
+            [PREFACE, &request(b"a/b")[..14]].concat(),
+            b"POST / HTTP/1.1\r\nhost: http://localhost\r\n\r\n".to_vec(),
         ] {
-            let mut unchanged = read.clone();
-            assert_eq!(repair(&mut unchanged), awaits_request);
-            assert_eq!(unchanged, read);
+            assert_eq!(read(&sent).await, sent);
         }
     }
 }
