@@ -84,8 +84,8 @@ async fn receive(
         let data = match message {
             Message::Binary(data) => data,
             Message::Text(text) => text.into(),
-            Message::Close(_) => return,
-            Message::Ping(_) | Message::Pong(_) => continue,
+            // The library answers them during the next read, which ends the stream after a Close.
+            Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
         let input = match channels::decode(protocol.encoding, protocol.has_end, data) {
             Some(channels::Message::Data { channel: STDIN, data }) => FromClient::Stdin(data),

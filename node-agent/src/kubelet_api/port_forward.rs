@@ -156,10 +156,14 @@ pub(crate) async fn over_channels(socket: WebSocket, encoding: Encoding, ports: 
         let _ = sink.send(Message::Close(Some(normal))).await;
     };
     let receiving = receive(messages, encoding, senders, &activity);
-    tokio::pin!(receiving);
+    let working = async {
+        tokio::join!(connections.collect::<()>(), sending);
+    };
+    tokio::pin!(receiving, working);
     tokio::select! {
-        _ = async { tokio::join!(connections.collect::<()>(), sending) } => drop(tokio::time::timeout(CLOSE_LINGER, receiving).await),
-        () = &mut receiving => {}
+        () = &mut working => drop(tokio::time::timeout(CLOSE_LINGER, receiving).await),
+        // The pods still get what the client has sent before it left.
+        () = &mut receiving => drop(tokio::time::timeout(CLOSE_LINGER, working).await),
         () = activity.ceased() => {}
     }
 }
@@ -192,8 +196,8 @@ async fn receive(
         let data = match message {
             Message::Binary(data) => data,
             Message::Text(text) => text.into(),
-            Message::Close(_) => return,
-            Message::Ping(_) | Message::Pong(_) => continue,
+            // The library answers them during the next read, which ends the stream after a Close.
+            Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
         if let Some(channels::Message::Data { channel, data }) = channels::decode(encoding, false, data)
             && channel % 2 == 0

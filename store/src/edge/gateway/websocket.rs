@@ -69,9 +69,8 @@ async fn read(mut source: SplitStream<WebSocket>, requests: mpsc::Sender<Bytes>)
         let piece = match message {
             Message::Text(text) => Bytes::from(text),
             Message::Binary(bytes) => bytes,
-            // The library answers pings.
-            Message::Ping(_) | Message::Pong(_) => continue,
-            Message::Close(_) => return,
+            // The library answers them during the next read, which ends the stream after a Close.
+            Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
         // Fails if the call takes only one request.
         let _ = requests.send(piece).await;
