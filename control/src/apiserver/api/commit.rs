@@ -84,7 +84,7 @@ impl Api {
         if !ownership::reads(write, object).is_empty() {
             return Some(of(""));
         }
-        let is_limited = resource_quota::applies(write, self);
+        let is_limited = resource_quota::applies(write, self) && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
             return write.namespace.filter(|_| is_limited).map(of);
         }

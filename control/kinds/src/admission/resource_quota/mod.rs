@@ -45,6 +45,14 @@ pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
     !quotas(write, view).is_empty()
 }
 
+/// Whether the write is one of the frequent updates that concern quotas only by a change of scope, and changes none.
+#[must_use]
+pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
+    let scopes = |object| Scopes::of(&write.kind.resource, object);
+    (write.is("", "pods") || write.subresource == "status")
+        && write.old.is_some_and(|old| scopes(old) == scopes(object))
+}
+
 /// The quotas that limit this write.
 #[must_use]
 pub fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Arc<Value>> {
@@ -68,13 +76,16 @@ pub fn check(
     for quota in quotas.iter().filter(|quota| new.scopes.match_all(quota)) {
         let name = text(quota, "/metadata/name");
         let limits = limited(&hard(quota), &write.kind.group, &write.kind.resource);
+        let counted = old.as_ref().filter(|old| old.scopes.match_all(quota));
+        // A pod that is older than the quota may lack requests, and still be updated.
         if write.is("", "pods")
+            && counted.is_none()
             && let Some(why) = usage::unspecified(&object["spec"], &limits)
         {
             return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
         }
         let mut requested = masked(&new.amounts, &limits);
-        if let Some(old) = old.as_ref().filter(|old| old.scopes.match_all(quota)) {
+        if let Some(old) = counted {
             for (resource, amount) in &mut requested {
                 amount.nanos -= old.amounts.get(resource).map_or(0, |before| before.nanos);
             }
@@ -95,15 +106,19 @@ pub fn check(
     Ok(new)
 }
 
-/// Objects are charged when they are created. Services, claims and, by a resize, pods can also grow.
+/// Objects are charged when they are created. Services and claims can also grow, and so can pods, by a resize. A
+/// deadline moves a pod into the scope `Terminating`, and the status of a claim has its attributes classes.
 fn is_charged(write: &Attributes<'_>) -> bool {
-    if write.resizes_pod() {
-        return true;
-    }
-    let grows = write.is("", "services") || write.is("", "persistentvolumeclaims");
+    let resource = if write.kind.group.is_empty() { write.kind.resource.as_str() } else { "" };
+
     write.namespace.is_some()
-        && write.subresource.is_empty()
-        && (write.operation == Operation::Create || (write.operation == Operation::Update && grows))
+        && matches!(
+            (write.operation, resource, write.subresource),
+            (Operation::Create, _, "")
+                | (Operation::Update, "services", "")
+                | (Operation::Update, "pods", "" | "resize")
+                | (Operation::Update, "persistentvolumeclaims", "" | "status")
+        )
 }
 
 /// The status of a quota, given the namespace's kinds by group and resource, and their objects.
@@ -200,6 +215,24 @@ mod tests {
             "pods",
             "{metadata: {name: c}, spec: {containers: [{name: a}]}}",
         ));
+    }
+
+    #[test]
+    fn a_deadline_cannot_move_a_pod_into_a_full_quota() {
+        let timed = |name: &str| pod(name, "1").replace("spec: {", "spec: {activeDeadlineSeconds: 9, ");
+        let cluster =
+            quota("hard: {pods: 1}, scopes: [Terminating]").and("pods", &timed("a")).and("pods", &pod("b", "1"));
+
+        let refusal = updated(&ResourceQuota, &cluster, "pods", &pod("b", "1"), &timed("b"));
+        assert!(refusal.ends_with("requested: pods=1, used: pods=1, limited: pods=1"), "{refusal}");
+        assert!(updated(&ResourceQuota, &cluster, "pods", &timed("a"), &timed("a")).starts_with("metadata:"));
+    }
+
+    #[test]
+    fn a_pod_from_before_its_quota_can_be_updated() {
+        let bare = "{metadata: {name: a, namespace: team}, spec: {containers: [{name: a}]}}";
+        let cluster = quota("hard: {cpu: 1}").and("pods", bare);
+        assert!(updated(&ResourceQuota, &cluster, "pods", bare, bare).starts_with("metadata:"));
     }
 
     #[test]
