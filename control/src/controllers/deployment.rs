@@ -261,10 +261,11 @@ fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
         return Vec::new();
     }
     let is_empty = |set: &&Arc<ReplicaSet>| {
-        set.spec.replicas == Some(0) && set.status.as_ref().is_some_and(|status| status.replicas == 0)
+        let current = set.status.as_ref().filter(|status| status.observed_generation >= set.metadata.generation);
+        set.spec.replicas == Some(0) && current.is_some_and(|status| status.replicas == 0)
     };
-    let surplus = sets.old.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     let mut oldest: Vec<&Arc<ReplicaSet>> = sets.old.iter().filter(|set| !set.is_terminating()).collect();
+    let surplus = oldest.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     oldest.sort_by_key(|set| revisions::revision(set.as_ref()));
     let delete = |set: &Arc<ReplicaSet>| -> Step {
         Action::Delete {

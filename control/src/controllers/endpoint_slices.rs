@@ -72,8 +72,7 @@ impl Controller for Slices {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let service = cluster.services.get(key).filter(|service| !service.is_terminating());
-        let Some(service) = service else { return Plan::nothing() };
+        let Some(service) = cluster.services.get(key) else { return Plan::nothing() };
         let mut batches = sync(cluster, service, US, endpoints(cluster, service));
         batches.extend(sync(cluster, service, MIRROR, mirror::endpoints(cluster, service)));
         Plan { batches, wake_at: None }
@@ -138,6 +137,8 @@ fn sync(cluster: &Cluster, service: &Service, manager: &str, mut wanted: BTreeMa
         writes.extend(update(surplus.swap_remove(at), chunk.to_vec(), Some(ports(service, group)), &labels));
         false
     });
+    // Existing slices stay current while a finalizer holds the Service. A new one would hold up its deletion.
+    new.retain(|_| !service.is_terminating());
     let is_taken = |name: &str| all().any(|slice| slice.name() == name);
     let names = suffixes.fresh(all().map(|slice| slice.name()), new.len(), is_taken);
     writes.extend(new.iter().zip(&names).map(|((group, chunk), name)| create(service, group, chunk, name, &labels)));

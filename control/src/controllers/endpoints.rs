@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ impl Controller for ServiceEndpoints {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, _now: Timestamp) -> Plan {
-        let Some(service) = cluster.services.get(key).filter(|s| !s.is_terminating()) else {
+        let Some(service) = cluster.services.get(key) else {
             return remove(cluster, key);
         };
         if selector(service).is_none() {
@@ -55,6 +55,7 @@ impl Controller for ServiceEndpoints {
         let annotations = json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
         let labels = labels(service);
         match cluster.endpoints.get(key) {
+            None if service.is_terminating() => Plan::nothing(),
             None => {
                 let mut metadata = json!({"name": key.name, "namespace": key.namespace, "labels": labels});
                 if is_over {
@@ -105,9 +106,10 @@ pub(super) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
     spec.selector.as_ref().filter(|s| !s.is_empty() && !is_alias)
 }
 
-/// Deletes Endpoints whose Service is gone, unless somebody else created them.
+/// Deletes Endpoints whose Service is gone, unless somebody else created them: they may be a lock, as Patroni's are.
 fn remove(cluster: &Cluster, key: &Key) -> Plan {
-    let Some(endpoints) = cluster.endpoints.get(key).filter(|e| is_ours(e)) else { return Plan::nothing() };
+    let ours = cluster.endpoints.get(key).filter(|endpoints| endpoints.label(MANAGED_BY) == Some(NAME));
+    let Some(endpoints) = ours else { return Plan::nothing() };
     let target = object::target(&Resource::ENDPOINTS, endpoints.as_ref());
     // The cache may not have the Service yet.
     let mut plan = Plan::one(Action::RequireAbsent {
@@ -123,14 +125,6 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
     }
     .into()]);
     plan
-}
-
-/// Those of earlier releases have no label, but refer to pods.
-fn is_ours(endpoints: &Endpoints) -> bool {
-    endpoints.label(MANAGED_BY) == Some(NAME)
-        || endpoints.subsets.iter().flatten().any(|s| {
-            s.addresses.iter().flatten().chain(s.not_ready_addresses.iter().flatten()).any(|a| a.target_ref.is_some())
-        })
 }
 
 type Ports = Vec<(Option<String>, i32, String)>;

@@ -11,6 +11,8 @@ use crate::controllers::limits;
 use crate::informers::object::Object;
 
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+/// Marks the Endpoints that client-go once used for leader election.
+const LEADER_LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// Empty if the Service has a selector. Like upstream, takes a limited number of addresses from each subset, because
 /// every slice repeats the ports.
@@ -18,6 +20,7 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
     let mut groups: BTreeMap<Group, Pending> = BTreeMap::new();
     let source = cluster.endpoints.get(&service.key());
     let source = source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
+    let source = source.filter(|source| source.annotation(LEADER_LOCK).is_none());
     for subset in source.iter().flat_map(|source| source.subsets.iter().flatten()) {
         let ports: Vec<_> = subset.ports.iter().flatten().map(port).collect();
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));

@@ -130,3 +130,14 @@ fn a_limited_number_of_addresses_is_mirrored() {
     let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
     assert_eq!(slices(&settled([service(&json!({"selector": null})), endpoints])), vec![(100, vec![5432]); 10]);
 }
+
+#[test]
+fn slices_follow_their_pods_while_a_finalizer_holds_the_service() {
+    let mut held = service(&json!({}));
+    held["metadata"]["deletionTimestamp"] = crate::controllers::cluster::fixture::NOW.into();
+    assert_eq!(slices(&settled([held.clone(), pod(0, true)])), []);
+
+    let before = settled([service(&json!({})), pod(0, true)]);
+    let slice = json!(before.cluster.endpoint_slices.iter().next().unwrap().as_ref());
+    assert_eq!(slices(&settled([held, slice, pod(0, true), pod(1, true)])), [(2, vec![8080])]);
+}

@@ -76,7 +76,9 @@ fn only_endpoints_of_a_deleted_service_are_deleted() {
     let Some(Action::Create { object, .. }) = plan.actions().next() else { panic!("endpoints are created") };
     let left: Vec<Action> = planned([object.clone()]).actions().cloned().collect();
     assert!(matches!(left.as_slice(), [Action::RequireAbsent { .. }, Action::Delete { .. }]));
-    let by_hand = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": [{"addresses": [{"ip": "10.1.1.1"}]}]});
+
+    let subsets = json!([{"addresses": [{"ip": "10.1.1.1", "targetRef": {"kind": "Pod", "name": "p"}}]}]);
+    let by_hand = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
     assert_eq!(planned([by_hand]), Plan::nothing());
 }
 
@@ -96,4 +98,14 @@ fn endpoints_follow_the_labels_of_their_service() {
     let plan = planned([headless, old]);
     let Some(Action::Patch { patch, .. }) = plan.actions().next() else { panic!("labels are patched: {plan:?}") };
     assert_eq!(patch["metadata"]["labels"], json!({"old": null, "new": "2", HEADLESS: "", MANAGED_BY: NAME}));
+}
+
+#[test]
+fn endpoints_follow_their_pods_while_a_finalizer_holds_the_service() {
+    let mut held = service(selecting());
+    held["metadata"]["deletionTimestamp"] = NOW.into();
+    assert_eq!(planned([held.clone()]), Plan::nothing());
+
+    let old = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}});
+    assert!(matches!(planned([held, old, pod("p", "10.0.0.2", true)]).actions().next(), Some(Action::Patch { .. })));
 }
