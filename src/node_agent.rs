@@ -3,6 +3,7 @@
 mod credentials;
 pub mod footprint;
 mod front;
+mod serving;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -273,16 +274,23 @@ impl Arguments {
     }
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
-        let (node_name, cluster, credentials) = self.identity().await?;
+        let (node_name, cluster, renewal) = self.identity().await?;
         let address = match self.address {
             Some(address) => address,
             None if self.only_remove_pods => Ipv4Addr::LOCALHOST.into(),
             None => follow_address(cluster.clone(), shutdown).await?,
         };
-        if let Some(credentials) = credentials {
-            let renewal = essential("credentials", credentials.keep(address));
-            tokio::spawn(shutdown.clone().run_until_cancelled_owned(renewal));
+        let shutdown = shutdown.clone();
+        match renewal {
+            Renewal::None => {}
+            Renewal::ServerCertificate(access) => {
+                tokio::spawn(shutdown.run_until_cancelled_owned(serving::keep_address(access, address)));
+            }
+            Renewal::Credentials(credentials) => {
+                tokio::spawn(shutdown.run_until_cancelled_owned(essential("credentials", credentials.keep(address))));
+            }
         }
+
         let mut config = AgentConfig::new(node_name, &self.data_dir, &self.run_dir, cluster);
         config.cgroup_parent.clone_from(&self.cgroup_parent);
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
@@ -325,20 +333,27 @@ impl Arguments {
         Ok(config)
     }
 
-    /// The node's name and credentials. Those from joining have to be renewed.
-    async fn identity(&self) -> Result<(String, watch::Receiver<ClusterAccess>, Option<Credentials>)> {
+    /// The node's name and credentials.
+    async fn identity(&self) -> Result<(String, watch::Receiver<ClusterAccess>, Renewal)> {
         let host_name = net::host_name()?;
         if self.only_remove_pods {
             // No API server is contacted, so expired credentials do not matter.
-            return Ok((self.node_name.clone().unwrap_or(host_name), footprint::no_access(), None));
+            return Ok((self.node_name.clone().unwrap_or(host_name), footprint::no_access(), Renewal::None));
         }
         if let Some(path) = &self.kubeconfig {
-            let access = ClusterAccess::from_kubeconfig(path).await.context("--kubeconfig")?;
-            return Ok((self.node_name.clone().unwrap_or(host_name), watch::Sender::new(access).subscribe(), None));
+            let (sender, access) = watch::channel(ClusterAccess::from_kubeconfig(path).await.context("--kubeconfig")?);
+            return Ok((self.node_name.clone().unwrap_or(host_name), access, Renewal::ServerCertificate(sender)));
         }
         let credentials = Credentials::open(&self.data_dir, &self.join, self.node_name.as_deref(), &host_name).await?;
-        Ok((credentials.node_name.clone(), credentials.access(), Some(credentials)))
+        Ok((credentials.node_name.clone(), credentials.access(), Renewal::Credentials(Box::new(credentials))))
     }
+}
+
+/// What the agent renews while it runs.
+enum Renewal {
+    None,
+    ServerCertificate(watch::Sender<ClusterAccess>),
+    Credentials(Box<Credentials>),
 }
 
 /// The source address of connections to the API servers, once there is a route. When it changes, the agent restarts.

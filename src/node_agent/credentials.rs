@@ -139,13 +139,7 @@ server, or --kubeconfig",
         let user = Kubeconfig::read_from(file)?.auth_infos.into_iter().next().map(|user| user.name);
         let node_name = user.as_deref().and_then(|name| name.strip_prefix(USER_PREFIX));
         let node_name = node_name.with_context(|| format!("{} has no node's credentials", file.display()))?.to_owned();
-        let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
-        let joined = Joined {
-            identity: Identity { cert_pem: text(&access.certificate), key_pem: text(&access.key) },
-            authority: text(&access.client_authority),
-            servers: access.servers.iter().map(|server| server.cluster_url.to_string()).collect(),
-            cluster: known_cluster(file),
-        };
+        let joined = Joined { cluster: known_cluster(file), ..joined_of(&access) };
         Ok(Self { file: file.to_owned(), node_name, joined, front: None, access: watch::Sender::new(access) })
     }
 
@@ -254,6 +248,18 @@ server, or --kubeconfig",
         self.access.send_replace(ClusterAccess::from_kubeconfig(&self.file).await?);
         self.joined = joined;
         Ok(())
+    }
+}
+
+/// The same credentials, for the client that renews them.
+pub fn joined_of(access: &ClusterAccess) -> Joined {
+    let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
+
+    Joined {
+        identity: Identity { cert_pem: text(&access.certificate), key_pem: text(&access.key) },
+        authority: text(&access.client_authority),
+        servers: access.servers.iter().map(|server| server.cluster_url.to_string()).collect(),
+        cluster: None,
     }
 }
 
