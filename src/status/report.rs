@@ -368,7 +368,9 @@ impl NodeRow {
             address: addresses.find(|address| address.type_ == "InternalIP").map(|address| address.address.clone()),
             is_ready: holds("Ready"),
             pressures: PRESSURES.iter().filter(|(name, _)| holds(name)).map(|(name, _)| (*name).to_owned()).collect(),
-            release: runtime.and_then(|runtime| runtime.strip_prefix("kontiki://")).map(str::to_owned),
+            release: runtime
+                .and_then(|runtime| runtime.strip_prefix(kontiki_rules::kubelet::AGENT_RUNTIME))
+                .map(str::to_owned),
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod gateway;
 pub mod heartbeat;
 pub mod images;
 pub mod ingress;
+pub mod kubelet;
 pub mod labels;
 pub mod load_balancer;
 pub mod names;

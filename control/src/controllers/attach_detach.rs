@@ -1,14 +1,16 @@
 //! The attach-detach controller: keeps a VolumeAttachment for each node whose pods need a CSI volume.
 //!
 //! The driver's attacher does the work. A volume stays attached until the node no longer lists it in `volumesInUse`,
-//! because a pod may be finished or gone before its volume is unmounted. Keys are PersistentVolumes.
+//! because a pod may be finished or gone before its volume is unmounted. Keys are PersistentVolumes, and the nodes
+//! of kubelets, which mount a volume only once their status lists it as attached.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::csi::{attachment_name, unique_name};
+use kontiki_rules::kubelet::is_kubelet;
 use serde_json::json;
 
 use super::cluster::{Changed, Cluster};
@@ -20,6 +22,8 @@ use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 
 const NAME: &str = "attachdetach-controller";
+/// The namespace in the keys of nodes. Those of volumes have none.
+const NODES: &str = "nodes";
 /// An administrator's word that the node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -41,17 +45,25 @@ impl Controller for AttachDetach {
                 keys.extend(volumes::volume_name(change.object()).map(Key::cluster))
             }
             Changed::PersistentVolume(change) => keys.push(change.object().key()),
-            Changed::VolumeAttachment(change) => keys.extend(volume_of(change.object())),
+            Changed::VolumeAttachment(change) => {
+                keys.extend(volume_of(change.object()));
+                keys.push(Key::new(NODES, &change.object().spec.node_name));
+            }
             Changed::CSIDriver(_) => keys.extend(cluster.volumes.iter().map(|volume| volume.key())),
             Changed::Node(change) => {
                 let attachments = cluster.attachments.by(&Index::Node(change.object().name().to_owned()));
                 keys.extend(attachments.filter_map(|attachment| volume_of(attachment)));
+                keys.extend(is_kubelet(change.object()).then(|| Key::new(NODES, change.object().name())));
             }
             _ => {}
         }
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+        if key.namespace == NODES {
+            return report(cluster, &key.name).map_or_else(Plan::nothing, Plan::one);
+        }
+
         let mut plan = Plan::nothing();
         let Some(volume) = cluster.volumes.get(key) else { return plan };
         let Some((spec, source)) = volume.spec.as_ref().and_then(|spec| Some((spec, spec.csi.as_ref()?))) else {
@@ -82,6 +94,27 @@ impl Controller for AttachDetach {
         plan.then(steps);
         plan
     }
+}
+
+/// Brings a kubelet's `status.volumesAttached` up to date. Agents read the VolumeAttachments themselves.
+fn report(cluster: &Cluster, name: &str) -> Option<Action> {
+    let node = cluster.nodes.get(&Key::cluster(name)).filter(|node| is_kubelet(node))?;
+
+    let attached = cluster.attachments.by(&Index::Node(name.to_owned())).filter_map(|attachment| {
+        attachment.status.as_ref().filter(|status| status.attached && !attachment.is_terminating())?;
+        let source = cluster.volumes.get(&volume_of(attachment)?)?.spec.as_ref()?.csi.as_ref()?;
+        Some(unique_name(&source.driver, &source.volume_handle))
+    });
+    let attached = BTreeSet::from_iter(attached);
+
+    let listed = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+    if attached == listed.map(|volume| volume.name.clone()).collect() {
+        return None;
+    }
+
+    let volumes = Vec::from_iter(attached.iter().map(|name| json!({"name": name, "devicePath": ""})));
+    let patch = object::guarded(node.as_ref(), json!({"status": {"volumesAttached": volumes}}));
+    Some(Action::Patch { target: object::target(&Resource::NODE, node.as_ref()), subresource: Some("status"), patch })
 }
 
 /// Indexes attachments by their volume and node.
@@ -169,6 +202,30 @@ mod tests {
             _ => "refuse",
         };
         AttachDetach.reconcile(&cluster, &Key::cluster("v"), &Attempt::default(), now()).actions().map(name).collect()
+    }
+
+    #[test]
+    fn a_kubelet_is_told_which_volumes_are_attached() {
+        let reported = |runtime: &str, is_attached: bool, listed: &Value| {
+            let status = json!({"nodeInfo": {"containerRuntimeVersion": runtime}, "volumesAttached": listed});
+            let cluster = Cluster::default().with([
+                json!({"kind": "Node", "metadata": {"name": "n"}, "status": status}),
+                json!({"kind": "PersistentVolume", "metadata": {"name": "v"},
+                       "spec": {"csi": {"driver": "d", "volumeHandle": "h"}}}),
+                json!({"kind": "VolumeAttachment", "metadata": {"name": "x"}, "status": {"attached": is_attached},
+                       "spec": {"attacher": "d", "nodeName": "n", "source": {"persistentVolumeName": "v"}}}),
+            ]);
+            let plan = AttachDetach.reconcile(&cluster, &Key::new(NODES, "n"), &Attempt::default(), now());
+            plan.actions().find_map(|action| match action {
+                Action::Patch { patch, .. } => Some(patch["status"]["volumesAttached"].clone()),
+                _ => None,
+            })
+        };
+
+        let (none, one) = (json!([]), json!([{"name": "kubernetes.io/csi/d^h", "devicePath": ""}]));
+        assert_eq!(reported("containerd://2", true, &none).as_ref(), Some(&one));
+        assert_eq!(reported("containerd://2", false, &one).as_ref(), Some(&none));
+        assert_eq!([reported("containerd://2", true, &one), reported("kontiki://1", true, &none)], [None, None]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use kontiki_rules::kubelet::is_kubelet;
 use serde_json::json;
 
 use crate::controllers::plan::Action;
@@ -248,6 +249,10 @@ impl Storage {
 
     fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
         let Some(class) = volumes::class_of(claim, &self.classes) else { return false };
+        if class.provisioner == volumes::LOCAL_PROVISIONER && is_kubelet(node) {
+            return false;
+        }
+
         let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
         let is_allowed = topologies.is_empty()
             || topologies.iter().any(|term| {

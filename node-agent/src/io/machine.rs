@@ -38,7 +38,7 @@ pub(crate) fn system_info() -> NodeSystemInfo {
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: read("/proc/sys/kernel/random/boot_id").trim().to_owned(),
-        container_runtime_version: format!("kontiki://{}", env!("CARGO_PKG_VERSION")),
+        container_runtime_version: [kontiki_rules::kubelet::AGENT_RUNTIME, env!("CARGO_PKG_VERSION")].concat(),
         kernel_version: uname.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),
         kubelet_version: version,

@@ -13,7 +13,7 @@ use kontiki_kinds::catalog::{Kind, User};
 use kontiki_kinds::verbs::meta;
 use kontiki_rules::node_labels::is_agent_label;
 use kontiki_schema::status::ApiError;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::auth::authentication::token_request::{account_mismatch, uid_mismatch};
 use crate::auth::authentication::user::{node_name, of_node};
@@ -75,7 +75,8 @@ pub(crate) fn check_existing(user: &User, kind: &Kind, old: &Value, operation: O
 /// Checks an update, after [`check_existing`].
 ///
 /// # Errors
-/// 403 for an agent that changes the taints, owners or restricted labels of its node, or the labels or claims of a pod.
+/// 403 for an agent that changes the taints, owners or restricted labels of its node, the labels or claims of a pod,
+/// or more of a PersistentVolumeClaim than its expansion does.
 pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
     let Some(node) = node_name(user) else { return Ok(()) };
     match (kind.group.as_str(), kind.resource.as_str()) {
@@ -85,6 +86,10 @@ pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -
         // With them, a node could read the claims of other pods.
         ("", "pods") if CLAIM_STATUSES.iter().any(|field| old["status"][field] != new["status"][field]) => {
             Err(forbidden(kind, old, &format!("node \"{node}\" cannot update resource claim statuses")))
+        }
+        ("", "persistentvolumeclaims") if without_expansion(old) != without_expansion(new) => {
+            let why = "is not allowed to update fields other than status.quantity and status.conditions";
+            Err(forbidden(kind, old, &format!("node \"{node}\" {why}")))
         }
         // The garbage collector would delete the Node, which could then register without its taints (CVE-2025-5187).
         ("", "nodes") if items(old, "/metadata/ownerReferences") != items(new, "/metadata/ownerReferences") => {
@@ -100,6 +105,19 @@ pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -
         },
         _ => Ok(()),
     }
+}
+
+/// What a node must leave alone in a claim.
+fn without_expansion(claim: &Value) -> Value {
+    let mut claim = claim.clone();
+    let status =
+        json!({"capacity": null, "conditions": null, "allocatedResources": null, "allocatedResourceStatuses": null});
+
+    json_patch::merge(
+        &mut claim,
+        &json!({"metadata": {"resourceVersion": null, "managedFields": null}, "status": status}),
+    );
+    claim
 }
 
 /// Checks a new object. `node_uid` looks up the uid of a Node by name.

@@ -161,7 +161,10 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
             EVENTS,
         ],
     ),
-    ("attachdetach-controller", &[("get create delete", STORAGE, "volumeattachments"), EVENTS]),
+    (
+        "attachdetach-controller",
+        &[("get create delete", STORAGE, "volumeattachments"), ("patch", CORE, "nodes/status"), EVENTS],
+    ),
     (
         "ephemeral-volume-controller",
         &[
@@ -267,6 +270,8 @@ const ROLES: &[(&str, &[Row])] = &[
             ("get list watch", &["node.k8s.io"], "runtimeclasses"),
             ("get list watch", STORAGE, "csidrivers"),
             ("get list watch", CERTIFICATES, "clustertrustbundles"),
+            // A kubelet asks for its certificates. NodeRestriction checks whose.
+            ("create get list watch", CERTIFICATES, "certificatesigningrequests"),
             // The agent also does the work of kube-proxy and of cluster DNS.
             ("get list watch", &["discovery.k8s.io"], "endpointslices"),
             // It also serves Ingresses.

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_rules::annotations::LINK;
+use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::network::Network;
 use sha2::{Digest as _, Sha256};
 
@@ -48,7 +49,8 @@ pub(crate) fn address(pool: &[Network], cluster: &Cluster, service: &Service) ->
 pub(crate) fn announcers<'a>(cluster: &'a Cluster, service: &Service, address: IpAddr) -> Vec<&'a str> {
     let is_on_link =
         |node: &Node| node.annotation(LINK).and_then(Network::parse).is_none_or(|link| link.contains(address));
-    let mut names: Vec<&str> = nodes(cluster).filter(|node| is_on_link(node)).map(|node| node.name()).collect();
+    let mut names: Vec<&str> =
+        nodes(cluster).filter(|node| !is_kubelet(node) && is_on_link(node)).map(|node| node.name()).collect();
     if service.spec.iter().any(|spec| spec.external_traffic_policy.as_deref() == Some("Local")) {
         let slices = endpoint_slices::of_service(cluster, service);
         let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());

@@ -15,6 +15,7 @@
 //! that is, the longer a silent node keeps its pods.
 //!
 //! A node of a large cluster states a slower [pace](kontiki_rules::heartbeat) in its Lease, and is waited for that long.
+//! So is a kubelet, for the duration in its Lease.
 //!
 //! All times are of our clock, because those of the agents may be wrong.
 
@@ -24,7 +25,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::annotations::RENEW_SECONDS;
+use kontiki_rules::annotations::{ENDS_PODS, RENEW_SECONDS};
 use kontiki_rules::heartbeat::Pace;
 
 use super::lag::Lag;
@@ -85,6 +86,8 @@ struct Heartbeat {
     /// The latest end of a Lease with a slower pace. A later renewal does not take it back: that one may have been
     /// delayed, and the node may be counting on an earlier one.
     excused_until: Timestamp,
+    /// Its Lease is not that of an agent.
+    is_kubelet: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,7 +155,11 @@ impl Heartbeats {
                 // The longest interval, because its agent may have to leave the server that has died.
                 (heartbeat.standing, heartbeat.is_inherited, heartbeat.interval) = (Standing::Steady, true, grace);
             }
-            if let Some(duration) = stretched_duration(lease) {
+
+            heartbeat.is_kubelet = [ENDS_PODS, RENEW_SECONDS].iter().all(|name| lease.annotation(name).is_none());
+            if heartbeat.is_kubelet {
+                heartbeat.excused_until = now + stated_duration(lease).unwrap_or_default();
+            } else if let Some(duration) = stretched_duration(lease) {
                 heartbeat.excused_until = heartbeat.excused_until.max(now + duration);
             }
             true
@@ -200,6 +207,7 @@ impl Heartbeats {
             is_expected: false,
             is_ready: false,
             excused_until: Timestamp::MIN,
+            is_kubelet: false,
         });
         let (had_vote, was_ready) = (heartbeat.has_vote(), heartbeat.is_ready);
         let is_new = change(heartbeat);
@@ -261,8 +269,8 @@ impl Heartbeats {
             let grace = heartbeat.grace(self.grace);
             let due = heartbeat.seen_at + patience(heartbeat, grace);
             // Slow nodes would show an outage too late for the fast ones among them. But they are many, so one of them
-            // is heard at any time.
-            if grace > self.grace { due.min(self.heard_at + self.grace / 2) } else { due }
+            // is heard at any time. Kubelets may be few.
+            if grace > self.grace && !heartbeat.is_kubelet { due.min(self.heard_at + self.grace / 2) } else { due }
         };
         let mut due: Vec<Timestamp> = self.nodes.values().filter(|heartbeat| heartbeat.has_vote()).map(due).collect();
         let middle = due.len() / 2;
@@ -272,7 +280,7 @@ impl Heartbeats {
     /// When the node's own Lease has expired at the latest, which may be later than the stored one says.
     pub(super) fn lease_end(&self, lease: &Lease) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(lease.name())?;
-        let mut duration = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
+        let mut duration = stated_duration(lease)?;
         // We have not seen what it stated before.
         let is_unheard = heartbeat.standing == Standing::Unheard || heartbeat.is_inherited;
         if is_unheard && lease.annotation(RENEW_SECONDS).is_some() {
@@ -310,6 +318,13 @@ impl Heartbeats {
         if deadline > now {
             return Some(deadline);
         }
+
+        // A majority of kubelets shows an outage only after an agent's deadline. So one of them has to be heard first.
+        let is_witnessed = self.heard_at >= heartbeat.seen_at + self.grace / 2;
+        if !is_witnessed && now < heartbeat.seen_at + limits::NODE_RETURN_GRACE {
+            return Some(now + self.grace / 4);
+        }
+
         let patience = (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
         Some(deadline.max(heartbeat.seen_at + patience).min(now + self.grace))
     }
@@ -345,6 +360,9 @@ impl Heartbeats {
 /// one in place, but states its own duration.
 fn stretched_duration(lease: &Lease) -> Option<Duration> {
     let pace = Pace::parse(lease.annotation(RENEW_SECONDS)?).filter(|pace| *pace != Pace::FASTEST)?;
-    let stated = Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?);
-    (stated >= pace.duration()).then(|| pace.duration())
+    (stated_duration(lease)? >= pace.duration()).then(|| pace.duration())
+}
+
+fn stated_duration(lease: &Lease) -> Option<Duration> {
+    Some(Duration::from_secs(lease.spec.as_ref()?.lease_duration_seconds?.try_into().ok()?))
 }

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Toleration};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::ENDS_PODS;
 use kontiki_rules::fencing;
+use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::taints::{DEFAULT_TOLERATION_S, no_execute};
 
 use super::{OUT_OF_SERVICE, UNREACHABLE, failed_at, ready_status, taints_of, tolerates};
@@ -43,7 +44,8 @@ pub(super) fn removal_at(
 
 /// When an unreachable node has stopped a pod of a StatefulSet; `None` if it never does.
 pub(super) fn fenced_at(cluster: &Cluster, pod: &Pod, node: &Node) -> Option<Timestamp> {
-    let lease = cluster.leases.get(&Key::new(NODE_LEASES, node.name()))?;
+    // A kubelet that has replaced an agent leaves its annotations on the Lease.
+    let lease = cluster.leases.get(&Key::new(NODE_LEASES, node.name())).filter(|_| !is_kubelet(node))?;
     let delay = match lease.annotation(ENDS_PODS)? {
         fencing::ON_REQUEST => fencing::delay(pod)?,
         fencing::ALL if fencing::is_exclusive(pod) => Duration::ZERO,

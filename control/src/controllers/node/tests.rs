@@ -1,4 +1,5 @@
 mod evictions;
+mod kubelets;
 mod pace;
 mod replicas;
 mod silence;
@@ -97,10 +98,12 @@ fn node(name: &str, ready: &str, taints: Value) -> Value {
     })
 }
 
+/// An agent's, which fences nothing.
 fn lease(name: &str, renewed: i64) -> Value {
+    let annotations = json!({kontiki_rules::annotations::ENDS_PODS: "none"});
     json!({
         "kind": "Lease",
-        "metadata": {"name": name, "namespace": "kube-node-lease", "uid": format!("lease-{name}")},
+        "metadata": {"name": name, "namespace": "kube-node-lease", "uid": format!("lease-{name}"), "annotations": annotations},
         "spec": {"renewTime": stamp(renewed).replace('Z', ".000000Z"), "leaseDurationSeconds": 20},
     })
 }

@@ -54,7 +54,7 @@ impl FakeNode {
 
 async fn renew(client: Client, name: String) {
     let leases: Api<Lease> = Api::namespaced(client, "kube-node-lease");
-    let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
+    let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 1}});
     // The lease may exist already.
     let _ = leases.create(&PostParams::default(), &serde_json::from_value(lease).unwrap()).await;
     let mut beat = tokio::time::interval(std::time::Duration::from_millis(250));

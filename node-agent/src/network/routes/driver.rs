@@ -183,7 +183,9 @@ impl Keeper {
         let Some(range) = neighbours.get(self.tests % neighbours.len().max(1)).copied() else { return false };
         let Some(location) = nodes.values().find(|location| location.node.pods.ipv4 == range) else { return false };
         self.tests += 1;
-        let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, location.agent));
+        // A kubelet's machine may lack the routes back, which says nothing about the link.
+        let Some(port) = location.agent else { return false };
+        let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, port));
         let test = move || {
             let pods_answer = echo::answers(own, range.gateway(), LINK_TEST_TIMEOUT)?;
             let agent_answers = || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();

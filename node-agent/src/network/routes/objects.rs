@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_rules::kubelet::is_kubelet_runtime;
 use kube::core::ClusterResourceScope;
 use kube::{Resource, ResourceExt as _};
 use serde::Deserialize;
@@ -36,6 +37,15 @@ struct Status {
     addresses: Vec<Address>,
     #[serde(default)]
     daemon_endpoints: Endpoints,
+    #[serde(default)]
+    node_info: NodeInfo,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeInfo {
+    #[serde(default)]
+    container_runtime_version: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -62,8 +72,8 @@ struct Endpoint {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Location {
     pub node: table::Node,
-    /// Port of the agent's server.
-    pub agent: u16,
+    /// Port of the agent's server. `None` for a kubelet.
+    pub agent: Option<u16>,
 }
 
 impl Node {
@@ -77,13 +87,17 @@ impl Node {
     /// `None` until the node has a range of pods and an IPv4 address.
     #[must_use]
     pub(crate) fn location(&self) -> Option<Location> {
+        // A kubelet has no end of our tunnels, so it is routed to directly wherever that is possible.
+        let is_kubelet = is_kubelet_runtime(&self.status.node_info.container_runtime_version);
+        let link = if is_kubelet { Some("0.0.0.0/0") } else { self.annotations().get(LINK).map(String::as_str) };
+
         let node = table::Node {
             address: self.address()?,
             pods: self.spec.pod_cidrs.join(",").parse().ok()?,
             key: self.annotations().get(WIREGUARD_KEY).and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
-            link: self.annotations().get(LINK).and_then(|link| Network::parse(link)),
+            link: link.and_then(Network::parse),
         };
-        Some(Location { node, agent: self.status.daemon_endpoints.kubelet_endpoint.port })
+        Some(Location { node, agent: (!is_kubelet).then_some(self.status.daemon_endpoints.kubelet_endpoint.port) })
     }
 }
 
@@ -136,7 +150,13 @@ mod tests {
         let network = |text| Network::parse(text).unwrap();
         let (pods, link) = ("10.244.1.0/24".parse().unwrap(), Some(network("192.0.2.0/24")));
         let node = table::Node { address: [192, 0, 2, 7].into(), pods, link, key: None };
-        assert_eq!(location(&whole), Some(Location { node, agent: 10250 }));
+        assert_eq!(location(&whole), Some(Location { node, agent: Some(10250) }));
+
+        let mut kubelet = whole.clone();
+        kubelet["status"]["nodeInfo"] = json!({"containerRuntimeVersion": "containerd://2.1.0"});
+        let Location { node, agent } = location(&kubelet).unwrap();
+        assert_eq!((node.link, agent), (Some(network("0.0.0.0/0")), None));
+
         for part in ["spec", "status"] {
             let mut node = whole.clone();
             node.as_object_mut().unwrap().remove(part);

@@ -17,6 +17,9 @@ metrics.k8s.io/v1beta1 nodes NodeMetrics cluster singular= verbs=get,list
 metrics.k8s.io/v1beta1 pods PodMetrics namespaced singular= verbs=get,list
 ";
 
+/// A kubelet does not state over which time it has measured. This is the interval of its cAdvisor.
+const KUBELET_WINDOW: &str = "10s";
+
 static KINDS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| builtin::parse(TEXT));
 
 pub(super) fn kinds() -> &'static [Arc<Kind>] {
@@ -64,7 +67,7 @@ fn metrics(kind: &str, object: &Value, stats: &Value) -> Option<Value> {
     }
     Some(json!({
         "kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata, "timestamp": at,
-        "window": stats["window"].as_str()?,
+        "window": stats["window"].as_str().unwrap_or(KUBELET_WINDOW),
     }))
 }
 

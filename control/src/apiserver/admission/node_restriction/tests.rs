@@ -210,3 +210,17 @@ fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
         assert!(pod_certificate_error("a", &forged, get).is_some(), "{field}");
     }
 }
+
+#[test]
+fn a_node_reports_only_the_expansion_of_a_claim() {
+    let old = json!({"metadata": {"name": "c"}, "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
+    let is_allowed = |change: Value| {
+        let mut new = old.clone();
+        json_patch::merge(&mut new, &change);
+        check_change(&agent(), kind("", "persistentvolumeclaims"), &old, &new).is_ok()
+    };
+
+    assert!(is_allowed(json!({"status": {"capacity": {"storage": "2Gi"}, "conditions": []}})));
+    assert!(!is_allowed(json!({"status": {"phase": "Lost"}})));
+    assert!(!is_allowed(json!({"metadata": {"labels": {"a": "b"}}})));
+}

@@ -27,6 +27,10 @@ pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPo
         ("", "persistentvolumeclaims", "") if resource.verb == "get" => {
             authorize_read(node, resource, Referent::Claim, pods)
         }
+        // A kubelet reports that it has grown a file system. NodeRestriction checks the fields.
+        ("", "persistentvolumeclaims", "status") if matches!(resource.verb, "update" | "patch") => {
+            related(node, resource, Referent::Claim, pods)
+        }
         ("", "persistentvolumeclaims", _) => denied("can only get individual resources of this type"),
         ("", "serviceaccounts", "token") if resource.verb == "create" => {
             related(node, resource, Referent::ServiceAccount, pods)
@@ -46,6 +50,12 @@ pub(crate) fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPo
                 denied("can only create podcertificaterequests, and list/watch them with spec.nodeName field selector")
             }
         },
+        // A kubelet removes those of its drivers when it starts.
+        ("resource.k8s.io", "resourceslices", "")
+            if resource.verb == "deletecollection" && is_scoped(node, resource) =>
+        {
+            Decision::Allowed
+        }
         ("storage.k8s.io", "csinodes", "") => match resource.verb {
             // The name is in the body, which NodeRestriction checks.
             "create" => Decision::Allowed,
