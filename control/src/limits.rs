@@ -61,6 +61,12 @@ pub const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the web pages in which a proxy rewrites links. Larger ones are passed on as they are, or fail if their size
 /// is not known in advance.
 pub const PROXIED_PAGE_SIZE_MAX: usize = 8 << 20;
+/// A client of a watch or a log that sends a larger WebSocket message is disconnected. None is ever read.
+pub const IGNORED_MESSAGE_SIZE_MAX: usize = 4 << 10;
+/// A kubelet that sends a larger message in a connection to a pod is disconnected. Its own have 32 KiB.
+pub const POD_MESSAGE_SIZE_MAX: usize = 1 << 20;
+/// A longer `Audit-Id` in a request is replaced.
+pub const AUDIT_ID_SIZE_MAX: usize = 128;
 /// How long connections may finish once the listener is closed.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server's address is removed from `endpoints/kubernetes` this long after its last heartbeat.

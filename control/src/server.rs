@@ -236,6 +236,9 @@ impl ControlPlane {
         let collection = revocation::collect(storage.clone(), leadership.clone(), shutdown.clone());
         tasks.spawn_essential("expired certificates", collection);
         let (member, api_address) = (config.member.as_ref().map(|member| member.id()), config.api_address);
+
+        let (mut config, revocations) = (config, http.revocations().clone());
+        config.controllers.signer = Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
         let leading =
             run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
         tasks.spawn_essential("controllers and scheduler", leading);
@@ -379,7 +382,6 @@ async fn run_while_leading(
     shutdown: CancellationToken,
 ) {
     let mut controllers = config.controllers.clone();
-    controllers.signer = Some(pki.signer());
     while !shutdown.is_cancelled() {
         tokio::select! {
             () = shutdown.cancelled() => return,

@@ -203,6 +203,7 @@ fn without_kubectl(dev: &Dev, kubectl: &Kubectl, pod: &str) {
         service_proxy(&client, pod).await;
         port_forward_over_channels(&client, pod).await;
         logs_over_websocket(&client, pod).await;
+        upload_over_websocket(&client, pod).await;
     });
 }
 
@@ -231,9 +232,23 @@ async fn open_websocket(client: &kube::Client, path: &str, protocol: &str) -> To
 /// As dashboards in a browser do it.
 async fn logs_over_websocket(client: &kube::Client, pod: &str) {
     let mut socket = open_websocket(client, &format!("{pod}/log?container=echo&limitBytes=3"), "binary.k8s.io").await;
-    let mut frames = [0; 6];
+    let mut frames = [0; 8];
     socket.read_exact(&mut frames).await.unwrap();
-    assert_eq!(&frames, b"\x82\x03got\x88", "a binary frame, and then a close frame");
+    assert_eq!(&frames, b"\x82\0\x82\x03got\x88", "an empty frame, a binary one, and then a close frame");
+}
+
+/// As fabric8 uploads a file: it ends the input by closing the WebSocket, and waits for the answer.
+async fn upload_over_websocket(client: &kube::Client, pod: &str) {
+    let path = format!("{pod}/exec?container=web&command=sh&command=-c&command=cat+%3E/tmp/up&stdin=true&stderr=true");
+    let mut socket = open_websocket(client, &path, "v4.channel.k8s.io").await;
+    let mut greeting = [0; 3];
+    socket.read_exact(&mut greeting).await.unwrap();
+
+    socket.write_all(b"\x82\x83\0\0\0\0\0up\x88\x82\0\0\0\0\x03\xe8").await.unwrap();
+    socket.flush().await.unwrap();
+    let mut answer = [0; 4];
+    socket.read_exact(&mut answer).await.unwrap();
+    assert_eq!(&answer, b"\x88\x02\x03\xe8");
 }
 
 /// As the Python and JavaScript clients do it: a WebSocket with a channel for data and one for errors.

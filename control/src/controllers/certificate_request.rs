@@ -5,24 +5,32 @@ mod signers;
 
 use std::time::Duration;
 
-use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
+};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_kinds::catalog::certificates::certificate_signing_request::subject_of;
+use kontiki_kinds::catalog::certificates::certificate_signing_request::{Subject, subject_of};
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Action, Attempt, Plan};
+use crate::auth::authentication::certificate::EPOCH_EXTRA;
+use crate::auth::authentication::user::{BOOTSTRAP_PREFIX, NODE_PREFIX};
 use crate::informers::object::{self, Object};
 use crate::informers::resource::{Key, Resource};
 use crate::limits::CERTIFICATE_LIFETIME;
-use crate::pki::signer::CertificateOrder;
+use crate::pki::signer::{CertificateOrder, Epoch};
 
 const KIND: Resource = Resource::CERTIFICATE_SIGNING_REQUEST;
 /// How long requests are kept once they have been decided.
 const DECIDED_KEPT: Duration = Duration::from_secs(60 * 60);
 /// How long requests wait for a decision or a certificate.
 const PENDING_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
+/// For how long a request with a join token is approved automatically. A kubelet asks again after 15 minutes.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Poll interval while a request waits for the node with its name to stop.
+const TAKEN_NAME_INTERVAL: Duration = Duration::from_secs(5);
 /// Shorter lifetimes are extended to this.
 const LIFETIME_MIN: Duration = Duration::from_secs(10 * 60);
 
@@ -58,7 +66,7 @@ impl Controller for CertificateRequests {
         } else if has("Approved") {
             sign(request, now)
         } else {
-            approve(request, attempt, now)
+            approve(cluster, request, attempt, now)
         };
         if let Some(at) = expires {
             plan.wake(at);
@@ -86,13 +94,28 @@ fn certificate_expiry(request: &CertificateSigningRequest) -> Option<Timestamp> 
 }
 
 /// Approves kubelets that ask for a client certificate, if a role allows them to.
-fn approve(request: &CertificateSigningRequest, attempt: &Attempt, now: Timestamp) -> Plan {
+fn approve(cluster: &Cluster, request: &CertificateSigningRequest, attempt: &Attempt, now: Timestamp) -> Plan {
     let spec = &request.spec;
     let Ok(subject) = subject_of(&spec.request.0) else { return Plan::nothing() };
     let usages = spec.usages.as_deref().unwrap_or_default();
     if spec.signer_name != signers::KUBELET_CLIENT || !matches!(signers::check(spec, &subject, usages), Some(Ok(_))) {
         return Plan::nothing();
     }
+
+    if spec.username.as_ref().is_some_and(|name| name.starts_with(BOOTSTRAP_PREFIX)) {
+        // The token may have been deleted since.
+        if request.created_at().is_none_or(|created| created + BOOTSTRAP_TIMEOUT < now) {
+            return Plan::nothing();
+        }
+
+        // As when an agent joins, a token does not take over the name of a running node, and with it its Secrets.
+        let name = subject.common_name.strip_prefix(NODE_PREFIX).unwrap_or_default();
+        let ready = cluster.nodes.get(&Key::cluster(name)).and_then(|node| object::node_condition(node, "Ready"));
+        if ready.is_some_and(|ready| ready.status == "True") {
+            return Plan { wake_at: Some(now + TAKEN_NAME_INTERVAL), ..Plan::nothing() };
+        }
+    }
+
     // One permission is asked for in each attempt, in turn.
     let asks_for_itself = spec.username.as_deref() == Some(&subject.common_name) && attempt.failures.is_multiple_of(2);
     let (permission, message) = if asks_for_itself {
@@ -123,7 +146,12 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
             let lifetime = spec.expiration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
             let lifetime = lifetime.map_or(CERTIFICATE_LIFETIME, Duration::from_secs);
             let lifetime = lifetime.clamp(LIFETIME_MIN, CERTIFICATE_LIFETIME);
-            let order = CertificateOrder { request_pem: spec.request.0.clone(), usages, lifetime };
+            let order = CertificateOrder {
+                request_pem: spec.request.0.clone(),
+                usages,
+                lifetime,
+                epoch: epoch(spec, &subject),
+            };
             Plan::one(Action::Certify { target, order, patch: object::guarded(request, json!({"status": {}})) })
         }
         Some(Err(why)) => {
@@ -131,6 +159,17 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
             Plan::one(Action::Patch { target, subresource: Some("status"), patch })
         }
     }
+}
+
+/// A node that renews its certificate stays in its epoch, so that it cannot outrun the deletion of its Node.
+fn epoch(spec: &CertificateSigningRequestSpec, subject: &Subject) -> Option<Epoch> {
+    let node = subject.common_name.strip_prefix(NODE_PREFIX)?;
+    if spec.username.as_ref() != Some(&subject.common_name) {
+        return Some(Epoch::Current { node: node.to_owned() });
+    }
+
+    let stated = spec.extra.as_ref().and_then(|extra| extra.get(EPOCH_EXTRA)?.first()?.parse().ok());
+    Some(Epoch::Inherited(stated.unwrap_or(0)))
 }
 
 fn with_condition(

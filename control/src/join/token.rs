@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
+use crate::auth::authentication::Credentials;
+use crate::auth::authentication::user::{AUTHENTICATED, BOOTSTRAP_PREFIX, BOOTSTRAPPERS};
+
 pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const SECRET_PREFIX: &str = "bootstrap-token-";
@@ -182,6 +185,10 @@ impl StoredToken {
         if object["type"] != SECRET_TYPE || field(object, "usage-bootstrap-authentication")? != "true" {
             return None;
         }
+        // A finalizer must not keep a deleted token valid.
+        if object["metadata"]["deletionTimestamp"].is_string() {
+            return None;
+        }
         // An invalid time counts as expired, so that a typo does not make a token permanent.
         let expires = field(object, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
         let groups = field(object, "auth-extra-groups").unwrap_or_default();
@@ -227,6 +234,21 @@ pub fn admit(object: Option<&Value>, secret: &str, wanted: Role, now: Timestamp)
         (Role::Server, Role::Agent) => Err(Refusal::AgentsOnly),
         _ => Ok(()),
     }
+}
+
+/// Who the holder of a token is to the Kubernetes API. `None` unless it could join an agent.
+pub(crate) fn credentials(object: &Value, secret: &str, now: Timestamp) -> Option<Credentials> {
+    admit(Some(object), secret, Role::Agent, now).ok()?;
+
+    let extra = field(object, "auth-extra-groups").unwrap_or_default();
+    let extra = extra.split(',').map(str::trim).filter(|group| !group.is_empty());
+    // Otherwise the right to write this Secret would be the right to join any group.
+    if !extra.clone().all(|group| group.strip_prefix(BOOTSTRAPPERS).is_some_and(|rest| rest.starts_with(':'))) {
+        return None;
+    }
+
+    let groups = [BOOTSTRAPPERS].into_iter().chain(extra).chain([AUTHENTICATED]).map(str::to_owned).collect();
+    Some(Credentials { name: format!("{BOOTSTRAP_PREFIX}{}", field(object, "token-id")?), groups, token: None })
 }
 
 fn field(object: &Value, name: &str) -> Option<String> {

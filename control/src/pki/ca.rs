@@ -19,6 +19,7 @@ use x509_parser::pem::parse_x509_pem;
 
 use super::signer::CertificateOrder;
 use super::{Identity, PkiError, pem, requested};
+use crate::auth::authentication::certificate::Mark;
 use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 
 /// The CA certificate and its key, both PEM.
@@ -113,9 +114,9 @@ impl CertificateAuthority {
     }
 
     /// Signs a request with the subject that it names.
-    pub(super) fn fill(&self, order: &CertificateOrder) -> Result<String, PkiError> {
+    pub(super) fn fill(&self, order: &CertificateOrder, mark: Option<Mark>) -> Result<String, PkiError> {
         let current = self.current.read().clone();
-        requested::sign(order, &current.cert_pem, &current.issuer, SystemTime::now())
+        requested::sign(order, mark, &current.cert_pem, &current.issuer, SystemTime::now())
     }
 
     /// Ends the chain with the CA certificate, because joining machines know only its fingerprint.

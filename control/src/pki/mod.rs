@@ -11,6 +11,7 @@ mod cluster_keys;
 mod current;
 mod keys;
 mod kubeconfig;
+mod node_verifier;
 pub(crate) mod pem;
 mod renewing;
 mod requested;
@@ -33,11 +34,13 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
-use self::signer::Signer;
+use self::signer::{Epoch, Signer};
 use crate::auth::authentication::Authenticator;
+use crate::auth::authentication::certificate::Mark;
 use crate::auth::authentication::token::{KeyError, SigningKey};
 use crate::auth::authentication::user::{self, MASTERS, NODES};
 use ca::{CertificateAuthority, Subject};
+use node_verifier::NodeVerifier;
 
 pub use ca::{expiry, names_address, renewal_time, request};
 pub(crate) use cluster_keys::ClusterKeys;
@@ -50,6 +53,7 @@ pub use renewing::RenewingCertificate;
 
 /// Cluster IP of `default/kubernetes`, the first of the default range.
 const SERVICE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
+const NODE_DOMAIN: &str = ".node.kontiki.internal";
 const CLUSTER_CA_NAME: &str = "kontiki-ca";
 /// A DNS name in every API server's certificate and in no other. Nodes and joining machines verify it at any address.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
@@ -201,8 +205,20 @@ impl ClusterPki {
     /// Signs certificates for controllers.
     #[must_use]
     pub fn signer(&self) -> Signer {
+        self.signer_with_epochs(|_| 0)
+    }
+
+    /// Like [`Self::signer`], in a cluster whose Nodes may have been deleted. `current` looks up a node's epoch.
+    pub(crate) fn signer_with_epochs(&self, current: impl Fn(&str) -> u64 + Send + Sync + 'static) -> Signer {
         let ca = Arc::clone(&self.ca);
-        Signer::new(move |order| ca.fill(order).map_err(|error| error.to_string()))
+
+        Signer::new(move |order| {
+            let mark = order.epoch.as_ref().map(|epoch| match epoch {
+                Epoch::Inherited(epoch) => Mark::Epoch(*epoch),
+                Epoch::Current { node } => Mark::Epoch(current(node)),
+            });
+            ca.fill(order, mark).map_err(|error| error.to_string())
+        })
     }
 
     /// An authenticator that uses these keys.
@@ -267,7 +283,11 @@ impl ClusterPki {
     /// Client TLS for connections to node agents, which accept [`AGENT_CLIENT_NAME`]. The certificate renews itself.
     pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
         let ca = self.ca.clone();
-        self.client_tls(RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?)
+        let mut tls = self.client_tls(RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?)?;
+
+        let algorithms = default_provider().signature_verification_algorithms;
+        tls.dangerous().set_certificate_verifier(Arc::new(NodeVerifier { roots: self.roots()?, algorithms }));
+        Ok(tls)
     }
 
     /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
@@ -309,7 +329,12 @@ pub const AGENT_CLIENT_NAME: &str = "kube-apiserver-kubelet-client";
 /// an agent chooses its node name, and must not obtain a certificate for an API server's name.
 #[must_use]
 pub fn agent_server_name(node_name: &str) -> String {
-    format!("{node_name}.node.kontiki.internal")
+    format!("{node_name}{NODE_DOMAIN}")
+}
+
+/// The inverse of [`agent_server_name`].
+pub(crate) fn node_of_server_name(name: &str) -> Option<&str> {
+    name.strip_suffix(NODE_DOMAIN)
 }
 
 fn issue_server(ca: &CertificateAuthority, hostnames: &[String], addresses: &[IpAddr]) -> Result<Identity, PkiError> {

@@ -1,5 +1,7 @@
 //! Texts with several PEM blocks. During a rotation, a file has the old and the new key or certificate.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::{KeyPair, PublicKeyData as _};
 use x509_parser::pem::parse_x509_pem;
 
@@ -10,6 +12,12 @@ use crate::join::token::{Fingerprint, fingerprint_of_pem};
 pub(crate) fn blocks(text: &str) -> Vec<String> {
     const BEGIN: &str = "-----BEGIN ";
     text.split(BEGIN).skip(1).map(|block| format!("{BEGIN}{}\n", block.trim_end())).collect()
+}
+
+pub(super) fn block(label: &str, der: &[u8]) -> String {
+    let text = STANDARD.encode(der);
+    let lines = Vec::from_iter(text.as_bytes().chunks(64).map(String::from_utf8_lossy));
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 /// The fingerprints of all certificates in a text.

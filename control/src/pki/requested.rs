@@ -2,8 +2,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SigningKey as _,
     SubjectPublicKeyInfo,
@@ -15,6 +13,7 @@ use x509_parser::prelude::FromDer as _;
 use super::PkiError;
 use super::ca::expiry;
 use super::signer::{CertificateOrder, Usage};
+use crate::auth::authentication::certificate::Mark;
 
 /// For clocks that are behind.
 const BACKDATING: Duration = Duration::from_secs(5 * 60);
@@ -24,6 +23,7 @@ const SHORT_LIFETIME: Duration = Duration::from_secs(8 * 60 * 60);
 /// Signs a certificate, without the CA's own in the chain.
 pub(super) fn sign(
     order: &CertificateOrder,
+    mark: Option<Mark>,
     ca_pem: &str,
     issuer: &Issuer<'_, KeyPair>,
     now: SystemTime,
@@ -38,6 +38,7 @@ pub(super) fn sign(
     params.not_after = ends.min(expiry(ca_pem)?).into();
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
+    params.custom_extensions.extend(mark.map(Mark::extension));
     for usage in &order.usages {
         match usage {
             Usage::DigitalSignature => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
@@ -60,9 +61,7 @@ pub(super) fn sign(
 }
 
 pub(super) fn pem(certificate: &[u8]) -> String {
-    let text = STANDARD.encode(certificate);
-    let lines = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect::<Vec<_>>();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    super::pem::block("CERTIFICATE", certificate)
 }
 
 fn unreadable() -> PkiError {
@@ -98,12 +97,12 @@ pub(super) fn with_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) ->
     Ok(sequence(&[content, fields[SIGNATURE_ALGORITHM].clone(), signature]))
 }
 
-fn elements(sequence: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
+pub(super) fn elements(sequence: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
     yasna::parse_der(sequence, |reader| reader.collect_sequence_of(|reader| reader.read_der()))
         .map_err(|_| PkiError::Unreadable)
 }
 
-fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
+pub(super) fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
     yasna::construct_der(|writer| {
         writer.write_sequence(|writer| elements.iter().for_each(|element| writer.next().write_der(element)));
     })

@@ -10,6 +10,18 @@ pub struct CertificateOrder {
     pub request_pem: Vec<u8>,
     pub usages: Vec<Usage>,
     pub lifetime: Duration,
+    /// Only for a node, whose deletion revokes its certificates.
+    pub epoch: Option<Epoch>,
+}
+
+/// In which [epoch](crate::auth::authentication::revoked) of a node's name a certificate is valid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Epoch {
+    /// That of the certificate with which the node has asked.
+    Inherited(u64),
+    Current {
+        node: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

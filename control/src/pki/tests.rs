@@ -282,6 +282,7 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
         request_pem: params.serialize_request(&key).unwrap().pem().unwrap().into_bytes(),
         usages: vec![Usage::DigitalSignature, Usage::ClientAuth],
         lifetime: Duration::from_secs(3600),
+        epoch: None,
     };
     let identity = Identity { cert_pem: pki.signer().sign(&order).unwrap(), key_pem: key.serialize_pem() };
     let connection = handshake(pki.api_tls(vec![], vec![]).unwrap(), asking(&pki, &identity), "127.0.0.1").unwrap();

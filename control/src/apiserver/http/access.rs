@@ -12,34 +12,55 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::ingress_secrets::secret_of;
-use super::{Access, HttpServer, Peer};
+use super::{Access, HttpServer, Peer, websocket};
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
+use crate::auth::authentication::certificate::Certificate;
 use crate::auth::authentication::token::ISSUER;
 use crate::auth::authentication::{Credentials, bearer_token, user};
 use crate::auth::authorization::chain::Authorizer;
 use crate::auth::authorization::node::NoPods;
 use crate::auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
 use crate::clock;
+use crate::join::token as join_token;
 
 impl HttpServer {
     /// Authenticates a request from the network. Returns its user and its credentials.
-    pub(super) async fn authenticate(&self, headers: &HeaderMap, peer: &Peer) -> Result<(User, Credentials), ApiError> {
-        let token = bearer_token(headers)?.unwrap_or_default();
+    pub(super) async fn authenticate(
+        &self,
+        headers: &mut HeaderMap,
+        peer: &Peer,
+    ) -> Result<(User, Credentials), ApiError> {
+        let adopted = websocket::adopt_token(headers);
+        let headers = &*headers;
+
         // The certificate has been parsed with the connection.
         if let Peer::Tls { certificates, leaf, .. } = peer
             && !certificates.is_empty()
         {
+            self.check_certificate(peer)?;
             let credentials = Credentials::of_certificate(leaf.as_deref())?;
-            return Ok((User::new(&credentials.name, credentials.groups.clone()), credentials));
+            let mut user = User::new(&credentials.name, credentials.groups.clone());
+            user.extra.extend(leaf.as_deref().and_then(Certificate::epoch_extra));
+            return Ok((user, credentials));
         }
+
+        adopted?;
+        let token = bearer_token(headers)?.unwrap_or_default();
         let authenticate = || self.inner.access.authenticator.authenticate(headers, &[], clock::unix_s());
-        let credentials = match self.foreign_credentials(token).await.transpose().unwrap_or_else(authenticate) {
+        let credentials = match self.outside_credentials(token).await.transpose().unwrap_or_else(authenticate) {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
         };
         let user = self.user_of(&credentials).await?.ok_or_else(ApiError::unauthorized)?;
         Ok((user, credentials))
+    }
+
+    /// The identity in a token that is not a ServiceAccount's: a bootstrap token, or that of a provider.
+    pub(super) async fn outside_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
+        let Some((id, secret)) = join_token::parts(token) else { return self.foreign_credentials(token).await };
+
+        self.bootstrap_credentials(id, secret).await?.map(Some).ok_or_else(ApiError::unauthorized)
     }
 
     /// The webhook comes last, so its failure affects no other credentials.

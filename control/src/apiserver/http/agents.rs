@@ -9,6 +9,8 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_rules::kubelet::is_kubelet_runtime;
 use kontiki_schema::status::ApiError;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
@@ -22,8 +24,9 @@ use crate::http_client::send_once;
 use crate::limits;
 use crate::pki::agent_server_name;
 
-/// What an agent's connection to a pod becomes with this `Upgrade`: the bytes that the pod sends and receives.
-pub(super) const TCP: &str = "tcp";
+/// Unlike upstream, the servers verify a kubelet's certificate.
+const KUBELET_REMEDY: &str =
+    "; a kubelet needs `serverTLSBootstrap: true`, and the approval of its request in `kubectl get csr`";
 
 /// Limits connections to node agents, which share the process' file descriptors with the listeners.
 static AGENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(Limits::of_process().open_max)));
@@ -66,9 +69,18 @@ impl HttpServer {
         let stream = GuardedIo::new(stream, permit);
         // The certificate is for the node's name, not its address.
         let name = ServerName::try_from(agent_server_name(node_name))?;
-        let tls = TlsConnector::from(self.inner.access.agent_tls.get()).connect(name, stream).await?;
+        let tls = TlsConnector::from(self.inner.access.agent_tls.get()).connect(name, stream).await;
+        let tls = tls.map_err(|error| {
+            let is_kubelet = self.cached("nodes", "", node_name).is_some_and(|node| is_kubelet(&node));
+            format!("{error}{}", if is_kubelet { KUBELET_REMEDY } else { "" })
+        })?;
+
         Ok(send_once(tls, "a node agent", request).await?)
     }
+}
+
+pub(super) fn is_kubelet(node: &Value) -> bool {
+    is_kubelet_runtime(text(node, "/status/nodeInfo/containerRuntimeVersion"))
 }
 
 /// Address of a node agent's HTTPS server.

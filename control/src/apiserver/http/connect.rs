@@ -83,7 +83,7 @@ pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
     values.any(|value| value.to_ascii_lowercase().contains("upgrade"))
 }
 
-pub(super) fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
+fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
     let is_kept = |(name, _): &(&HeaderName, &HeaderValue)| UPGRADE_HEADERS.contains(name);
     headers.iter().filter(is_kept).map(|(name, value)| (name.clone(), value.clone())).collect()
 }

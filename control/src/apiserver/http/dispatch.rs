@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use kontiki_encodings::duration;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::User;
@@ -29,6 +29,8 @@ use crate::tasks::contained_async;
 /// The audit annotation that tells whether a request is authorized.
 const DECISION: &str = "authorization.k8s.io/decision";
 
+const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+
 /// The state of a request that outlives its handler, even one that fails or panics.
 pub(super) struct Exchange {
     /// Sent as `Audit-Id`.
@@ -46,7 +48,7 @@ impl HttpServer {
         let needs_protobuf = protobuf::is_required(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());
         let (audit, warnings, trail) = Default::default();
-        let mut exchange = Exchange { id: clock::new_uid(), peer, audit, warnings, trail };
+        let mut exchange = Exchange { id: audit_id(request.headers()), peer, audit, warnings, trail };
         let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
             Some(result) => result,
             None => Err(self.panicked(&method, &uri, &exchange).boxed().await),
@@ -75,7 +77,7 @@ impl HttpServer {
         respond::warn(&mut response, &exchange.warnings.take());
         response
             .headers_mut()
-            .insert("audit-id", HeaderValue::try_from(exchange.id).expect("a UUID is a valid header"));
+            .insert(AUDIT_ID, HeaderValue::try_from(exchange.id).expect("it is a UUID, or has come in a header"));
         response
     }
 
@@ -95,7 +97,7 @@ impl HttpServer {
         // Before authentication: another cluster's revocation would make a node stop its pods.
         self.inner.identity.check(request.headers())?;
 
-        let ((parts, mut body), received_us) = (request.into_parts(), clock::unix_us());
+        let ((mut parts, mut body), received_us) = (request.into_parts(), clock::unix_us());
         let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
             .0;
@@ -110,7 +112,7 @@ impl HttpServer {
             }
             _ => Attributes::Path { verb: &method, path: uri.path() },
         };
-        let (user, credentials) = self.identify(&parts, &attributes, exchange).await?;
+        let (user, credentials) = self.identify(&mut parts, &attributes, exchange).await?;
         if let Some(trail) = exchange.trail.get() {
             body = trail.request(&parts.headers, body);
         }
@@ -187,17 +189,14 @@ impl HttpServer {
     /// Returns the effective user and the credentials. Starts the audit trail, also if authentication fails.
     async fn identify(
         &self,
-        parts: &Parts,
+        parts: &mut Parts,
         request: &Attributes<'_>,
         exchange: &Exchange,
     ) -> Result<(User, Option<Credentials>), ApiError> {
         let authenticated = match &exchange.peer {
-            Peer::Tls { .. } => match self.check_certificate(&exchange.peer) {
-                Ok(()) => {
-                    self.authenticate(&parts.headers, &exchange.peer).await.map(|(user, found)| (user, Some(found)))
-                }
-                Err(refusal) => Err(refusal),
-            },
+            Peer::Tls { .. } => {
+                self.authenticate(&mut parts.headers, &exchange.peer).await.map(|(user, found)| (user, Some(found)))
+            }
             Peer::InProcess(user) => Ok((user.clone(), None)),
         };
         let nobody = User::default();
@@ -243,6 +242,13 @@ impl HttpServer {
             path.subresource.as_ref().is_none_or(|subresource| kind.subresource(subresource).is_some())
         })
     }
+}
+
+/// A client or a proxy may choose it, to find the request in the audit log.
+fn audit_id(headers: &HeaderMap) -> String {
+    let chosen = headers.get(AUDIT_ID).and_then(|id| id.to_str().ok());
+    let chosen = chosen.filter(|id| (1..=limits::AUDIT_ID_SIZE_MAX).contains(&id.len()));
+    chosen.map_or_else(clock::new_uid, str::to_owned)
 }
 
 /// The timeout of a request, from its parameter, such as `32s`.

@@ -20,12 +20,13 @@ use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::{HandlerResult, HttpServer, respond};
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
-use crate::auth::authentication::user;
+use crate::auth::authentication::{Credentials, user};
 use crate::cluster_settings::{Flags, conflict_of_joiner};
 use crate::encryption::{self, FORMAT};
 use crate::join::client::messages::{
@@ -182,20 +183,31 @@ impl HttpServer {
     /// # Errors
     /// 403 if the token does not admit a machine of this role.
     async fn admit(&self, bootstrap: &str, role: Role, name: &str) -> Result<(), ApiError> {
-        let kind = core_kind("secrets");
         let (id, secret) = token::parts(bootstrap).unwrap_or_default();
-        let object_name = token::object_name(id);
-        let key = ObjectKey { kind, namespace: Some(token::NAMESPACE), name: &object_name };
-        // Read from the store, so that revocation takes effect at once on all servers.
-        let object = match self.inner.api.get(key, false).await {
-            Ok(object) => Some(object),
-            Err(error) if error.code == 404 => None,
-            Err(error) => return Err(error),
-        };
+        let object = self.token_secret(id).await?;
+
         token::admit(object.as_ref(), secret, role, Timestamp::now()).map_err(|refusal| {
             tracing::warn!(token = id, %role, name, %refusal, "rejected a join token");
             ApiError::new(403, "Forbidden", refusal.to_string())
         })
+    }
+
+    /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the token is not valid.
+    pub(super) async fn bootstrap_credentials(&self, id: &str, secret: &str) -> Result<Option<Credentials>, ApiError> {
+        let object = self.token_secret(id).await?;
+        Ok(object.and_then(|object| token::credentials(&object, secret, Timestamp::now())))
+    }
+
+    /// Reads from the store, so that revocation takes effect at once on all servers.
+    async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
+        let name = token::object_name(id);
+        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(token::NAMESPACE), name: &name };
+
+        match self.inner.api.get(key, false).await {
+            Ok(object) => Ok(Some(object)),
+            Err(error) if error.code == 404 => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {

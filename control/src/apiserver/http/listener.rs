@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use axum::body::Body;
+use futures::FutureExt as _;
 use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
@@ -20,6 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::websocket::{self, Framing};
 use super::{HttpServer, Peer, connect, respond, route};
 use crate::auth::authentication::certificate::Certificate;
 use crate::limits;
@@ -135,12 +137,17 @@ async fn handle(
         false => overloaded(is_http2),
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let splicing = connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown);
-        // The body is empty, but keeps the request open in the audit log and the metrics.
-        let counted = (place.request(), std::mem::take(response.body_mut()));
+        // The body keeps the request open in the audit log and the metrics, also where it is empty.
+        let body = std::mem::take(response.body_mut());
+        let (running, body) = match Framing::of(&response) {
+            Some(framing) => (websocket::relay(client, body, framing, upgrades.shutdown).boxed(), None),
+            None => (connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown).boxed(), Some(body)),
+        };
+        let counted = (place.request(), body);
+
         upgrades.running.spawn(async move {
             tokio::select! {
-                () = splicing => {}
+                () = running => {}
                 () = server.certificate_ended(&peer) => {}
             }
             drop(counted);

@@ -10,7 +10,8 @@ use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
 use super::agents::escaped;
-use super::{Call, HandlerResult, HttpServer, connect, respond};
+use super::websocket::Handshake;
+use super::{Call, HandlerResult, HttpServer, respond};
 use crate::apiserver::api::ObjectKey;
 
 /// Annotation that names the default container.
@@ -39,20 +40,21 @@ impl HttpServer {
                 separator = '&';
             }
         }
-        let mut request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
-        if connect::is_upgrade(&call.headers) {
-            *request.headers_mut() = connect::upgrade_headers(&call.headers);
-        }
+
+        // A kubelet serves no WebSocket here.
+        let handshake = Handshake::of_log(&call.headers)?;
+        let request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
         let response = self.ask_agent(node_name, request).await?;
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response.map(Body::new));
-        }
         if response.status() != StatusCode::OK {
             return Err(agent_error(response).await);
         }
         let mut answer = Response::new(Body::new(response.into_body()));
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        Ok(answer)
+
+        Ok(match handshake {
+            Some(handshake) => handshake.accept(answer),
+            None => answer,
+        })
     }
 }
 

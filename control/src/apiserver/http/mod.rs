@@ -31,6 +31,7 @@ mod outgoing;
 mod overview;
 mod panics;
 mod patch;
+mod pod_stream;
 mod pool;
 mod protobuf;
 mod providers;
@@ -47,6 +48,7 @@ mod subresources;
 mod undo;
 mod usage;
 mod watch;
+mod websocket;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -22,19 +22,16 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::pod_stream::Stream;
 use super::pool::{Pool, Remote, Trust};
 use super::services::Server;
 use super::{HttpServer, Inner};
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
 use crate::http_client::handshake;
 use crate::limits;
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Where a request goes, from a `clientConfig` of a webhook or the `spec` of an APIService.
 #[derive(Debug)]
@@ -179,7 +176,7 @@ impl HttpServer {
                 let key = ObjectKey { kind: core_kind("pods"), namespace: Some(namespace), name };
                 let pod = self.inner.api.get(key, false).await.map_err(|error| error.message)?;
                 let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port).await;
-                Box::new(opened.map_err(|error| error.message)?)
+                opened.map_err(|error| error.message)?
             }
         };
         let name = ServerName::try_from(remote.host.clone()).map_err(text_of)?;

@@ -1,7 +1,6 @@
 //! `pods/proxy`, `services/proxy` and `nodes/proxy`: forwards HTTP requests into the cluster.
 //!
-//! Pods may only be reachable from their own node, so requests to them go through a connection that the node's agent
-//! opens. [`location`] decides where a request goes, and [`html`] keeps the links of web pages working.
+//! [`location`] decides where a request goes, and [`html`] keeps the links of web pages working.
 
 mod html;
 mod location;
@@ -15,8 +14,6 @@ use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use kontiki_connections::unverified_tls;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::verbs::meta;
@@ -27,6 +24,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connect::is_upgrade;
+use super::pod_stream::unreachable;
 use super::{Call, HandlerResult, HttpServer, agents};
 use crate::apiserver::api::ObjectKey;
 use crate::http_client::send_once;
@@ -96,27 +94,6 @@ impl HttpServer {
                 Ok((exchange(stream, is_https, request).await?, format!("{name}:{port}")))
             }
         }
-    }
-
-    /// Opens a TCP connection to a pod, through the agent of its node.
-    pub(super) async fn pod_stream(
-        &self,
-        node: &str,
-        namespace: &str,
-        name: &str,
-        port: u16,
-    ) -> Result<TokioIo<Upgraded>, ApiError> {
-        let open = Request::get(format!("/connect/{namespace}/{name}/{port}"))
-            .header(CONNECTION, "Upgrade")
-            .header(UPGRADE, agents::TCP)
-            .body(Body::empty())
-            .map_err(ApiError::internal)?;
-        let opened = self.ask_agent(node, open).await?;
-        if opened.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let why = opened.into_body().collect().await.map_err(unreachable)?.to_bytes();
-            return Err(unreachable(String::from_utf8_lossy(&why)));
-        }
-        Ok(TokioIo::new(hyper::upgrade::on(opened).await.map_err(unreachable)?))
     }
 
     async fn backend(&self, key: ObjectKey<'_>) -> Result<Backend, ApiError> {
@@ -215,10 +192,6 @@ async fn exchange(
         false => tokio_util::either::Either::Right(stream),
     };
     send_once(stream, "a proxied server", request).await.map_err(unreachable)
-}
-
-fn unreachable(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new(503, "ServiceUnavailable", format!("error trying to reach service: {why}"))
 }
 
 /// The backend's response, with links that lead through the proxy.

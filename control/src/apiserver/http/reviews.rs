@@ -82,7 +82,7 @@ impl HttpServer {
             let credentials = self.inner.access.authenticator.read_token(token, clock::unix_s());
             credentials.map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
         };
-        let foreign = self.foreign_credentials(token).await.map_err(|error| error.message);
+        let foreign = self.outside_credentials(token).await.map_err(|error| error.message);
         let error = match (foreign.transpose().unwrap_or_else(ours), &self.inner.access.token_webhook) {
             (Ok(credentials), _) => {
                 return Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?));

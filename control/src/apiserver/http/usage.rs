@@ -65,7 +65,8 @@ impl HttpServer {
     }
 
     async fn usage_of_node(&self, name: &str) -> Result<Value, ApiError> {
-        let request = Request::get("/stats/summary").body(Body::empty()).map_err(ApiError::internal)?;
+        let request =
+            Request::get("/stats/summary?only_cpu_and_memory=true").body(Body::empty()).map_err(ApiError::internal)?;
         let asked = async {
             let response = self.ask_agent(name, request).await?;
             if response.status() != StatusCode::OK {

@@ -1,4 +1,4 @@
-//! Watches: streams of newline-separated JSON events.
+//! Watches: streams of newline-separated JSON events, in a response or over a WebSocket.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::negotiate::Format;
 use super::objects::{response_format, watch_options};
 use super::protobuf::IsWatch;
+use super::websocket::Handshake;
 use super::{Call, HandlerResult, HttpServer, respond};
 use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher, metadata_of};
 use crate::auth::authentication::Credentials;
@@ -51,6 +52,22 @@ struct WatchResponse {
 
 impl HttpServer {
     pub(super) async fn watch(
+        &self,
+        call: &Call,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> HandlerResult {
+        let handshake = Handshake::of_watch(&call.headers)?;
+        let response = self.stream_events(call, kind, namespace, name).await?;
+
+        Ok(match handshake {
+            Some(handshake) => handshake.accept(response),
+            None => response,
+        })
+    }
+
+    async fn stream_events(
         &self,
         call: &Call,
         kind: &Arc<Kind>,

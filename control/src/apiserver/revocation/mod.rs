@@ -77,6 +77,11 @@ impl Revocations {
         }
     }
 
+    /// The current epoch of a node's name, as far as this server has heard.
+    pub(crate) fn epoch(&self, node: &str) -> u64 {
+        self.0.borrow().epoch(node)
+    }
+
     /// TLS checks the expiry too, but a connection or a resumed session may outlive it.
     ///
     /// # Errors

@@ -115,14 +115,13 @@ fn is_deleted(object: &Value, now_s: u64, skew_s: u64) -> bool {
     u64::try_from(deleted.as_second()).unwrap_or(0) + skew_s <= now_s
 }
 
-/// The token in `Authorization: Bearer …`. 401 for any other scheme.
+/// The token in `Authorization: Bearer …`. As upstream, other schemes are ignored. 401 if the header is not text.
 pub fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let text = header.to_str().map_err(|_| ApiError::unauthorized())?;
-    match text.split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(token.trim())),
-        _ => Err(ApiError::unauthorized()),
-    }
+
+    let bearer = text.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    Ok(bearer.map(|(_, token)| token.trim()))
 }
 
 #[cfg(test)]
@@ -186,7 +185,11 @@ mod tests {
     fn missing_credentials_are_anonymous_and_invalid_ones_rejected() {
         let authenticator = authenticator();
         assert_eq!(authenticator.authenticate(&HeaderMap::new(), &[], 0).unwrap().name, ANONYMOUS);
-        for header in ["Bearer nonsense", "Bearer a.b.c", "Basic YTpi", "Bearer"] {
+        for header in ["Basic YTpi", "Bearer", "Bearer "] {
+            let ignored = authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
+            assert_eq!(ignored.unwrap().name, ANONYMOUS, "{header}");
+        }
+        for header in ["Bearer nonsense", "Bearer a.b.c"] {
             let refused = authenticator.authenticate(&headers(&[("authorization", header)]), &[], 0);
             assert_eq!(refused.unwrap_err().code, 401, "{header}");
         }

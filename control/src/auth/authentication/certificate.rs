@@ -3,6 +3,7 @@
 //! A certificate is known by a hash of its key. A hash of the whole would not do: whoever holds an ECDSA signature can
 //! make a second valid one.
 
+use rcgen::CustomExtension;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
@@ -12,8 +13,11 @@ use super::user;
 
 /// The extension that holds a [`Mark`]. The arc is the one below which anyone may derive an OID from a UUID; Go cannot
 /// parse those below 2.25. A CertificateSigningRequest chooses its subject and names, but cannot ask for an extension.
-pub(crate) const MARK_OID: [u64; 14] =
-    [1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 1];
+const MARK_OID: [u64; 14] = [1, 2, 840, 113_556, 1, 8000, 2554, 41_207, 9318, 52_644, 18_731, 38_902, 7_310_457, 1];
+
+/// The key in a node's `extra` that has the epoch of its certificate, unless that is 0. Its requests for certificates
+/// record it, so one that is signed after the Node's deletion yields a revoked certificate.
+pub(crate) const EPOCH_EXTRA: &str = "kontiki/epoch";
 
 /// What the lifetime of a certificate is tied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +29,12 @@ pub enum Mark {
 }
 
 impl Mark {
-    /// The content of the extension.
-    pub(crate) fn to_der(self) -> Vec<u8> {
+    pub(crate) fn extension(self) -> CustomExtension {
         let text = match self {
             Self::Epoch(epoch) => format!("epoch={epoch}"),
             Self::Member(id) => format!("member={id}"),
         };
-        yasna::construct_der(|writer| writer.write_utf8string(&text))
+        CustomExtension::from_oid_content(&MARK_OID, yasna::construct_der(|writer| writer.write_utf8string(&text)))
     }
 
     fn from_der(der: &[u8]) -> Option<Self> {
@@ -79,6 +82,12 @@ impl Certificate {
     #[must_use]
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
         Self::from_der(&CertificateDer::from_pem_slice(pem).ok()?)
+    }
+
+    /// See [`EPOCH_EXTRA`].
+    pub(crate) fn epoch_extra(&self) -> Option<(String, Vec<String>)> {
+        let Some(Mark::Epoch(epoch @ 1..)) = self.mark else { return None };
+        Some((EPOCH_EXTRA.to_owned(), vec![epoch.to_string()]))
     }
 
     /// The node whose agent holds it.

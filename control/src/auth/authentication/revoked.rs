@@ -71,12 +71,17 @@ impl Revoked {
         };
     }
 
+    /// The current epoch of a node's name.
+    pub(crate) fn epoch(&self, node: &str) -> u64 {
+        self.nodes.get(node).map_or(0, |record| record.epoch)
+    }
+
     /// # Errors
     /// 401 with the cause. Node agents act on its reason.
     pub fn check(&self, certificate: &Certificate) -> Result<(), ApiError> {
         let epoch = if let Some(Mark::Epoch(epoch)) = certificate.mark { epoch } else { 0 };
         if let Some(node) = certificate.node_name()
-            && self.nodes.get(node).is_some_and(|record| epoch < record.epoch)
+            && epoch < self.epoch(node)
         {
             let why = format!("the Node {node} was deleted, which has revoked its certificates");
             return Err(ApiError::new(401, kontiki_rules::NODE_DELETED, why));

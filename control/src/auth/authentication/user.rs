@@ -21,6 +21,9 @@ pub(crate) const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 pub(crate) const SCHEDULER: &str = "system:kube-scheduler";
 
 pub(crate) const NODE_PREFIX: &str = "system:node:";
+/// The group and the names of those who present a join token.
+pub(crate) const BOOTSTRAPPERS: &str = "system:bootstrappers";
+pub(crate) const BOOTSTRAP_PREFIX: &str = "system:bootstrap:";
 
 #[must_use]
 pub(crate) fn is_in(user: &User, group: &str) -> bool {

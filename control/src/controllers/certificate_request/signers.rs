@@ -3,8 +3,8 @@
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
 use kontiki_kinds::catalog::certificates::certificate_signing_request::{AlternativeName, Subject};
 
-use crate::pki::API_SERVER_NAME;
 use crate::pki::signer::Usage;
+use crate::pki::{API_SERVER_NAME, agent_server_name, node_of_server_name};
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -65,6 +65,12 @@ fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
     // By this name, agents recognize API servers at any address.
     if names.contains(&AlternativeName::Dns(API_SERVER_NAME.to_owned())) {
         return Err(format!("DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"));
+    }
+
+    // By these, API servers recognize agents.
+    let is_of_agent = |name: &AlternativeName| matches!(name, AlternativeName::Dns(name) if node_of_server_name(&name.to_ascii_lowercase()).is_some());
+    if names.iter().any(is_of_agent) {
+        return Err(format!("DNS subjectAltName {} is reserved for node agents", agent_server_name("*")));
     }
     Ok(())
 }
@@ -186,13 +192,19 @@ mod tests {
     fn kubelets_get_server_certificates_for_their_addresses() {
         let usages = "digital signature, key encipherment, server auth";
         let check = |names: &[&str]| result(KUBELET_SERVING, "system:node:a", "system:nodes", names, usages);
-        let results =
-            [check(&["a", "address"]), check(&[]), check(&["a", "email"]), check(&["kubernetes.default.svc"])];
+        let results = [
+            check(&["a", "address"]),
+            check(&[]),
+            check(&["a", "email"]),
+            check(&["kubernetes.default.svc"]),
+            check(&["b.Node.kontiki.internal"]),
+        ];
         expect![[r#"
             [DigitalSignature, KeyEncipherment, ServerAuth]
             DNS or IP subjectAltName is required
             Email subjectAltNames are not allowed
-            DNS subjectAltName kubernetes.default.svc is reserved for API servers"#]]
+            DNS subjectAltName kubernetes.default.svc is reserved for API servers
+            DNS subjectAltName *.node.kontiki.internal is reserved for node agents"#]]
         .assert_eq(&results.join("\n"));
     }
 }

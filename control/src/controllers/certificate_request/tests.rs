@@ -124,3 +124,33 @@ fn a_request_is_approved_and_signed_despite_faults() {
     let mut simulation = Simulation::new([request(&json!({}), &json!({}))]);
     assert_eq!(simulation.settle(&CertificateRequests, &Key::cluster("r")), ["certify CertificateSigningRequest r"]);
 }
+
+#[test]
+fn a_token_does_not_take_the_name_of_a_ready_node() {
+    let is_approved = |username: &str, ready: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        let node = json!({"kind": "Node", "metadata": {"name": "a"}, "status": status});
+        let cluster = Cluster::default().with([request(&json!({"username": username}), &json!({})), node]);
+        let plan = CertificateRequests.reconcile(&cluster, &Key::cluster("r"), &Attempt::default(), now());
+        shown(&plan).contains("Approved")
+    };
+
+    assert!(!is_approved("system:bootstrap:abcdef", "True"));
+    assert!(is_approved("system:bootstrap:abcdef", "Unknown") && is_approved("system:node:a", "True"));
+
+    let stale = request(&json!({"username": "system:bootstrap:abcdef"}), &json!({}));
+    assert_eq!(plan(stale, &Attempt::default(), 301).actions().count(), 0);
+}
+
+#[test]
+fn a_node_renews_within_its_epoch() {
+    let epoch = |spec: Value| {
+        let plan = plan(request(&spec, &json!({"conditions": [condition("Approved")]})), &Attempt::default(), 0);
+        let Some(Action::Certify { order, .. }) = plan.actions().next() else { panic!("not signed: {plan:?}") };
+        order.epoch.clone().unwrap()
+    };
+
+    assert_eq!(epoch(json!({})), Epoch::Inherited(0));
+    assert_eq!(epoch(json!({"extra": {EPOCH_EXTRA: ["7"]}})), Epoch::Inherited(7));
+    assert_eq!(epoch(json!({"username": "system:bootstrap:abcdef"})), Epoch::Current { node: "a".to_owned() });
+}

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rcgen::{CertificateSigningRequestParams, CustomExtension, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
+use rcgen::{CertificateSigningRequestParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
 use yasna::models::ObjectIdentifier;
 
 use super::{CertificateAuthority, Subject, leaf_params};
-use crate::auth::authentication::certificate::{MARK_OID, Mark};
+use crate::auth::authentication::certificate::Mark;
 use crate::auth::authentication::user::MASTERS;
 use crate::pki::{ClusterPki, Identity, PkiError, as_agent, requested};
 
@@ -72,7 +72,7 @@ impl CertificateAuthority {
         key: &impl PublicKeyData,
     ) -> Result<String, PkiError> {
         let mut params = leaf_params(subject, lifetime.unwrap_or(self.lifetime));
-        params.custom_extensions.extend(mark.map(|mark| CustomExtension::from_oid_content(&MARK_OID, mark.to_der())));
+        params.custom_extensions.extend(mark.map(Mark::extension));
         let current = self.current.read().clone();
         let signed = params.signed_by(key, &current.issuer)?;
         let der = requested::with_subject(signed.der(), &name_of(subject), current.issuer.key())?;

@@ -54,6 +54,11 @@ impl Server {
         }
     }
 
+    /// Replaces its self-signed certificate.
+    pub fn with_tls(self, tls: rustls::ServerConfig) -> Self {
+        Self { tls, ..self }
+    }
+
     /// Answers each request by its path and body, until the test ends.
     pub fn answer(self, answer: impl Fn(&str, &[u8]) -> Value + Send + Sync + 'static) {
         self.answer_by_head(move |head, body| answer(head.uri.path(), body));
