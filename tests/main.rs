@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
+mod clients;
 mod compatibility;
 mod kubernetes;
 mod operations;

@@ -18,6 +18,7 @@ mod pods;
 mod server_flags;
 mod services;
 mod several_servers;
+mod stock_kubelet;
 mod storm;
 mod streaming;
 mod unreadable;

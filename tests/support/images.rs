@@ -41,7 +41,7 @@ pub fn image_of(dir: &Path, tags: &[&str], programs: &[(&str, PathBuf)]) -> Path
     fs::remove_dir_all(dir.join("busybox")).unwrap();
     let architecture = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
     let config = json!({
-        "os": "linux", "architecture": architecture, "config": {"Entrypoint": [programs[0].0]},
+        "os": "linux", "architecture": architecture, "config": {"Entrypoint": [programs[0].0], "Env": ["PATH=/usr/bin:/bin"]},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
     });
     fs::write(dir.join("config.json"), config.to_string()).unwrap();

@@ -73,6 +73,13 @@ impl Drop for Process {
     }
 }
 
+/// Where xtask has installed third-party programs for this test.
+pub fn variable(name: &str) -> PathBuf {
+    std::env::var_os(name)
+        .unwrap_or_else(|| panic!("{name} is not set; run this test with `cargo xtask test NAME`"))
+        .into()
+}
+
 /// Polls until `answer` returns a value. Fails the test after `limit`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, limit: Duration, answer: impl FnMut() -> Option<T>) -> T {

@@ -1,4 +1,7 @@
-//! Builds the clients of `tests/kubernetes/clients.rs`, which need Go or Node.js.
+//! Builds the clients of `tests/kubernetes/clients.rs`, which need Go or Node.js, and those of `tests/clients`.
+
+pub mod etcd_go;
+pub mod java;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -49,12 +49,14 @@ cargo xtask <command>
   demo     set up what is missing, build, and show a command's way through a three-server cluster
   test     set up what is missing, and run the quick tests; with --all, also the slow ones, the packages, aarch64
            and vm-test; with other arguments, the tests of either tier whose names contain one of them
-  clients  test with Helm, client-go, controller-runtime and the JavaScript client (needs Go and Node.js)
+  clients  test with Helm, Patroni, and clients of Kubernetes and etcd in Go, Java and JavaScript (needs Go, Node.js
+           and micromamba)
   vm-test  run the node agent's tests on Debian 12's kernel in a virtual machine; arguments go to the tests
   systemd-test     install, upgrade and remove the Debian package on Debian 13 in a virtual machine, with pods and a
                    reboot; takes a package or a program other than this tree's
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
                    another commit or program to start from
+  kubelet-test     follow docs/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
   s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
@@ -89,7 +91,8 @@ fn main() -> ExitCode {
     let result = match command.as_str() {
         "demo" => demo(&rest),
         "test" => test::command(&rest),
-        "clients" => test::command(&[tiers::CLIENTS.to_owned()]),
+        "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
+        "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "vm-test" => vm::test(&rest),
         "systemd-test" => vm::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),

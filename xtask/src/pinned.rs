@@ -2,13 +2,13 @@
 //!
 //! They come from stable releases of Debian, in which a package keeps its upstream version. debootstrap downloads them and
 //! checks them against the release's signed checksums; unlike apt it runs anywhere. Nothing is installed: the programs
-//! go to [`tools`], where the demonstration and the tests look first.
+//! go to [`tools`], where the demonstration and the tests look first. Those that Debian lacks come from conda-forge.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, create_dir, entries, run, step, tools};
+use crate::process::{Failure, cache, create_dir, entries, on_path, run, step, tools};
 use crate::rootfs;
 
 /// Programs of one release of Debian.
@@ -52,6 +52,23 @@ pub const CONTAINERD: Release = Release {
         Pinned { package: "containerd", file: "ctr", name: "ctr" },
     ],
 };
+
+/// kubelet and kube-proxy, on conda-forge.
+pub const KUBELET: &str = "kubernetes-node=1.34.3";
+
+/// Installs a package unless its `program` exists in the cache. Returns the directory of its programs.
+pub fn from_conda_forge(package: &str, program: &str) -> Result<PathBuf, Failure> {
+    let prefix = cache().join(package.replace('=', "-"));
+    if !prefix.join("bin").join(program).is_file() {
+        let micromamba = on_path("micromamba").ok_or_else(|| Failure::new(format!("{package} needs micromamba")))?;
+        step(&format!("installing {package} (once per machine)"));
+
+        let mut command = Command::new(micromamba);
+        command.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        run(command.arg(&prefix).arg(package))?;
+    }
+    Ok(prefix.join("bin"))
+}
 
 impl Release {
     /// Downloads the programs that are missing.

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cache, on_path, path_with_tools, run, step, workspace};
-use crate::{programs, setup};
+use crate::process::{Failure, on_path, path_with_tools, run, workspace};
+use crate::{pinned, programs, setup};
 
 /// `cargo xtask s3-test [PROGRAM]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
@@ -20,7 +20,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     let mut path = path_with_tools();
     if on_path("weed").is_none() {
         path.push(":");
-        path.push(install_seaweedfs()?);
+        path.push(pinned::from_conda_forge("seaweedfs", "weed")?);
     }
     let program = match rest.first() {
         Some(program) => PathBuf::from(program),
@@ -30,17 +30,4 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash"]);
     run(command.arg(workspace().join("tests/s3/seaweedfs.sh")).arg(program).env("PATH", path))
-}
-
-/// Returns the directory of its program.
-fn install_seaweedfs() -> Result<PathBuf, Failure> {
-    let prefix = cache().join("seaweedfs");
-    if !prefix.join("bin/weed").is_file() {
-        let micromamba = on_path("micromamba").ok_or(Failure::new("s3-test needs micromamba, or SeaweedFS' weed"))?;
-        step("installing SeaweedFS");
-        let mut command = Command::new(micromamba);
-        command.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        run(command.arg(&prefix).arg("seaweedfs"))?;
-    }
-    Ok(prefix.join("bin"))
 }

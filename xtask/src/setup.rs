@@ -26,6 +26,14 @@ pub const TESTS: Needs = Needs { packages: &[COMPILERS, BOOTSTRAP, TEST_TOOLS], 
 pub const ETCD_CLIENT: Needs = Needs { packages: &[PROTOC], pinned: &[] };
 /// Needed for the Python clients.
 pub const PYTHON: Needs = Needs { packages: &[&[VENV]], pinned: &[] };
+/// Needed for the Java clients.
+pub const JAVA: Needs = Needs {
+    packages: &[&[
+        Need { what: "a JDK", package: "default-jdk-headless", sign: Sign::Program("javac") },
+        Need { what: "Maven", package: "maven", sign: Sign::Program("mvn") },
+    ]],
+    pinned: &[],
+};
 /// Needed to lint shell scripts.
 pub const SHELL_LINTS: Needs = Needs {
     packages: &[&[Need { what: "shellcheck", package: "shellcheck", sign: Sign::Program("shellcheck") }]],

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, entries, registry_source, run, step, write};
-use crate::setup;
+use crate::{pinned, setup};
 
 const ETCD_CLIENT_VERSION: &str = "0.21.1";
 /// Its test programs, and the environment variables through which `tests/store/etcd_client_suite.rs` finds them.
@@ -17,6 +17,9 @@ const ETCD_CLIENT_PROGRAMS: [(&str, &str); 2] =
 /// Clients of etcd over gRPC and over the JSON gateway, and the one of Kubernetes.
 const PYTHON_CLIENTS: [&str; 3] = ["aetcd==1.0.0", "etcd3gw==2.7.0", "kubernetes==37.0.3"];
 const PYTHON: &str = "KONTIKI_PYTHON";
+
+const PATRONI: [&str; 2] = ["patroni[etcd3,kubernetes]==4.1.6", "psycopg2-binary==2.9.13"];
+const POSTGRESQL: &str = "postgresql=17";
 
 /// Builds the suite unless it exists; returns the variables for the tests.
 pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
@@ -79,6 +82,12 @@ fn built(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 /// Installs the clients unless they exist; returns the variable for the tests.
 pub fn python() -> Result<(&'static str, PathBuf), Failure> {
     Ok((PYTHON, virtual_environment("suites/python", &PYTHON_CLIENTS)?))
+}
+
+/// Installs Patroni and PostgreSQL unless they exist; returns the variables for the tests.
+pub fn patroni() -> Result<[(&'static str, PathBuf); 2], Failure> {
+    let python = virtual_environment("suites/patroni", &PATRONI)?;
+    Ok([("KONTIKI_PATRONI", python), ("KONTIKI_POSTGRES", pinned::from_conda_forge(POSTGRESQL, "postgres")?)])
 }
 
 /// The interpreter of an environment with these packages, in a folder of the cache.

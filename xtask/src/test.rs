@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use crate::clients::{self, Clients};
 use crate::passed::{self, Check};
-use crate::process::{Failure, step};
+use crate::process::{Failure, on_path, step};
 use crate::runner::report::{Report, Verdict};
 use crate::runner::{self, Test};
-use crate::{aarch64, dist, etcd, setup, suites, tiers, vm, web_view};
+use crate::{aarch64, dist, etcd, pinned, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -25,7 +25,7 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     }
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
-        (true, false) => Selection::prepare(|title| !tiers::is_slow(title))?.run(),
+        (true, false) => Selection::prepare(tiers::is_quick)?.run(),
         (false, _) => Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?.run(),
     };
     report.close()
@@ -41,7 +41,7 @@ impl Everything {
     pub fn prepare() -> Result<Self, Failure> {
         let third_party = Check::new("clients", passed::PROGRAM);
         // The clients are prepared in any case, because other tests use their kubectl.
-        Ok(Self { selection: Selection::prepare(|_| true)?, third_party })
+        Ok(Self { selection: Selection::prepare(|title| !tiers::is_on_request(title))?, third_party })
     }
 
     pub fn run(self) -> Report {
@@ -87,7 +87,23 @@ impl Selection {
         if has(tiers::CURRENT_ETCD) {
             variables.extend(etcd::variable()?);
         }
-        let clients = has(tiers::CLIENTS).then(clients::prepare).transpose()?;
+        if has(tiers::JAVA) {
+            variables.push(clients::java::build()?);
+        }
+        if has(tiers::ETCD_GO_SAMPLE) && on_path("go").is_some() {
+            variables.push(clients::etcd_go::sample()?);
+        }
+        if has(tiers::ETCD_GO) && on_path("go").is_some() {
+            variables.push(clients::etcd_go::all()?);
+        }
+        if has(tiers::PATRONI) {
+            variables.extend(suites::patroni()?);
+        }
+        if has(tiers::KUBELET) {
+            setup::ensure(setup::CONTAINERD)?;
+            variables.push(("KONTIKI_KUBELET", pinned::from_conda_forge(pinned::KUBELET, "kubelet")?));
+        }
+        let clients = (has(tiers::CLIENTS) || has(tiers::KUBELET)).then(clients::prepare).transpose()?;
         variables.extend(clients.as_ref().map(Clients::variable));
         Ok(Self { tests, variables, clients })
     }
@@ -112,6 +128,7 @@ impl Selection {
         let mut report = Report::default();
         self.tests.retain(|test| {
             let missing = self.clients.as_ref().and_then(|clients| clients.missing_toolchain(&test.title));
+            let missing = missing.or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
             if let Some(toolchain) = missing {
                 report.run(&test.title, || Ok(Verdict::Skipped(format!("{toolchain} is not installed"))));
             }

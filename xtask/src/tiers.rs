@@ -16,11 +16,26 @@ pub const BROWSER: &str = "e2e kubernetes::web_view::";
 /// Tests that need etcd 3.7, which has to be built first.
 pub const CURRENT_ETCD: &str = "e2e store::conformance::etcd_3_7::";
 
+/// Tests that need Java.
+pub const JAVA: &str = "e2e clients::java::";
+/// Tests of etcd's Go client: the one that CI runs, and that of all releases.
+pub const ETCD_GO_SAMPLE: &str = "e2e clients::etcd_go::release_";
+pub const ETCD_GO: &str = "e2e clients::etcd_go::every_release_";
+/// Tests that need Patroni and PostgreSQL.
+pub const PATRONI: &str = "e2e clients::patroni::";
+/// Tests that need a kubelet, kube-proxy and containerd.
+pub const KUBELET: &str = "e2e kubernetes::stock_kubelet::";
+
+/// Tests of neither tier: they run when a command or a filter names them.
+const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
+
 const SLOW: &[&str] = &[
     // Third-party clients.
     ETCD_CLIENT,
     PYTHON,
     CLIENTS,
+    JAVA,
+    ETCD_GO_SAMPLE,
     BROWSER,
     CURRENT_ETCD,
     // Whole clusters, except the one of `kubernetes::services`.
@@ -94,12 +109,20 @@ const ALONE: &[&str] = &[
     "node-agent/runtime services::one_change_among_thousands_",
 ];
 
-pub fn is_slow(title: &str) -> bool {
-    SLOW.iter().any(|pattern| title.starts_with(pattern))
+pub fn is_quick(title: &str) -> bool {
+    !SLOW.iter().chain(ON_REQUEST).any(|pattern| title.starts_with(pattern))
+}
+
+pub fn is_on_request(title: &str) -> bool {
+    ON_REQUEST.iter().any(|pattern| title.starts_with(pattern))
 }
 
 pub fn has_third_party_client(title: &str) -> bool {
-    [ETCD_CLIENT, PYTHON, CLIENTS].iter().any(|pattern| title.starts_with(pattern))
+    [ETCD_CLIENT, PYTHON, CLIENTS, JAVA, ETCD_GO_SAMPLE].iter().any(|pattern| title.starts_with(pattern))
+}
+
+pub fn needs_go(title: &str) -> bool {
+    [ETCD_GO_SAMPLE, ETCD_GO, KUBELET].iter().any(|pattern| title.starts_with(pattern))
 }
 
 pub fn runs_alone(title: &str) -> bool {
@@ -109,7 +132,7 @@ pub fn runs_alone(title: &str) -> bool {
 /// Fails if a pattern matches none of the titles: a renamed test would change its tier unnoticed.
 pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
-    let stale = Vec::from_iter(SLOW.iter().chain(ALONE).filter(is_stale));
+    let stale = Vec::from_iter(SLOW.iter().chain(ALONE).chain(ON_REQUEST).filter(is_stale));
     if stale.is_empty() { Ok(()) } else { Err(Failure::new(format!("xtask/src/tiers.rs: no test matches {stale:?}"))) }
 }
 
@@ -119,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_pattern_without_a_test_is_named() {
-        let mut titles = [SLOW, ALONE].concat();
+        let mut titles = [SLOW, ALONE, ON_REQUEST].concat();
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);
         assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));

@@ -1,0 +1,46 @@
+<!-- One profile for each program, because one client's libraries would hide another's needs. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>kontiki</groupId>
+  <artifactId>clients</artifactId>
+  <version>0</version>
+  <packaging>pom</packaging>
+
+  <profiles>
+    <profile>
+      <id>Fabric8</id>
+      <dependencies>
+        <dependency>
+          <groupId>io.fabric8</groupId>
+          <artifactId>kubernetes-client</artifactId>
+          <version>7.9.0</version>
+        </dependency>
+        <dependency>
+          <groupId>org.apache.commons</groupId>
+          <artifactId>commons-compress</artifactId>
+          <version>1.28.0</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>Official</id>
+      <dependencies>
+        <dependency>
+          <groupId>io.kubernetes</groupId>
+          <artifactId>client-java-extended</artifactId>
+          <version>27.0.1</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>Jetcd</id>
+      <dependencies>
+        <dependency>
+          <groupId>io.etcd</groupId>
+          <artifactId>jetcd-core</artifactId>
+          <version>0.8.5</version>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
+</project>
