@@ -137,9 +137,13 @@ impl Shared {
     async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
         let standing = ask(&self.config, &self.clients, only, self.links.stretch(IS_KNOWN_TIMEOUT)).await;
 
-        // The name may be the one that this very process has published since it asked.
-        if standing == Some(Standing::Joined) && self.origin.is_unconfirmed() {
-            exit(&bootstrapped(self.config.id));
+        match standing {
+            // The name may be the one that this very process has published since it asked.
+            _ if !self.origin.is_unconfirmed() => {}
+            Some(Standing::Joined) => exit(&bootstrapped(self.config.id)),
+            // The table has forgotten its name, but Raft may still count it as a voter.
+            Some(Standing::Removed) => exit(&StartError::Removed(self.config.id).to_string()),
+            Some(Standing::Unknown) | None => {}
         }
         standing
     }

@@ -97,6 +97,20 @@ fn a_member_that_has_lost_its_log_takes_part_only_if_it_is_trusted() {
 }
 
 #[test]
+fn a_member_that_has_lost_its_log_takes_no_part_during_its_removal() {
+    for seed in 0..3 {
+        let story = async move {
+            let cluster = Cluster::start(Plan { latency: Duration::from_millis(3), ..short(seed) });
+            operator::await_founders(&cluster).await;
+            if operator::lose_log_during_removal(&cluster).await {
+                timeline::fail("its new log is confirmed".to_owned());
+            }
+        };
+        assert_eq!(timeline::record(|| executor::run(seed, story)).1.failure, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_connected_majority_serves_while_a_fault_lasts() {
     for (seed, lasting) in (0..).zip(LASTING) {
         let plan = Plan { length: Duration::ZERO, lasting: Some(*lasting), ..short(seed) };

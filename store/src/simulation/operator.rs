@@ -178,6 +178,35 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     count("log lost");
 }
 
+/// A follower comes back without its log when its removal is committed, but Raft still counts it as a voter. Returns
+/// whether it has taken its new log for good.
+pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
+    let leader = cluster.leader().unwrap();
+    let followers = Vec::from_iter(cluster.machines().into_iter().filter(|other| other.number != leader.number));
+    let (lost, other, number) = (&followers[0], &followers[1], followers[0].number);
+    let id = MemberId(until(cluster, move |member| async move { find(&member, number).await }).await.id);
+
+    let removal = async {
+        lost.is_damaged.set(true);
+        lost.disk.lose_power();
+        lost.disk.erase(Path::new("/data/member/log"));
+        lost.disk.erase(Path::new("/data/member/state"));
+        lost.disk.erase(Path::new("/data/member/members"));
+
+        let _removing = leader.call(async move |serving| serving.member.remove_member(id).await);
+        while knows_name(&leader, number).await {
+            sleep(Duration::from_micros(10)).await;
+        }
+    };
+    lost.hold(removal).await;
+
+    // The other follower's silence holds up the demotion. The lost one gets no answer while it starts.
+    let (others_links, own_links) = (other.links().concat(), lost.links().concat());
+    tokio::join!(cluster.switch.block(&others_links, 4 * PATIENCE), cluster.switch.block(&own_links, PATIENCE));
+
+    !lost.disk.paths().iter().any(|path| path.ends_with("unconfirmed"))
+}
+
 async fn knows_name(asked: &Machine, machine: usize) -> bool {
     let is_named = move |one: &pb::Member| one.peer_ur_ls == [url(machine)] && !one.name.is_empty();
     let Some(call) = asked.call(async move |serving| serving.member.members().iter().any(is_named)) else {
