@@ -21,6 +21,7 @@ pub mod raft;
 pub mod rebuild;
 pub mod requests;
 mod responder;
+mod retention;
 mod runtime;
 pub mod state_machine;
 #[cfg(test)]

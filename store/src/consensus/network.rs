@@ -20,6 +20,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prometheus::IntCounter;
 
 use super::pipeline::{AppendResult, pipeline};
+use super::retention::Retention;
 use super::state_machine::SnapshotData;
 use super::types::{
     Address, AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -36,13 +37,14 @@ use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN};
 /// Creates a [`Peer`] per follower and purpose.
 pub(crate) struct Network<S> {
     clients: Arc<Clients>,
+    retention: Retention,
     storage: PhantomData<fn() -> S>,
 }
 
 impl<S: Storage> Network<S> {
     #[must_use]
-    pub(crate) fn new(clients: Arc<Clients>) -> Self {
-        Self { clients, storage: PhantomData }
+    pub(super) fn new(clients: Arc<Clients>, retention: Retention) -> Self {
+        Self { clients, retention, storage: PhantomData }
     }
 
     fn peer(&self, target: MemberId, address: &Address, (lane, kind): (Lane, Kind)) -> Peer<S> {
@@ -52,6 +54,7 @@ impl<S: Storage> Network<S> {
             appends: self.clients.get(target, address, lane),
             control: self.clients.get(target, address, Lane::Control),
             bulk: self.clients.get(target, address, Lane::Bulk),
+            retention: self.retention.clone(),
             storage: PhantomData,
         }
     }
@@ -77,6 +80,7 @@ pub(crate) struct Peer<S> {
     appends: Arc<Client>,
     control: Arc<Client>,
     bulk: Arc<Client>,
+    retention: Retention,
     storage: PhantomData<fn() -> S>,
 }
 
@@ -179,6 +183,8 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             let error = io::Error::other("a snapshot without a copy");
             return Err(StreamingError::Network(NetworkError::new(&error)));
         };
+
+        let _retained = snapshot.meta.last_log_id.map(|last| self.retention.retain_after(last.index));
         let transfer = std::pin::pin!(send(&self.bulk, vote, snapshot.meta, copy.path()));
         match futures::future::select(transfer, std::pin::pin!(cancel)).await {
             Either::Left((Ok(response), _)) => Ok(response),

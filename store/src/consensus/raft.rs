@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use super::log_store::LogStore;
 use super::network::Network;
 use super::responder::Replier;
+use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
 use super::types::{
     Address, AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange,
@@ -131,6 +132,8 @@ pub struct Raft {
     /// Set before a shutdown: no election starts any more.
     is_retired: AtomicBool,
     sends_heartbeats: AtomicBool,
+    keep_entries: u64,
+    retention: Retention,
 }
 
 impl Raft {
@@ -145,11 +148,21 @@ impl Raft {
         let running = machine.running();
         let config = Arc::new(config(options).validate().map_err(RaftError::new)?);
         let log = LogStore::new(Arc::new(log), options.member);
-        let core = openraft::Raft::new(options.member, config, Network::new(clients), log, machine).await;
+        let retention = Retention::default();
+        let network = Network::new(clients, retention.clone());
+
+        let core = openraft::Raft::new(options.member, config, network, log, machine).await;
         let core = core.map_err(RaftError::new)?;
         running.store(true, Ordering::Relaxed);
-        let (is_retired, sends_heartbeats) = (AtomicBool::new(false), AtomicBool::new(true));
-        Ok(Self { server: core.server_metrics(), core, is_retired, sends_heartbeats })
+
+        Ok(Self {
+            server: core.server_metrics(),
+            core,
+            is_retired: AtomicBool::new(false),
+            sends_heartbeats: AtomicBool::new(true),
+            keep_entries: options.keep_entries,
+            retention,
+        })
     }
 
     /// Writes the first configuration of a new cluster, unless another member's has arrived already.
@@ -324,10 +337,16 @@ impl Raft {
         let _ = self.core.trigger().snapshot().await;
     }
 
-    /// Drops log entries up to and including `last`, as far as a snapshot covers them.
+    /// The last entry that a snapshot covers and that is not among the [`RaftOptions::keep_entries`].
+    pub(crate) fn last_surplus(&self) -> Option<u64> {
+        self.snapshot_end().saturating_sub(self.keep_entries).checked_sub(1)
+    }
+
+    /// Drops log entries up to and including `last`, as far as a snapshot covers them, and none after a snapshot that
+    /// is being sent. Raft purges nothing by itself.
     pub async fn purge_log(&self, last: u64) {
         // Fails only when Raft has stopped.
-        let _ = self.core.trigger().purge_log(last).await;
+        let _ = self.core.trigger().purge_log(self.retention.purgeable(last)).await;
     }
 
     /// Replicates to `member` at once instead of waiting for the backoff to end.
@@ -449,8 +468,7 @@ fn config(options: &RaftOptions) -> openraft::Config {
         backoff: "10ms 20ms 40ms 80ms 160ms 200ms".to_owned(),
         max_payload_entries: limits::APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: options.keep_entries,
-        purge_batch_size: options.keep_entries.clamp(1, 1024),
+        max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: limits::LOG_KEEP_ENTRIES,
         ..Default::default()
     }

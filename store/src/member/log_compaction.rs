@@ -1,4 +1,4 @@
-//! Log compaction: flushes the state, which allows Raft to truncate its log.
+//! Log compaction: flushes the state, and purges the entries that a flush covers.
 
 use std::sync::Arc;
 
@@ -16,25 +16,28 @@ impl Shared {
     pub(super) async fn run_log_compaction(self: Arc<Self>) {
         let mut last = Instant::now();
         while self.pause(LOG_COMPACTION_INTERVAL).await {
-            let flushed = self.raft.snapshot_end();
-            let unflushed = self.progress.borrow().next.saturating_sub(flushed);
+            let unflushed = self.progress.borrow().next.saturating_sub(self.raft.snapshot_end());
             let unflushed_max = self.config.tuning.flush_entries;
             if flush_is_due(unflushed, unflushed_max, Storage::unflushed_bytes(&self.storage), last.elapsed()) {
                 last = Instant::now();
                 self.raft.snapshot().await;
             }
-            self.truncate_by_size(flushed).await;
+            self.purge_log().await;
         }
     }
 
-    /// Truncates the log by size, if that limit is reached before the entry count.
-    async fn truncate_by_size(&self, flushed: u64) {
-        match self.log.last_beyond(self.config.tuning.keep_bytes) {
-            Ok(Some(last)) if last < flushed && self.log.bounds().0.is_none_or(|purged| purged.index < last) => {
-                self.raft.purge_log(last).await;
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot read the size of the log"),
+    /// Purges by count or by size, whichever keeps less.
+    async fn purge_log(&self) {
+        let by_size = self.log.last_beyond(self.config.tuning.keep_bytes).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the size of the log");
+            None
+        });
+        let by_size = by_size.filter(|last| *last < self.raft.snapshot_end());
+        let last = by_size.max(self.raft.last_surplus());
+
+        let (purged, _) = self.log.bounds();
+        if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
+            self.raft.purge_log(last).await;
         }
     }
 }

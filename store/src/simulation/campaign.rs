@@ -1,6 +1,7 @@
 //! Runs many seeds: fixed ones as tests, and others for `cargo xtask simulate`.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
@@ -8,8 +9,8 @@ use super::faults::FAULTS;
 use super::plan::{Plan, RECOVERY_MAX};
 use super::planted::BUGS;
 use super::progress::LASTING;
-use super::time::timeout;
-use super::{Bug, Run, executor, operator, planted, simulate, timeline};
+use super::time::{sleep, timeout};
+use super::{Bug, Run, clients, executor, operator, planted, simulate, timeline};
 use crate::member::{Timing, Tuning};
 
 /// The arguments of `cargo xtask simulate`.
@@ -108,6 +109,28 @@ fn a_member_that_has_lost_its_log_takes_no_part_during_its_removal() {
         };
         assert_eq!(timeline::record(|| executor::run(seed, story)).1.failure, None, "seed {seed}");
     }
+}
+
+#[test]
+fn a_distant_member_catches_up_from_a_snapshot_while_the_log_is_purged() {
+    let plan = short(0);
+    let tuning = Tuning { flush_entries: 1, keep_entries: 0, keep_bytes: 0, ..plan.tuning };
+    let plan = Plan { latency: Duration::from_millis(200), length: RECOVERY_MAX, clients: 5, tuning, ..plan };
+    let story = async move {
+        let cluster = Cluster::start(plan);
+        operator::await_founders(&cluster).await;
+        clients::start(&cluster, &Rc::default());
+        // Simulated time, in which the log is purged.
+        sleep(Duration::from_secs(3)).await;
+
+        if timeout(RECOVERY_MAX / 2, operator::add(&cluster)).await.is_err() {
+            timeline::fail("the new member does not catch up".to_owned());
+        }
+    };
+
+    let (_, timeline) = timeline::record(|| executor::run(0, story));
+    assert_eq!(timeline.failure, None, "{}", timeline.lines.join("\n"));
+    assert_eq!(timeline.counts.get("applied snapshot"), Some(&1));
 }
 
 #[test]

@@ -68,7 +68,7 @@ async fn find(member: &Member, machine: usize) -> Option<pb::Member> {
     listed(member).await?.into_iter().find(|one| one.peer_ur_ls == [url(machine)])
 }
 
-async fn add(cluster: &Rc<Cluster>) {
+pub(super) async fn add(cluster: &Rc<Cluster>) {
     let (number, is_learner) = (cluster.next_number(), one_in(2));
     note(format_args!("adding m{number}{}", if is_learner { " as a learner" } else { "" }));
     let added = until(cluster, move |member| async move {
