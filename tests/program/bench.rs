@@ -29,10 +29,24 @@ const LOADS: [&str; 14] = [
     "restart",
 ];
 
+/// For the members that a benchmark starts. An election that no fault has caused would count as errors of a load.
+const STEADY_LEADER: [(&str, &str); 3] =
+    [("ETCD_HEARTBEAT_INTERVAL", "100"), ("ETCD_ELECTION_TIMEOUT", "1500"), ("ETCD_PRE_VOTE", "true")];
+
 fn bench(words: &[&str]) -> Value {
-    let output = succeed(Command::new(KONTIKI).arg("bench").args(words));
-    let mut results: Value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}:\n{}", text(&output.stdout)));
+    bench_with(words, &[])
+}
+
+fn bench_with(words: &[&str], variables: &[(&str, &str)]) -> Value {
+    let output = Command::new(KONTIKI).arg("bench").args(words).envs(variables.iter().copied()).output().unwrap();
+    let complaints = text(&output.stderr);
+    let mut results: Value = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|error| panic!("{complaints}\n{error}:\n{}", text(&output.stdout)));
+
+    let runs = results["runs"].as_array().into_iter().flatten().filter(|run| run["error"].is_string());
+    let errors = Vec::from_iter(runs.map(|run| format!("{} on {}: {}", run["load"], run["server"], run["error"])));
+    assert!(output.status.success(), "{words:?}: {complaints}\n{errors:#?}");
+
     // Thousands of timestamps would bury the message of a failed assertion.
     for trial in results["failovers"].as_array_mut().into_iter().flatten() {
         trial["acknowledged_at_ms"].take();
@@ -60,7 +74,7 @@ fn every_load_runs_on_kontiki_and_etcd() {
     words.extend(SHORT);
     words.extend(LOADS);
     words.extend(["leader-kill", "leader-term", "leader-stop"]);
-    let results = bench(&words);
+    let results = bench_with(&words, &STEADY_LEADER);
     assert_complete(&results, 2);
     assert_eq!(results["optimised"], !cfg!(debug_assertions));
     assert_eq!(results["servers"].as_array().unwrap().len(), 2);

@@ -133,10 +133,10 @@ pub fn succeed(command: &mut Command) -> Output {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(
         output.status.success(),
-        "{command:?}: {}\n--- stdout\n{}\n--- stderr\n{}",
+        "{command:?}: {}\n--- stderr\n{}\n--- stdout\n{}",
         output.status,
-        text(&output.stdout),
-        text(&output.stderr)
+        text(&output.stderr),
+        text(&output.stdout)
     );
     output
 }

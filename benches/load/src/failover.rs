@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, persist};
 use crate::servers::Server;
 use crate::{disk, netns};
 
@@ -288,7 +288,7 @@ async fn put_through(
     Ok(Steady { failed, until })
 }
 
-/// The keys in the store, read through a survivor.
+/// The keys in the store, read through a survivor. The return of the old leader may cause another election.
 async fn stored_keys(connection: &Connection, prefix: &str) -> Result<BTreeSet<u32>> {
     let range = pb::RangeRequest {
         key: prefix.to_owned().into(),
@@ -296,7 +296,8 @@ async fn stored_keys(connection: &Connection, prefix: &str) -> Result<BTreeSet<u
         keys_only: true,
         ..Default::default()
     };
-    let answer = KvClient::new(connection.clone()).range(range).await?.into_inner();
+    let answer = persist(|| async { KvClient::new(connection.clone()).range(range.clone()).await }).await;
+    let answer = answer.context("cannot read the keys of the trial")?.into_inner();
     Ok(answer.kvs.iter().filter_map(|kv| number(prefix, &kv.key)).collect())
 }
 
