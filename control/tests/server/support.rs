@@ -2,7 +2,7 @@
 
 pub mod client;
 pub mod https;
-#[path = "../../../../tests/support/kubectls.rs"]
+#[path = "../../../tests/support/kubectls.rs"]
 mod kubectls;
 pub mod world;
 
