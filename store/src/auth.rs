@@ -6,9 +6,8 @@
 //! simple tokens, [`jwt`] signs and verifies JSON web tokens.
 
 pub mod caller;
-pub mod command;
 pub(crate) mod der;
-pub mod error;
+mod former_paths;
 pub mod grants;
 pub mod jwt;
 pub mod options;
@@ -18,11 +17,13 @@ pub mod state;
 mod tests;
 pub mod tokens;
 
-pub use caller::Caller;
-pub use command::{AuthAnswer, AuthCommand};
-pub use error::AuthError;
-pub use options::{AuthOptions, AuthOptionsError, TokenProvider};
-pub use state::AuthState;
+pub use self::caller::Caller;
+#[doc(hidden)]
+pub use self::former_paths::*;
+pub use self::options::{AuthOptions, AuthOptionsError, TokenProvider};
+pub use self::state::AuthState;
+pub use crate::command::auth::{AuthAnswer, AuthCommand};
+pub use crate::error::auth::AuthError;
 
 /// The user that must exist before authentication can be enabled, and the role with all permissions.
 pub const ROOT: &str = "root";

@@ -12,8 +12,9 @@ pub mod reconfig_check;
 pub mod table;
 pub mod versions;
 
-pub use table::MemberTable;
+use serde::{Deserialize, Serialize};
 
+pub use self::table::MemberTable;
 use crate::error::StoreError;
 use crate::limits::MAX_LEARNERS;
 
@@ -50,6 +51,12 @@ pub fn peer_urls(given: &[String]) -> Result<Vec<String>, StoreError> {
         true => Ok(urls),
         false => Err(StoreError::MemberUrlsInvalid),
     }
+}
+
+/// A member's address in Raft's configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Address {
+    pub peer_urls: Vec<String>,
 }
 
 #[cfg(test)]

@@ -3,14 +3,15 @@
 //! Apply must be deterministic, or members diverge: it uses no clock, no randomness and no member-local state. The
 //! proposer therefore chooses ids, times and defaults and puts them into the command.
 
+pub mod auth;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_api::etcdserverpb as pb;
 use prost::Message;
 
-use crate::auth::{AuthAnswer, AuthCommand, command as auth};
+use self::auth::{AuthAnswer, AuthCommand};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, MemberId};
-use crate::maintenance::{ClusterVersion, Quarantine};
 
 /// The payload of a log entry, encoded as one kind byte and a protobuf body.
 #[derive(Clone, Debug, PartialEq)]
@@ -182,4 +183,21 @@ fn encode(kind: u8, body: &impl Message) -> Bytes {
     buffer.put_u8(kind);
     body.encode(&mut buffer).expect("a BytesMut grows as needed");
     buffer.freeze()
+}
+
+/// Body of the command that sets the cluster version.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ClusterVersion {
+    #[prost(string, tag = "1")]
+    pub version: String,
+}
+
+/// Body of the command that raises or clears a member's quarantine after a corruption check. Member 0 stands for the
+/// whole cluster: hashes differ without a majority.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Quarantine {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    #[prost(bool, tag = "2")]
+    pub raised: bool,
 }

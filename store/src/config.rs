@@ -11,6 +11,7 @@ pub mod environment;
 pub mod exposure;
 pub mod file;
 pub mod flags;
+mod former_paths;
 pub mod gates;
 pub mod help;
 pub mod identity;
@@ -21,7 +22,6 @@ pub mod settings;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-pub mod url;
 pub mod values;
 pub mod wiring;
 
@@ -29,10 +29,13 @@ use std::io;
 use std::path::Path;
 
 pub use kontiki_encodings::duration;
-use notice::Notice;
-pub use settings::StoreSettings;
-use values::Values;
-pub use wiring::StoreConfig;
+
+#[doc(hidden)]
+pub use self::former_paths::*;
+use self::notice::Notice;
+pub use self::settings::StoreSettings;
+use self::values::Values;
+pub use self::wiring::StoreConfig;
 
 /// An invalid configuration. The message names the flag; the exit code is 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

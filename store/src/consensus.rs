@@ -2,7 +2,8 @@
 //!
 //! openraft implements it, and only this module uses openraft. `raft` is the handle for everything else, `types` binds
 //! openraft's type parameters, `log_store` keeps its log in our WAL, `state_machine` applies entries to our state,
-//! `network` sends its messages over `io::peer`, and `wire` and `codec` encode them.
+//! `network` sends its messages over `transport`, and `wire` encodes them. `transfer` and `fetch` copy the whole state to
+//! another member.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +14,10 @@ use crate::mvcc::cost::{Budget, Heavy};
 use crate::state::{self, Applied, Context, State};
 
 mod batch;
-pub mod codec;
+#[cfg(test)]
+mod encoding_tests;
+pub mod fetch;
+mod former_paths;
 pub mod log_store;
 mod network;
 mod pipeline;
@@ -26,8 +30,12 @@ mod runtime;
 pub mod state_machine;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 pub mod types;
 pub mod wire;
+
+#[doc(hidden)]
+pub use self::former_paths::*;
 
 /// The replicated state machine: `state::State`, or a stub in tests.
 pub trait StateMachine: Send + 'static {

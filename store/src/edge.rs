@@ -2,10 +2,11 @@
 //!
 //! This layer only translates: it validates what needs no state, calls the member, and fills in headers. Ordering,
 //! consistency and watch semantics are implemented below it. Everything is a tower service, served over TCP
-//! ([`crate::io::serve`]) and, in process, to the control plane.
+//! ([`serve`]) and, in process, to the control plane.
 
 pub mod access;
 mod auth;
+pub mod authority;
 mod browser;
 mod cluster;
 mod concurrency;
@@ -20,6 +21,7 @@ mod maintenance;
 mod metrics;
 mod offloading;
 mod range_stream;
+pub mod serve;
 mod serving;
 mod snapshot;
 mod surface;
@@ -45,17 +47,16 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tower::Layer;
 
+pub use self::access::embedded;
 use self::access::{Authorized, authorized};
+pub use self::http::HttpConfig;
 use self::metrics::layer::Counting;
 use self::offloading::Offloading;
+pub use self::surface::Surface;
 use self::watch::WatchServer;
 use crate::error::StoreError;
 use crate::limits;
 use crate::member::Member;
-
-pub use self::access::embedded;
-pub use self::http::HttpConfig;
-pub use self::surface::Surface;
 pub use crate::version::{ETCD_VERSION, STORAGE_VERSION, version_json};
 
 /// Settings of the client API.

@@ -1,8 +1,10 @@
 //! Errors returned to clients, with etcd's codes and exact texts, which Go clients match.
 
+pub mod auth;
+
 use tonic::{Code, Status};
 
-use crate::auth::AuthError;
+use self::auth::AuthError;
 
 /// A failed request. `Display` is the text on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,17 +10,18 @@ use tokio::io::AsyncReadExt as _;
 use crate::auth::Caller;
 use crate::bolt::{self, Db, Writer, schema};
 use crate::command::Command;
-use crate::config::url::{self, Address, Url};
 use crate::consensus::requests::{self, Requests};
 use crate::consensus::types::{AppendEntriesRequest, Entry, Payload, Vote, VoteRequest, log_id};
-use crate::consensus::{codec, wire};
+use crate::consensus::wire;
+use crate::edge::authority::{PREFACE, UrlAuthority};
 use crate::ids::MemberId;
-use crate::io::authority::{PREFACE, UrlAuthority};
-use crate::io::peer::frame::FrameReader;
 use crate::mvcc::record::{Kind, Stamp};
+use crate::transport::frame::FrameReader;
+use crate::url::{Address, Url};
 use crate::wal_format::frame::{FRAME_HEADER, FrameBuilder};
 use crate::wal_format::segment::{Owner, SEGMENT_HEADER, SegmentHeader};
 use crate::wal_format::{self as wal, EntryId, Offset, Record, recovery};
+use crate::{codec, url};
 
 /// A parser, which returns whether it accepts its input, and valid inputs to start from.
 pub type Target = (fn(&[u8]) -> bool, fn() -> Vec<Vec<u8>>);

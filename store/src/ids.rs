@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $inner:ty, $format:literal) => {
@@ -48,4 +49,25 @@ impl From<u64> for MemberId {
     fn from(number: u64) -> Self {
         Self(number)
     }
+}
+
+/// As etcd: the first eight bytes of SHA-1 over the sorted peer URLs and the cluster token.
+#[must_use]
+pub fn member_id(sorted_peer_urls: &[String], token: &str) -> MemberId {
+    let mut hash = Sha1::new();
+    sorted_peer_urls.iter().for_each(|url| hash.update(url));
+    hash.update(token);
+    MemberId(first_u64(&hash.finalize()))
+}
+
+/// The same over the member ids in ascending order; the token is part of each id.
+#[must_use]
+pub fn cluster_id(members: impl Iterator<Item = MemberId>) -> ClusterId {
+    let mut hash = Sha1::new();
+    members.for_each(|id| hash.update(id.0.to_be_bytes()));
+    ClusterId(first_u64(&hash.finalize()))
+}
+
+fn first_u64(digest: &[u8]) -> u64 {
+    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }

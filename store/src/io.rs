@@ -1,30 +1,26 @@
-//! Access to the outside world: clock, disk, network, randomness, and the components built directly on them.
+//! The thin edges to the outside world: clock, disk, sockets, threads and randomness.
 //!
-//! In the simulator, [`time`], [`task`], [`worker`], [`disk`], [`engine`] and [`random`] lead to the simulated machine
-//! that is running. A program has only the real ones: the switch exists only in tests.
+//! In the simulator, [`time`], [`task`], [`worker`], [`disk`] and [`random`] lead to the simulated machine that is
+//! running. A program has only the real ones: the switch exists only in tests.
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
-pub mod authority;
 pub mod checkpoint;
 pub mod clock;
-pub mod credentials;
 pub mod disk;
 pub mod disk_full;
-pub mod engine;
 pub(crate) mod essential;
-pub mod member_list;
+mod former_paths;
 pub mod network;
 pub(crate) mod offload;
-pub mod peer;
 pub mod process;
 pub mod random;
-pub mod serve;
 pub(crate) mod task;
 pub(crate) mod time;
-pub mod tls;
-pub mod wal;
 pub(crate) mod worker;
+
+#[doc(hidden)]
+pub use self::former_paths::*;
 
 /// Aborts the process and prints the reason to standard error, regardless of the log configuration.
 pub(crate) fn abort(reason: &str) -> ! {
@@ -41,9 +37,12 @@ pub(crate) fn exit(reason: &str) -> ! {
 
 fn report_fatal(reason: &str) {
     use std::io::Write;
-    tracing::error!(target: crate::config::logs::FATAL, "{reason}");
+    tracing::error!(target: FATAL, "{reason}");
     #[cfg(test)]
     crate::simulation::exit_if_running();
     // Not `eprintln`, which test harnesses capture. Ignore errors: standard error may be closed.
     let _ = writeln!(std::io::stderr(), "kontiki: {reason}");
 }
+
+/// The target of the last event before the process exits; logged with etcd's level `fatal`.
+pub const FATAL: &str = "fatal";

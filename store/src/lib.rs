@@ -1,9 +1,12 @@
 //! The Raft-replicated store: an etcd v3 member as a library.
 //!
-//! Read it in this order: [`command`] (the payload of a log entry), [`state`] (the replicated state machine: MVCC,
-//! leases, watch), [`auth`] (permissions), [`consensus`] (Raft), [`member`] (a running member), [`edge`] (etcd's gRPC
-//! and HTTP API). [`io`] has the clock, disk, network and randomness, and [`member`] drives everything else with
-//! them. Any other code that spawns a task or reads the clock says so in an `allow`.
+//! From the top down: [`config`] (etcd's flags), [`edge`] (etcd's gRPC and HTTP API), [`member`] (a running member),
+//! [`consensus`] (Raft), [`state`] (the replicated state machine: MVCC, leases, watch), and below those [`wal`],
+//! [`engine`] and [`transport`]. No module imports one above it. A good place to start is [`command`], the payload of a
+//! log entry.
+//!
+//! [`io`] has the clock, disk, network and randomness, and [`member`] drives everything else with them. Any other code
+//! that spawns a task or reads the clock says so in an `allow`.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use clock, disk and network directly"))]
 
@@ -24,13 +27,16 @@ macro_rules! planted {
 pub mod auth;
 pub mod bolt;
 pub mod cluster;
+pub mod codec;
 pub mod command;
 pub mod config;
 pub mod consensus;
 pub mod edge;
+pub mod engine;
 pub mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod gates;
 pub mod ids;
 pub mod io;
 pub mod lease;
@@ -43,6 +49,10 @@ pub mod restore;
 #[cfg(test)]
 mod simulation;
 pub mod state;
+pub mod tls;
+pub mod transport;
+pub mod url;
 mod version;
+pub mod wal;
 pub mod wal_format;
 pub mod watch;

@@ -7,15 +7,17 @@
 use std::time::Duration;
 
 use crate::limits;
-use crate::state::CompactionPace;
 
 pub mod alarms;
 pub mod autocompact;
 pub mod corruption;
+mod former_paths;
 pub mod quota;
 pub mod version;
 
-pub use autocompact::AutoCompaction;
+pub use self::autocompact::AutoCompaction;
+#[doc(hidden)]
+pub use self::former_paths::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MaintenanceOptions {
@@ -49,19 +51,16 @@ impl Default for MaintenanceOptions {
     }
 }
 
-/// Body of the command that sets the cluster version.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ClusterVersion {
-    #[prost(string, tag = "1")]
-    pub version: String,
+/// The pace of the compaction thread: etcd's `--compaction-batch-limit` and `--compaction-sleep-interval`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionPace {
+    /// Records removed between pauses.
+    pub batch: usize,
+    pub pause: Duration,
 }
 
-/// Body of the command that raises or clears a member's quarantine after a corruption check. Member 0 stands for the
-/// whole cluster: hashes differ without a majority.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Quarantine {
-    #[prost(uint64, tag = "1")]
-    pub member: u64,
-    #[prost(bool, tag = "2")]
-    pub raised: bool,
+impl Default for CompactionPace {
+    fn default() -> Self {
+        Self { batch: limits::COMPACTION_BATCH_RECORDS, pause: limits::COMPACTION_PAUSE }
+    }
 }

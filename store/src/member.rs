@@ -18,25 +18,26 @@ use tokio::sync::watch;
 use crate::auth::{AuthOptions, Caller};
 use crate::cluster::{self, MembershipOptions};
 use crate::command::{Command, Reply};
-use crate::config::gates::FeatureGates;
-use crate::config::tls::TlsSettings;
-use crate::config::url::Address;
 use crate::consensus::raft::RaftError;
 use crate::error::StoreError;
+use crate::gates::FeatureGates;
 use crate::ids::{ClusterId, LeaseId, LogIndex, MemberId, Term};
 use crate::io::checkpoint::CheckpointDir;
 use crate::io::offload::blocking;
-use crate::io::tls::TlsError;
 use crate::limits;
 use crate::maintenance::MaintenanceOptions;
 use crate::metrics::Metrics;
 use crate::state::{Reader, StateOptions};
+use crate::tls::TlsError;
+use crate::tls::settings::TlsSettings;
+use crate::url::Address;
 
 mod alarms;
 mod authenticator;
 mod autocompact;
 mod cluster_version;
 mod corruption_check;
+pub mod credentials;
 mod defragment;
 mod election_timer;
 mod elections;
@@ -49,6 +50,7 @@ mod leases;
 mod links;
 mod log_compaction;
 mod lost_log;
+pub mod member_file;
 mod member_list;
 mod membership_changes;
 mod moves;
@@ -75,9 +77,9 @@ pub(crate) mod testing;
 mod tests;
 mod transfer;
 
-pub use cluster_version::DowngradeRefusal;
-pub use overview::{OVERVIEW_PATH, Overview};
-use shared::Shared;
+pub use self::cluster_version::DowngradeRefusal;
+pub use self::overview::{OVERVIEW_PATH, Overview};
+use self::shared::Shared;
 
 /// A member's name and address.
 #[derive(Clone, Debug, PartialEq, Eq)]

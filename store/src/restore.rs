@@ -26,21 +26,20 @@ use rustix::io::Errno;
 use crate::bolt::import::{self, Changes, ImportError, Imported};
 use crate::bolt::trailer::{self, TrailerError};
 use crate::bolt::{BoltError, Db, Source};
+use crate::cluster::Address;
 use crate::cluster::join::{ListedMember, MemberList};
 use crate::config::identity::{Place, place_among};
-use crate::consensus::codec;
 use crate::consensus::state_machine::Mark;
-use crate::consensus::types::{Address, Membership, StoredMembership, Vote, log_id};
+use crate::consensus::types::{Membership, StoredMembership, Vote, log_id};
+use crate::engine::{Engine, EngineOptions};
 use crate::ids::MemberId;
 use crate::io::disk::LocalDisk;
-use crate::io::engine::{self, Engine, EngineOptions};
-use crate::io::member_list;
 use crate::io::random::SystemRandom;
-use crate::io::wal::{Wal, WalOptions};
-use crate::limits;
-use crate::member::Peer;
+use crate::member::{Peer, member_file};
+use crate::wal::{Wal, WalOptions};
 use crate::wal_format::EntryId;
 use crate::wal_format::segment::Owner;
+use crate::{codec, engine, limits};
 
 /// Restores one member.
 #[derive(Clone, Debug)]
@@ -173,7 +172,7 @@ fn build(
     };
     // The flags of the next start lead to other ids.
     let roster = MemberList { cluster: place.cluster_id, members: place.peers.iter().map(listed).collect() };
-    member_list::save(building, &roster).map_err(at(building))?;
+    member_file::save(building, &roster).map_err(at(building))?;
     let member = restore.data_dir.join("member");
     fs::rename(building, &member).map_err(at(&member))?;
     // Also makes the rename durable.

@@ -15,6 +15,7 @@ pub mod check;
 mod compactor;
 pub(crate) mod core;
 mod cost;
+pub mod hash;
 pub(crate) mod load;
 mod members;
 mod reader;
@@ -24,31 +25,29 @@ pub(crate) mod testing;
 mod tests;
 pub(crate) mod watermark;
 
-use std::io;
-use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::{io, mem};
 
 use bytes::Bytes;
 
 use self::apply::{Stage, Writer};
 use self::compactor::Compactor;
 use self::core::{Contents, Core};
+pub use self::reader::{LeaseChanges, Reader, Size};
 use self::watermark::Watermark;
 use crate::auth::Caller;
 use crate::command::{Command, Reply};
+use crate::engine::{Engine, EngineOptions};
 use crate::ids::LogIndex;
 use crate::io::clock::Stopwatch;
 use crate::io::disk::disk;
-use crate::io::engine::{self, Engine, EngineOptions};
 use crate::io::worker::Worker;
-use crate::limits;
+pub use crate::lease::table::LeaseChange;
+pub use crate::maintenance::CompactionPace;
 use crate::metrics::StateMetrics;
 use crate::watch::hub::Hub;
-
-pub use self::reader::{LeaseChanges, Reader, Size};
-pub use crate::lease::table::LeaseChange;
+use crate::{engine, limits};
 
 /// Memory budgets of the state machine. The defaults suit a member on a small machine.
 #[derive(Clone, Debug)]
@@ -68,20 +67,6 @@ pub struct StateOptions {
     pub compaction_pace: CompactionPace,
     /// Unregistered by default.
     pub metrics: StateMetrics,
-}
-
-/// The pace of the compaction thread: etcd's `--compaction-batch-limit` and `--compaction-sleep-interval`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactionPace {
-    /// Records removed between pauses.
-    pub batch: usize,
-    pub pause: Duration,
-}
-
-impl Default for CompactionPace {
-    fn default() -> Self {
-        Self { batch: limits::COMPACTION_BATCH_RECORDS, pause: limits::COMPACTION_PAUSE }
-    }
 }
 
 impl Default for StateOptions {

@@ -1,7 +1,7 @@
 //! The write-ahead log's on-disk format and the rules for recovering it, without any I/O.
 //!
 //! A log is a sequence of segments. A segment is a header followed by frames, and a frame is one group commit: written
-//! and synced as a whole, it holds records (entries, votes, truncations, purges, commit marks). [`crate::io::wal`]
+//! and synced as a whole, it holds records (entries, votes, truncations, purges, commit marks). [`crate::wal`]
 //! reads and writes the files; `consensus::log_store` maps the records to Raft's types. Here an entry is an id, a kind
 //! and opaque bytes.
 

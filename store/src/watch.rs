@@ -11,10 +11,11 @@ mod outgoing;
 mod replay;
 mod response;
 pub mod ring;
+pub(crate) mod source;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
-pub use outgoing::{HeaderCache, Outgoing};
-pub use stream::{WatchHub, WatchStream, WatchStreamOptions};
+pub use self::outgoing::{HeaderCache, Outgoing};
+pub use self::stream::{WatchHub, WatchStream, WatchStreamOptions};

@@ -7,14 +7,16 @@ use std::fmt;
 use std::time::Duration;
 
 use kontiki_encodings::jwt;
+use ring::hmac;
 use ring::rand::SystemRandom;
-use ring::signature::{self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair, UnparsedPublicKey};
-use ring::{hmac, signature::RsaEncoding, signature::VerificationAlgorithm};
+use ring::signature::{
+    self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair, UnparsedPublicKey, VerificationAlgorithm,
+};
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
 use serde_json::{Value, json};
 
 use super::der;
-use super::error::AuthError;
+use crate::error::auth::AuthError;
 
 /// The signature algorithms that `sign-method` accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kontiki_encodings::duration;
+
 use super::jwt::SignMethod;
-use crate::config::duration;
 
 /// How a member issues tokens and hashes passwords.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,12 +6,12 @@
 use kontiki_api::etcdserverpb as pb;
 use pb::request_op::Request;
 
-use super::command::AuthCommand;
-use super::error::AuthError;
 use super::grants::Grants;
 use super::state::AuthState;
 use super::{Caller, ROOT};
 use crate::command::Command;
+use crate::command::auth::AuthCommand;
+use crate::error::auth::AuthError;
 use crate::ids::LeaseId;
 use crate::lease::table::LeaseTable;
 

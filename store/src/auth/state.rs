@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::authpb;
 use kontiki_api::authpb::permission::Type as Access;
-use kontiki_api::etcdserverpb as pb;
+use kontiki_api::{authpb, etcdserverpb as pb};
 
-use super::command::{AssignToken, AuthAnswer, AuthCommand};
-use super::error::AuthError;
 use super::grants::{self, Grants, Span, Union};
 use super::{Caller, ROOT};
+use crate::command::auth::{AssignToken, AuthAnswer, AuthCommand};
+use crate::error::auth::AuthError;
 use crate::ids::LogIndex;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,16 +1,15 @@
 //! Permission checks as tables: users and roles in, decisions out.
 
 use bytes::Bytes;
-use kontiki_api::authpb;
 use kontiki_api::authpb::permission::Type as Access;
-use kontiki_api::etcdserverpb as pb;
+use kontiki_api::{authpb, etcdserverpb as pb};
 use proptest::prelude::*;
 
-use super::command::AssignToken;
 use super::grants::{Span, Union};
 use super::state::TokenChange;
 use super::*;
 use crate::command::Command;
+use crate::command::auth::AssignToken;
 use crate::ids::{LeaseId, LogIndex};
 use crate::lease::table::LeaseTable;
 use crate::state::testing::{delete, delete_op, put, put_op, range, range_op, txn, txn_op};

@@ -15,7 +15,7 @@ use prost::Message;
 use super::schema::{self, Pair, StoredLease};
 use super::writer::{Layout, Writer};
 use crate::consensus::state_machine::Mark;
-use crate::io::engine::{Engine, Family, Step};
+use crate::engine::{Engine, Family, Step};
 use crate::mvcc::record::{self, Kind, Stamp};
 use crate::state::auth_records::AuthRecords;
 use crate::state::load::decode_i64;

@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::schema::{self, StoredLease};
 use super::{BoltError, Db, Source, Value};
-use crate::io::engine::{Batch, Engine, Family, Step};
+use crate::engine::{Batch, Engine, Family, Step};
 use crate::limits::IMPORT_BATCH_BYTES;
 use crate::mvcc::record::{self, Kind, Stamp};
 use crate::state::Applied;

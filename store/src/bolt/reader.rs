@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::BoltError;
 use super::format::{self, BRANCH, BUCKET, BUCKET_HEADER, ELEMENT, LEAF, META_BYTES, Meta, PAGE_HEADER, PageHeader};
-use crate::io::engine::Step;
+use crate::engine::Step;
 use crate::limits::{BOLT_DEPTH_MAX, BOLT_PAGE_BYTES_MAX};
 
 /// Random access to a file's bytes.

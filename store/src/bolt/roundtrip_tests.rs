@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_api::{authpb, etcdserverpb as pb};
 use proptest::prelude::*;
 
 use super::export::Export;
 use super::import::{self, Changes, Imported};
-use super::schema;
 use super::status::status;
 use super::writer::Writer;
-use super::{Db, Value};
+use super::{Db, Value, schema};
+use crate::cluster::Address;
 use crate::command::Command;
 use crate::consensus::state_machine::Mark;
-use crate::consensus::types::{Address, Membership, StoredMembership, log_id};
+use crate::consensus::types::{Membership, StoredMembership, log_id};
+use crate::engine;
+use crate::engine::{Engine, EngineOptions, Step};
 use crate::ids::{LeaseId, MemberId, Revision};
-use crate::io::engine::{self, Engine, EngineOptions, Step};
 use crate::state::State;
 use crate::state::auth_records::AuthRecords;
 use crate::state::testing::{self, Harness, delete_op, put_op, range, txn};
 use crate::wal_format::EntryId;
-use kontiki_api::authpb;
-use kontiki_api::etcdserverpb as pb;
 
 const OPTIONS: EngineOptions = EngineOptions { block_cache_bytes: 1 << 20, write_buffer_bytes: 1 << 20 };
 

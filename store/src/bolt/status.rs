@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::schema::{self, KEY, META, STORAGE_VERSION};
 use super::{BoltError, Bucket, Db, Source, Value};
 use crate::cluster::join::ListedMember;
+use crate::engine::Step;
 use crate::ids::MemberId;
-use crate::io::engine::Step;
 use crate::mvcc::record::Kind;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::format::{BRANCH, ELEMENT, LEAF, PAGE_HEADER, PAGE_SIZE, PageHeader, u32_at, u64_at};
 use super::writer::{Layout, Writer};
 use super::{BoltError, Bucket, Db, Source, Value};
-use crate::io::engine::Step;
+use crate::engine::Step;
 
 #[derive(Clone, Debug, PartialEq)]
 enum Content {

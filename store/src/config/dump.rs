@@ -4,8 +4,8 @@ use serde_json::{Map, Value, json};
 
 use super::duration::format;
 use super::settings::{AutoCompaction, ClusterState, StoreSettings};
-use super::url::strings;
 use crate::member::MemberConfig;
+use crate::url::strings;
 use crate::version::ETCD_VERSION;
 
 /// etcd's quota if none is set.

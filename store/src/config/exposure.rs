@@ -2,7 +2,7 @@
 
 use super::listen::{Listener, Serves};
 use super::notice::Notice;
-use super::url::{Address, Url};
+use crate::url::{Address, Url};
 
 /// At most one warning for the client ports and one for the peer ports.
 #[must_use]

@@ -1,30 +1,11 @@
-//! `--feature-gates=Name=true,Other=false`: takes every gate of etcd 3.6 to 3.8. [`super::wiring`] knows the few that change
-//! something here.
+//! Parses `--feature-gates=Name=true,Other=false`.
 
 use std::collections::BTreeMap;
 
 use super::ConfigError;
 use super::flags::Class;
 use super::values::{Values, parse_bool};
-
-/// Name, stage and default.
-pub const KNOWN: &[(&str, &str, bool)] = &[
-    ("AllAlpha", "ALPHA", false),
-    ("AllBeta", "BETA", false),
-    ("CompactHashCheck", "ALPHA", false),
-    ("FastLeaseKeepAlive", "BETA", true),
-    ("InitialCorruptCheck", "ALPHA", false),
-    ("LeaseCheckpoint", "ALPHA", false),
-    ("LeaseCheckpointPersist", "ALPHA", false),
-    ("PriorityRequest", "ALPHA", false),
-    ("SetMemberLocalAddr", "ALPHA", false),
-    ("StopGRPCServiceOnDefrag", "ALPHA", false),
-    ("TxnModeWriteWithSharedBuffer", "BETA", true),
-];
-
-/// The gates that were set by name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FeatureGates(BTreeMap<&'static str, bool>);
+pub use crate::gates::{FeatureGates, KNOWN};
 
 impl FeatureGates {
     /// # Errors
@@ -60,20 +41,6 @@ impl FeatureGates {
             ));
         }
         Ok(gates)
-    }
-
-    /// # Panics
-    /// When there is no such gate.
-    #[must_use]
-    pub fn is_enabled(&self, name: &str) -> bool {
-        let (_, stage, default) = KNOWN.iter().find(|(known, ..)| *known == name).expect("the gate is in the table");
-        let all = if *stage == "ALPHA" { "AllAlpha" } else { "AllBeta" };
-        *self.0.get(name).or_else(|| self.0.get(all)).unwrap_or(default)
-    }
-
-    #[must_use]
-    pub fn is_disabled_by_name(&self, name: &str) -> bool {
-        self.0.get(name) == Some(&false)
     }
 }
 

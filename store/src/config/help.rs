@@ -3,7 +3,6 @@
 use std::fmt::Write;
 
 use super::flags::{Class, Group, Kind, TABLE};
-use super::gates;
 
 /// `program` is `etcd` or `kontiki store`.
 #[must_use]
@@ -48,7 +47,7 @@ pub fn flags() -> String {
             }
             let _ = writeln!(text, "{}", if flag.class == Class::Ignored { " Has no effect." } else { "" });
             if flag.name == "feature-gates" {
-                let names: Vec<&str> = gates::KNOWN.iter().map(|(name, ..)| *name).collect();
+                let names: Vec<&str> = crate::gates::KNOWN.iter().map(|(name, ..)| *name).collect();
                 let _ = writeln!(text, "    Known: {}.", names.join(", "));
             }
         }

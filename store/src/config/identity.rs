@@ -3,12 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use sha1::{Digest, Sha1};
-
 use super::ConfigError;
-use super::url::{Url, strings};
 use crate::ids::{ClusterId, MemberId};
+pub use crate::ids::{cluster_id, member_id};
 use crate::member::Peer;
+use crate::url::{Url, strings};
 
 /// A member's place in a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,27 +90,6 @@ fn advertised_as_listed(name: &str, advertised: &[Url], listed: &[Url]) -> Resul
         )));
     }
     Ok(())
-}
-
-/// As etcd: the first eight bytes of SHA-1 over the sorted peer URLs and the cluster token.
-#[must_use]
-pub fn member_id(sorted_peer_urls: &[String], token: &str) -> MemberId {
-    let mut hash = Sha1::new();
-    sorted_peer_urls.iter().for_each(|url| hash.update(url));
-    hash.update(token);
-    MemberId(first_u64(&hash.finalize()))
-}
-
-/// The same over the member ids in ascending order; the token is part of each id.
-#[must_use]
-pub fn cluster_id(members: impl Iterator<Item = MemberId>) -> ClusterId {
-    let mut hash = Sha1::new();
-    members.for_each(|id| hash.update(id.0.to_be_bytes()));
-    ClusterId(first_u64(&hash.finalize()))
-}
-
-fn first_u64(digest: &[u8]) -> u64 {
-    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 //! The same address with http and with https is one socket that serves both.
 
 use super::ConfigError;
-use super::tls::TlsSettings;
-use super::url::{Address, Url};
+use crate::tls::settings::TlsSettings;
+use crate::url::{Address, Url};
 
 /// What a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,9 +6,7 @@ use serde::Deserialize;
 
 use super::ConfigError;
 use super::values::Values;
-
-/// The target of the last event before the process exits; logged with etcd's level `fatal`.
-pub const FATAL: &str = "fatal";
+pub use crate::io::FATAL;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSettings {

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::gates::FeatureGates;
 use super::listen::Listener;
 use super::logs::LogSettings;
-use super::tls::TlsSettings;
-use super::url::Url;
 use super::values::Values;
+use crate::gates::FeatureGates;
 pub use crate::maintenance::AutoCompaction;
-use crate::state::CompactionPace;
+use crate::maintenance::CompactionPace;
+use crate::tls::settings::TlsSettings;
+use crate::url::Url;
 
 mod read;
 

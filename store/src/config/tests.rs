@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::notice::Level;
 use super::settings::AutoCompaction;
-use super::url::strings;
 use super::*;
+use crate::url::strings;
 
 /// Settings and warnings for a command line, optionally preceded by `NAME=value` variables.
 fn settled(words: &str) -> Result<(StoreSettings, Vec<String>), String> {
@@ -123,7 +123,7 @@ fn flags_without_effect_cause_a_warning() {
     let config = StoreConfig::new(&settings).unwrap();
     assert_eq!(config.edge.max_txn_ops, 200);
     let maintenance = config.member.maintenance;
-    let pace = crate::state::CompactionPace { batch: 7, pause: Duration::from_millis(3) };
+    let pace = crate::maintenance::CompactionPace { batch: 7, pause: Duration::from_millis(3) };
     assert_eq!((maintenance.compaction_pace, maintenance.compact_hash_check_time), (pace, Duration::ZERO));
     assert_eq!(maintenance.version_check_time, Duration::from_secs(1));
     let expected = [

@@ -1,40 +1,10 @@
-//! TLS settings, one set for clients and one for peers. [`crate::io::tls`] reads the files.
+//! Reads the TLS settings for clients and for peers from flags. [`crate::tls`] reads the files.
 
 use std::path::PathBuf;
 
 use super::ConfigError;
 use super::values::Values;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TlsVersion {
-    V1_2,
-    V1_3,
-}
-
-/// The TLS settings of one side.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsSettings {
-    pub cert_file: Option<PathBuf>,
-    pub key_file: Option<PathBuf>,
-    pub trusted_ca_file: Option<PathBuf>,
-    /// Require a client certificate.
-    pub client_cert_auth: bool,
-    /// The certificate for outgoing connections, if it is not `cert_file`.
-    pub client_cert_file: Option<PathBuf>,
-    pub client_key_file: Option<PathBuf>,
-    pub crl_file: Option<PathBuf>,
-    /// Empty allows any.
-    pub allowed_cn: Vec<String>,
-    pub allowed_hostname: Vec<String>,
-    /// Generate a certificate if no file is named.
-    pub auto_tls: bool,
-    pub skip_client_san_verification: bool,
-    pub min_version: Option<TlsVersion>,
-    pub max_version: Option<TlsVersion>,
-    /// Valid Go names; empty enables all secure suites.
-    pub cipher_suites: Vec<String>,
-    pub self_signed_cert_validity_years: u64,
-}
+pub use crate::tls::settings::{TlsSettings, TlsVersion};
 
 impl TlsSettings {
     /// # Errors
@@ -103,12 +73,6 @@ impl TlsSettings {
             return Err(ConfigError("cipher suites cannot be configured when only TLS1.3 is enabled".into()));
         }
         Ok(())
-    }
-
-    /// Whether a certificate exists or will be generated.
-    #[must_use]
-    pub fn can_serve(&self) -> bool {
-        self.cert_file.is_some() || self.auto_tls
     }
 }
 

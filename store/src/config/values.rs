@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::duration;
 use super::flags::{self, Class, Flag, Kind};
-use super::url::Url;
+use crate::url::Url;
 
 /// Where a value came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use super::ConfigError;
-use super::gates::FeatureGates;
 use super::identity::{self, Place};
 use super::listen::Listener;
 use super::settings::{ClusterState, RaftSettings, StoreSettings};
-use super::tls::TlsSettings;
-use super::url::{Url, strings};
 use crate::auth::AuthOptions;
 use crate::cluster::MembershipOptions;
+use crate::edge::serve::ServeOptions;
 use crate::edge::{EdgeConfig, HttpConfig};
-use crate::io::serve::ServeOptions;
+use crate::gates::FeatureGates;
 use crate::limits;
 use crate::maintenance::MaintenanceOptions;
 use crate::member::{MemberConfig, Timing, Tuning};
+use crate::tls::settings::TlsSettings;
+use crate::url::{Url, strings};
 
 /// Feature gates that have no effect when enabled.
 const GATES_WITHOUT_EFFECT: &[&str] =

@@ -14,10 +14,11 @@ use openraft::storage::{ApplyResponder, EntryResponder};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::StateMachine;
 use super::requests::{self, Origin, Requests};
 use super::state_machine::{Progress, encode_membership};
 use super::types::{Answer, CommandBytes, LogId, StoredMembership, Types};
-use super::{StateMachine, codec};
+use crate::codec;
 use crate::command::{Command, Reply};
 use crate::ids::LogIndex;
 use crate::io::clock::Stopwatch;

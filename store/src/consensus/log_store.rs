@@ -14,14 +14,13 @@ use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
-use super::codec;
 use super::types::{CommandBytes, Entry, LogId, Types, Vote, entry_id, log_id};
 use crate::ids::MemberId;
 use crate::io::offload::blocking;
 use crate::io::task::spawn;
-use crate::io::wal::{Wal, WalReader};
 use crate::limits::LOG_READ_BYTES_MAX;
-use crate::wal_format as wal;
+use crate::wal::{Wal, WalReader};
+use crate::{codec, wal_format as wal};
 
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;

@@ -22,17 +22,19 @@ use prometheus::IntCounter;
 use super::pipeline::{AppendResult, pipeline};
 use super::retention::Retention;
 use super::state_machine::SnapshotData;
+use super::transfer::{SendError, send};
 use super::types::{
-    Address, AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, Types, Vote, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    Types, Vote, VoteRequest, VoteResponse,
 };
-use super::{Storage, codec, wire};
+use super::{Storage, wire};
+use crate::cluster::Address;
+use crate::codec;
 use crate::ids::MemberId;
-use crate::io::peer::client::{Client, Clients};
-use crate::io::peer::snapshot::{SendError, send};
-use crate::io::peer::{Kind, Lane, PeerError};
 use crate::io::time;
 use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN};
+use crate::transport::client::{Client, Clients};
+use crate::transport::{Kind, Lane, PeerError};
 
 /// Creates a [`Peer`] per follower and purpose.
 pub(crate) struct Network<S> {

@@ -27,18 +27,19 @@ use super::responder::Replier;
 use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
 use super::types::{
-    Address, AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange,
-    SnapshotMeta, SnapshotResponse, StoredMembership, TransferLeaderRequest, TransferLeaderResponse, Types, Vote,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, CommandBytes, LeaderId, LogId, MembershipChange, SnapshotMeta,
+    SnapshotResponse, StoredMembership, TransferLeaderRequest, TransferLeaderResponse, Types, Vote, VoteRequest,
+    VoteResponse,
 };
+use crate::cluster::Address;
 use crate::command::Reply;
 use crate::ids::{ClusterId, MemberId};
 use crate::io::checkpoint::CheckpointDir;
-use crate::io::peer::ANY_MEMBER;
-use crate::io::peer::client::Clients;
-use crate::io::wal::Wal;
 use crate::limits;
 use crate::state::State;
+use crate::transport::ANY_MEMBER;
+use crate::transport::client::Clients;
+use crate::wal::Wal;
 
 /// Raft has stopped or rejected an operation.
 #[derive(Clone, Debug, thiserror::Error)]

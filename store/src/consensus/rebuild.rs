@@ -10,16 +10,16 @@ use openraft::EntryPayload;
 use parking_lot::Mutex;
 
 use super::log_store::from_wal;
-use super::requests;
 use super::state_machine::{Mark, encode_membership};
 use super::types::{CommandBytes, Entry, StoredMembership};
-use super::{StateMachine, Storage, codec};
+use super::{StateMachine, Storage, requests};
+use crate::codec;
 use crate::ids::LogIndex;
 use crate::io::checkpoint::CheckpointDir;
 use crate::io::offload::blocking;
-use crate::io::wal::WalReader;
 use crate::limits::LOG_READ_BYTES_MAX;
 use crate::state::{Applied, Context};
+use crate::wal::WalReader;
 
 /// Held shared to apply or flush, exclusively to rebuild.
 pub(super) type ApplyLock = Arc<tokio::sync::RwLock<()>>;

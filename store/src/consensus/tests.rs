@@ -15,14 +15,14 @@ use super::state_machine::Machine;
 use super::types::{Entry, Payload, Types, log_id};
 use super::{StateMachine, Storage};
 use crate::command::{Command, Reply, Response};
+use crate::engine;
 use crate::ids::MemberId;
 use crate::io::checkpoint::Checkpoints;
 use crate::io::disk::LocalDisk;
-use crate::io::engine;
 use crate::io::random::SystemRandom;
-use crate::io::wal::{Wal, WalOptions};
 use crate::state::watermark::read_applied;
 use crate::state::{Applied, Context, State, StateOptions};
+use crate::wal::{Wal, WalOptions};
 use crate::wal_format::EntryId;
 use crate::wal_format::segment::Owner;
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::responder::Replier;
 use super::runtime::Runtime;
 use super::wire;
+pub use crate::cluster::Address;
 use crate::command::Reply;
 use crate::ids::MemberId;
 use crate::wal_format::EntryId;
@@ -67,12 +68,6 @@ impl fmt::Display for CommandBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
-}
-
-/// A member's address in Raft's configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Address {
-    pub peer_urls: Vec<String>,
 }
 
 /// The reply of an applied entry; `None` for entries without a command.

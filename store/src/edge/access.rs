@@ -25,8 +25,8 @@ use super::surface::KV_PATH;
 use super::{Edge, EdgeConfig};
 use crate::auth::{AuthError, AuthState, Caller};
 use crate::error::StoreError;
-use crate::io::tls::OverTls;
 use crate::member::Member;
+use crate::tls::OverTls;
 
 /// What an RPC requires before its request is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use axum::response::Response;
 
 use super::http::{HttpConfig, authority, host_name, plain};
 use super::{Edge, http};
-use crate::io::tls::OverTls;
+use crate::tls::OverTls;
 
 /// Wraps `routes` with the check.
 pub(super) fn with_origin_check(edge: &Edge, routes: Router) -> Router {

@@ -16,8 +16,8 @@ use axum::routing::get;
 use tonic::Status;
 
 use super::{Edge, gateway, health, metrics, vars, version_json};
-use crate::io::tls::OverTls;
 use crate::limits;
+use crate::tls::OverTls;
 
 /// Settings of the HTTP endpoints.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use super::browser::is_from_web_page;
 use super::metrics::body::Metered;
 use super::metrics::layer::{Call, Counted};
 use super::offloading::Offloading;
-use crate::io::serve::Received;
+use super::serve::Received;
 
 pub(super) const KV_PATH: &str = "/etcdserverpb.KV/";
 

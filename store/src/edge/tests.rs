@@ -13,10 +13,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tower::Service;
 
+use super::serve::{Received, ServeOptions};
 use super::{EdgeConfig, HttpConfig, grpc_surface, http_router, metrics_router, surface};
-use crate::io::serve::{Received, ServeOptions, Socket};
-use crate::io::tls::Acceptor;
+use crate::io::network::Socket;
 use crate::member::testing::{Alone, run, within};
+use crate::tls::Acceptor;
 
 async fn serve<S, B>(service: S) -> (SocketAddr, CancellationToken)
 where
@@ -27,7 +28,7 @@ where
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     let (acceptor, options) = (Acceptor::plaintext(), ServeOptions::default());
-    tokio::spawn(crate::io::serve::serve(Socket::Tcp(listener), acceptor, service, options, stop.clone()));
+    tokio::spawn(super::serve::serve(Socket::Tcp(listener), acceptor, service, options, stop.clone()));
     (address, stop)
 }
 

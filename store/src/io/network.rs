@@ -1,18 +1,18 @@
-//! Byte streams between members: TCP or unix sockets, with TLS from [`super::tls`], or a test's own transport.
+//! Byte streams between members: TCP or unix sockets, with TLS from [`crate::tls`], or a test's own transport.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 
-use super::serve::Socket;
-use crate::config::url::Address;
 use crate::limits::PEER_KEEP_ALIVE;
+use crate::url::Address;
 
 /// A connected, ordered byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -109,7 +109,7 @@ impl Listener for Socket {
 }
 
 /// A caller abandons a silent connection without a packet that arrives here, so only keep-alive ends it.
-pub(super) async fn accept_peer(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+pub(crate) async fn accept_peer(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     let (stream, from) = listener.accept().await?;
     stream.set_nodelay(true)?;
     sockopt::set_tcp_keepidle(&stream, PEER_KEEP_ALIVE)?;
@@ -127,7 +127,45 @@ pub async fn resolve(name: &str) -> io::Result<BTreeSet<IpAddr>> {
 }
 
 /// The `host:port` part of a peer URL.
-pub(super) fn host_port(url: &str) -> &str {
+pub(crate) fn host_port(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     rest.trim_end_matches('/')
+}
+
+/// Limit on connections waiting to be accepted; the kernel refuses further ones.
+const BACKLOG: u32 = 1024;
+
+/// A listening socket for clients or peers.
+#[derive(Debug)]
+pub enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Socket {
+    /// # Errors
+    /// The address is in use or does not belong to this machine.
+    pub fn tcp(address: SocketAddr, reuse_port: bool) -> io::Result<Self> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.set_reuseport(reuse_port)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG).map(Self::Tcp)
+    }
+
+    /// Replaces a stale socket file, but not one that a process listens on.
+    ///
+    /// # Errors
+    /// The path is in use or cannot be created.
+    pub fn unix(path: &Path) -> io::Result<Self> {
+        use std::os::unix::fs::FileTypeExt;
+        let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+        if is_socket {
+            match std::os::unix::net::UnixStream::connect(path) {
+                Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
+                Err(_) => std::fs::remove_file(path)?,
+            }
+        }
+        UnixListener::bind(path).map(Self::Unix)
+    }
 }

@@ -4,14 +4,15 @@
 //! that has not applied that entry yet waits for it. A JWT needs no log entry. Passwords are checked by the member that
 //! gets the request, never in apply.
 
+use super::credentials;
+use super::credentials::PasswordWork;
 use super::shared::Shared;
-use crate::auth::command::AssignToken;
 use crate::auth::jwt::Jwt;
 use crate::auth::{AuthAnswer, AuthCommand, AuthError, AuthOptions, AuthOptionsError, Caller, TokenProvider, tokens};
+use crate::command::auth::AssignToken;
 use crate::command::{Command, Response};
 use crate::error::StoreError;
 use crate::io::clock::unix_seconds;
-use crate::io::credentials::{self, PasswordWork};
 use crate::io::random::SystemRandom;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::{AUTH_TOKEN_AHEAD_MAX, AUTH_TOKEN_WAIT, AUTHENTICATE_RETRIES};

@@ -8,13 +8,12 @@ use kontiki_api::etcdserverpb as pb;
 
 use super::shared::Shared;
 use super::{Member, MemberId};
-use crate::command::Command;
+use crate::command::{ClusterVersion, Command};
 use crate::error::StoreError;
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::timeout_at;
 use crate::limits::VERSION_CALL_TIMEOUT;
-use crate::maintenance::ClusterVersion;
 use crate::maintenance::version::{self, DowngradeError, Version};
+use crate::transport::{Kind, Lane};
 use crate::version::ETCD_VERSION;
 
 /// Poll interval until the first version is agreed on.

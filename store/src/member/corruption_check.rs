@@ -11,17 +11,16 @@ use kontiki_api::etcdserverpb as pb;
 
 use super::Member;
 use super::shared::Shared;
-use crate::command::Command;
+use crate::command::{Command, Quarantine};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
 use crate::io::clock::{Breaks, Clock, SystemClock};
 use crate::io::offload::blocking;
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::timeout;
 use crate::limits::{CHECK_TICK, COMPACTION_HASHES_KEPT, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
-use crate::maintenance::Quarantine;
 use crate::maintenance::alarms::{Alarm, Cause};
 use crate::maintenance::corruption::{CheckSchedule, LastCheck, Verdict, compare};
+use crate::transport::{Kind, Lane};
 
 /// The revision and compaction floor at which members compare hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,9 +12,9 @@ use super::shared::Shared;
 use crate::consensus::raft::{RaftError, ServerState};
 use crate::consensus::types::{VoteRequest, VoteResponse};
 use crate::ids::MemberId;
-use crate::io::peer::{Kind, Lane};
 use crate::io::random::{Random, SystemRandom};
 use crate::io::time::{Instant, sleep};
+use crate::transport::{Kind, Lane};
 
 impl Shared {
     pub(super) async fn run_election_timer(self: Arc<Self>) {

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::shared::Shared;
-use crate::consensus::types::{Address, TransferLeaderRequest};
+use crate::cluster::Address;
+use crate::consensus::types::TransferLeaderRequest;
 use crate::ids::MemberId;
 use crate::io::time::{Instant, sleep, sleep_until};
 use crate::limits::{CAMPAIGN_PAUSE, CAMPAIGNS_MAX, GONE_CHECK_PAUSES};

@@ -13,15 +13,16 @@ use tokio::sync::oneshot;
 
 use super::MemberConfig;
 use super::shared::Shared;
+use crate::cluster::Address;
+use crate::codec;
 use crate::command::{ChangeMember, Command};
-use crate::consensus::codec;
 use crate::consensus::log_store::to_wal;
 use crate::consensus::state_machine::Mark;
-use crate::consensus::types::{Address, Entry, LeaderId, LogId, Membership, Payload, Vote, log_id};
+use crate::consensus::types::{Entry, LeaderId, LogId, Membership, Payload, Vote, log_id};
 use crate::error::StoreError;
 use crate::ids::MemberId;
-use crate::io::wal::Wal;
 use crate::state::Applied;
+use crate::wal::Wal;
 
 /// Appends a configuration with only this member to the log, durably.
 pub(super) async fn append_configuration(wal: &Wal, applied: &Applied, config: &MemberConfig) -> io::Result<()> {

@@ -8,7 +8,7 @@ use kontiki_data_dir::format;
 use super::Member;
 use super::shared::Shared;
 use crate::io::offload::blocking;
-use crate::io::peer::Lane;
+use crate::transport::Lane;
 
 impl Shared {
     pub(super) async fn raise_format(self: Arc<Self>) {

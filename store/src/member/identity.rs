@@ -7,17 +7,16 @@ use futures::stream::FuturesUnordered;
 use super::member_list::{load_peers, peers, save_peers};
 use super::{MemberConfig, StartError};
 use crate::cluster::join::{Addresses, JoinError, MemberList, find, host_names};
-use crate::consensus::codec;
 use crate::ids::{ClusterId, MemberId};
 use crate::io::disk::disk;
 use crate::io::network::resolve;
 use crate::io::offload::blocking;
-use crate::io::peer::client::call_url;
-use crate::io::peer::dial::Dialer;
-use crate::io::peer::{JOINER, Kind};
 use crate::io::time::{Instant, sleep, timeout_at};
-use crate::io::wal;
 use crate::limits::{JOIN_PAUSE, JOIN_RESOLVE_PAUSE, JOIN_RESOLVE_TIME, JOIN_TIMEOUT, PEER_CONNECT_TIMEOUT};
+use crate::transport::client::call_url;
+use crate::transport::dial::Dialer;
+use crate::transport::{JOINER, Kind};
+use crate::{codec, wal};
 
 /// How a member with an empty log starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

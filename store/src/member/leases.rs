@@ -18,11 +18,11 @@ use crate::error::StoreError;
 use crate::ids::{LeaseId, Term};
 use crate::io::clock::Clock;
 use crate::io::offload::{discard, offload_if};
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::{Instant, sleep_until, timeout};
 use crate::lease::{Lessor, Renewal};
 use crate::limits::READ_INDEX_TIMEOUT;
 use crate::state::{LeaseChange, LeaseChanges, Reader};
+use crate::transport::{Kind, Lane};
 
 #[derive(Default)]
 struct Timed {

@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 
 use super::shared::Shared;
 use super::succession::{Reports, Succession};
-use crate::consensus::codec;
+use crate::codec;
 use crate::ids::MemberId;
-use crate::io::peer::client::Client;
-use crate::io::peer::{LANES, Lane};
 use crate::io::time::{Instant, Ticks};
 use crate::limits::{CALL_ROUND_TRIPS, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS, PEER_ROUND_TRIP_MAX, PEER_SILENCE};
+use crate::transport::client::Client;
+use crate::transport::{LANES, Lane};
 
 /// The body of a probe, and the start of a report.
 const MARK: &[u8] = b"links";

@@ -8,15 +8,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::shared::Shared;
-use super::{MemberConfig, Peer, StartError};
+use super::{MemberConfig, Peer, StartError, member_file};
 use crate::cluster::join::{ListedMember, MemberList};
-use crate::consensus::codec;
+use crate::codec;
 use crate::ids::MemberId;
-use crate::io::member_list;
 use crate::io::offload::blocking;
-use crate::io::peer::Kind;
-use crate::io::peer::client::{Clients, call_url};
 use crate::limits::PEER_CONNECT_TIMEOUT;
+use crate::transport::Kind;
+use crate::transport::client::{Clients, call_url};
 
 pub(super) fn peers(list: MemberList) -> BTreeMap<MemberId, Peer> {
     let peer = |ListedMember { id, name, peer_urls }| (id, Peer { name, peer_urls });
@@ -26,7 +25,7 @@ pub(super) fn peers(list: MemberList) -> BTreeMap<MemberId, Peer> {
 /// The saved members of this cluster, if there are any.
 pub(super) async fn load_peers(config: &MemberConfig) -> Option<BTreeMap<MemberId, Peer>> {
     let dir = directory(config);
-    let loaded = blocking(move || member_list::load(&dir)).await;
+    let loaded = blocking(move || member_file::load(&dir)).await;
     let list = loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot load the saved member list; using --initial-cluster");
         None
@@ -37,7 +36,7 @@ pub(super) async fn load_peers(config: &MemberConfig) -> Option<BTreeMap<MemberI
 pub(super) async fn save_peers(config: &MemberConfig, list: MemberList) -> Result<(), StartError> {
     let dir = directory(config);
     blocking(move || {
-        member_list::save(&dir, &list).map_err(|error| StartError::Data { dir, reason: error.to_string() })
+        member_file::save(&dir, &list).map_err(|error| StartError::Data { dir, reason: error.to_string() })
     })
     .await
 }
@@ -108,7 +107,7 @@ impl Shared {
                 let save = move || {
                     let joined = saved.members.iter().filter(|member| !member.name.is_empty());
                     keys.pin(&joined.map(|member| member.id).collect::<Vec<_>>())?;
-                    member_list::save(&dir, &saved)
+                    member_file::save(&dir, &saved)
                 };
                 match blocking(save).await {
                     Ok(()) => last_saved = Some(list),

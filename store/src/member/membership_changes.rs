@@ -12,15 +12,15 @@ use super::raft_config::{View, configuration};
 use super::shared::{Shared, until};
 use crate::cluster::raft_config::Configuration;
 use crate::cluster::reconfig_check::{self, ConfChange};
+use crate::codec;
 use crate::command::{AddMember, ChangeMember, Command, Response};
-use crate::config::identity::member_id;
-use crate::consensus::{codec, wire};
+use crate::consensus::wire;
 use crate::error::StoreError;
-use crate::ids::MemberId;
+use crate::ids::{MemberId, member_id};
 use crate::io::clock::unix_seconds;
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::{MEMBER_SILENT, READ_INDEX_TIMEOUT};
+use crate::transport::{Kind, Lane};
 
 impl Shared {
     /// `peer_urls` must be valid and sorted.

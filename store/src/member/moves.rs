@@ -11,13 +11,12 @@ use bytes::Bytes;
 
 use super::Member;
 use super::shared::Shared;
-use crate::cluster;
-use crate::consensus::codec;
 use crate::error::StoreError;
 use crate::ids::MemberId;
-use crate::io::peer::client::call_url_with;
-use crate::io::peer::{Answer, Kind};
 use crate::limits::MOVE_ANNOUNCE_INTERVAL;
+use crate::transport::client::call_url_with;
+use crate::transport::{Answer, Kind};
+use crate::{cluster, codec};
 
 impl Member {
     /// This member's peer URLs, as the cluster knows them.

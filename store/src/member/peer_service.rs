@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 use super::read_index::encode_index;
 use super::shared::Shared;
 use crate::cluster::join::MemberList;
-use crate::consensus::{codec, wire};
+use crate::consensus::fetch::ONLY_LEADER;
+use crate::consensus::transfer::Received;
+use crate::consensus::wire;
 use crate::ids::{LeaseId, MemberId};
 use crate::io::disk_full;
 use crate::io::offload::blocking;
-use crate::io::peer::fetch::ONLY_LEADER;
-use crate::io::peer::snapshot::Received;
-use crate::io::peer::{Answer, Deferred, Kind, LANES, Service};
 use crate::io::time::timeout;
-use crate::limits;
 use crate::metrics::PeerTraffic;
+use crate::transport::{Answer, Deferred, Kind, LANES, Service};
+use crate::{codec, limits};
 
 /// What a member knows of another member's past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

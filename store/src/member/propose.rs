@@ -17,9 +17,9 @@ use crate::consensus::types::{CommandBytes, LeaderId};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Term};
 use crate::io::clock::Stopwatch;
-use crate::io::peer::{Answer, Deferred, Kind, Lane, PeerError};
 use crate::io::time::{Instant, sleep_until, timeout_at};
 use crate::limits::PROPOSALS_MAX;
+use crate::transport::{Answer, Deferred, Kind, Lane, PeerError};
 
 enum Attempt {
     Answered(Reply),

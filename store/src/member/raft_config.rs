@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use super::Leadership;
 use super::shared::Shared;
+use crate::cluster::Address;
 use crate::cluster::activity::{Activity, Contact};
 use crate::cluster::raft_config::{self, Configuration, Replication, Step};
 use crate::cluster::reconfig_check::Health;
-use crate::consensus::types::{Address, LogId, Membership, MembershipChange};
+use crate::consensus::types::{LogId, Membership, MembershipChange};
 use crate::ids::MemberId;
 use crate::io::time::{sleep, timeout};
 use crate::limits::{ACTIVITY_INTERVAL, DISMISS_GRACE, PROMOTE_LAG_ENTRIES, RECONFIGURE_INTERVAL, RECONFIGURE_TIMEOUT};

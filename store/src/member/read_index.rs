@@ -11,9 +11,9 @@ use bytes::{Buf, Bytes};
 use super::shared::{Leader, Shared};
 use crate::consensus::types::LogId;
 use crate::error::StoreError;
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::READ_INDEX_TIMEOUT;
+use crate::transport::{Kind, Lane};
 
 pub(super) type Outcome = Result<(), StoreError>;
 

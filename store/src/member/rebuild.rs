@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::shared::Shared;
+use crate::consensus::fetch::fetch;
 use crate::error::StoreError;
-use crate::io::peer::Lane;
-use crate::io::peer::fetch::fetch;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::{REBUILD_PAUSE, SNAPSHOT_CALL_TIMEOUT};
+use crate::transport::Lane;
 
 impl Shared {
     pub(super) async fn run_rebuilds(self: Arc<Self>) {

@@ -6,25 +6,25 @@ use std::sync::Arc;
 
 use super::member_list::fetch_peers;
 use super::{MemberConfig, Peer, StartError};
+use crate::cluster::Address;
+use crate::consensus::fetch::fetch;
 use crate::consensus::log_store::drop_superseded;
 use crate::consensus::state_machine::Mark;
-use crate::consensus::types::Address;
 use crate::ids::MemberId;
 use crate::io::checkpoint::Checkpoints;
 use crate::io::disk::disk;
 use crate::io::disk_full::exit_if_full;
-use crate::io::engine;
 use crate::io::offload::blocking;
-use crate::io::peer::Lane;
-use crate::io::peer::client::Clients;
-use crate::io::peer::fetch::fetch;
 use crate::io::random::SystemRandom;
 use crate::io::time::sleep;
-use crate::io::wal::{self, Wal, WalOptions};
 use crate::limits::REBUILD_PAUSE;
 use crate::metrics::Metrics;
 use crate::state::{OpenError, State, StateOptions};
+use crate::transport::Lane;
+use crate::transport::client::Clients;
+use crate::wal::{Wal, WalOptions};
 use crate::wal_format::segment::Owner;
+use crate::{engine, wal};
 
 /// Opens the log and the state. If the state is corrupt, retries until another member has sent its own.
 pub(super) async fn recover(

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::shared::Shared;
-use crate::consensus::types::Address;
+use crate::cluster::Address;
 use crate::ids::MemberId;
-use crate::io::peer::{Kind, Lane};
 use crate::io::time::sleep;
 use crate::limits::{IS_KNOWN_TIMEOUT, LEAVE_PAUSE, REMOVAL_CHECK_INTERVAL};
+use crate::transport::{Kind, Lane};
 
 impl Shared {
     /// Cancels `removed` once this member is removed. Until then, keeps the clients' addresses up to date.
@@ -63,7 +63,7 @@ impl Shared {
     /// Calls all other members. One that knows of the removal rejects the connection, which [`Clients::removed`]
     /// reports.
     ///
-    /// [`Clients::removed`]: crate::io::peer::client::Clients::removed
+    /// [`Clients::removed`]: crate::transport::client::Clients::removed
     async fn call_all(&self) {
         let mut others: BTreeMap<MemberId, Vec<String>> =
             self.config.peers.iter().map(|(id, peer)| (*id, peer.peer_urls.clone())).collect();

@@ -20,25 +20,26 @@ use super::read_index::Outcome;
 use super::serving::Serving;
 use super::single_flight::SingleFlight;
 use super::{Leadership, MemberConfig};
+use crate::cluster::Address;
+use crate::consensus::fetch::Outgoing;
 use crate::consensus::raft::Raft;
 use crate::consensus::rebuild::Rebuilder;
 use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Progress;
-use crate::consensus::types::{Address, LeaderId, LogId};
+use crate::consensus::transfer::Receiver;
+use crate::consensus::types::{LeaderId, LogId};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
 use crate::io::checkpoint::Checkpoints;
-use crate::io::peer::Lane;
-use crate::io::peer::client::{Client, Clients};
-use crate::io::peer::fetch::Outgoing;
-use crate::io::peer::snapshot::Receiver;
 use crate::io::task::Tasks;
 use crate::io::time::{Instant, sleep};
-use crate::io::wal::WalReader;
 use crate::limits::LEADER_RETRY_PAUSE;
 use crate::maintenance::quota::Quota;
 use crate::metrics::Metrics;
 use crate::state::{Reader, State, Storage};
+use crate::transport::Lane;
+use crate::transport::client::{Client, Clients};
+use crate::wal::WalReader;
 
 pub(super) struct Shared {
     pub(super) config: MemberConfig,

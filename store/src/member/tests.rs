@@ -14,12 +14,12 @@ use super::{Member, MemberConfig, Peer, StartError, Timing};
 use crate::auth::AuthOptions;
 use crate::cluster::MembershipOptions;
 use crate::command::{Command, Response};
-use crate::config::url::Url;
 use crate::edge::EdgeConfig;
 use crate::error::StoreError;
 use crate::ids::{ClusterId, LeaseId, MemberId};
-use crate::io::peer::LANES;
 use crate::maintenance::MaintenanceOptions;
+use crate::transport::LANES;
+use crate::url::Url;
 use crate::wal_format::EntryId;
 
 mod authentication;

@@ -15,11 +15,11 @@ use super::plan::Plan;
 use super::task::{JoinHandle, spawn_in, spawn_local};
 use super::time::sleep;
 use super::timeline::{fail, note};
-use crate::config::url::Address;
 use crate::edge::{self, EdgeConfig};
 use crate::ids::{ClusterId, MemberId};
 use crate::io::disk::simulated::SimulatedDisk;
 use crate::member::{Member, MemberConfig, Peer, StartError};
+use crate::url::Address;
 
 /// Machines that join later are numbered below this too.
 const MACHINES_MAX: usize = 32;

@@ -17,8 +17,8 @@ use tokio::sync::mpsc;
 
 use super::executor::{between, now, wake_at};
 use super::time::sleep;
-use crate::config::url::Address;
 use crate::io::network::{Listener, Network, Stream};
+use crate::url::Address;
 
 const RETRANSMIT: Duration = Duration::from_millis(50);
 

@@ -48,8 +48,7 @@ impl<S: Subscriber> Layer<S> for Recorder {
 }
 
 fn dispatch() -> Dispatch {
-    let targets =
-        Targets::new().with_target("kontiki", Level::INFO).with_target(crate::config::logs::FATAL, Level::INFO);
+    let targets = Targets::new().with_target("kontiki", Level::INFO).with_target(crate::io::FATAL, Level::INFO);
     tracing_subscriber::registry().with(targets).with(Recorder).into()
 }
 

@@ -6,8 +6,8 @@ use kontiki_api::etcdserverpb as pb;
 use prost::Message;
 
 use super::OpenError;
+use crate::engine::{Batch, Engine, Family, Step};
 use crate::ids::MemberId;
-use crate::io::engine::{Batch, Engine, Family, Step};
 use crate::maintenance::alarms::{Alarm, Alarms, Cause};
 use crate::maintenance::version::Version;
 

@@ -9,7 +9,7 @@ use prost::Message;
 use super::OpenError;
 use crate::auth::AuthState;
 use crate::auth::state::{Effects, Role, User};
-use crate::io::engine::{Batch, Engine, Family, Step};
+use crate::engine::{Batch, Engine, Family, Step};
 
 const META: &[u8] = b"m";
 const USER: u8 = b'u';

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::CompactionPace;
 use super::core::Core;
 use super::watermark;
+use crate::engine::{Batch, Family};
 use crate::io::clock::{Clock, Stopwatch, SystemClock, unix_seconds};
-use crate::io::engine::{Batch, Family};
 use crate::io::worker::{Cause, Next, Signal, Worker};
 use crate::limits;
+use crate::maintenance::CompactionPace;
 
 pub(crate) struct Compactor {
     core: Arc<Core>,

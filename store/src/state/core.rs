@@ -1,9 +1,8 @@
 //! The in-memory state that the writer and the readers share.
 
-use std::io;
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{io, mem};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
@@ -14,15 +13,16 @@ use crate::auth::AuthState;
 use crate::auth::state::TokenChange;
 use crate::auth::tokens::TokenTable;
 use crate::cluster::MemberTable;
+use crate::engine::Engine;
 use crate::ids::LogIndex;
 use crate::io::clock::{Clock, SystemClock};
-use crate::io::engine::Engine;
 use crate::lease::table::{ChangeLog, LeaseTable};
 use crate::maintenance::alarms::AlarmFlags;
 use crate::metrics::StateMetrics;
 use crate::mvcc::index::Index;
 use crate::mvcc::range::{Records, View};
 use crate::mvcc::record::Stamp;
+use crate::watch::source::Source;
 
 /// Locks are taken in field order and held briefly.
 ///
@@ -178,5 +178,19 @@ impl Core {
 impl Records for Core {
     fn load(&self, stamps: &[Stamp]) -> Option<Vec<Bytes>> {
         self.engine().load(stamps)
+    }
+}
+
+impl Source for Core {
+    fn index(&self) -> &RwLock<Index> {
+        &self.index
+    }
+
+    fn engine(&self) -> Arc<Engine> {
+        Self::engine(self)
+    }
+
+    fn metrics(&self) -> &StateMetrics {
+        &self.metrics
     }
 }

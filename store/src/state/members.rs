@@ -10,8 +10,8 @@ use super::apply::Writer;
 use super::{OpenError, Reader, State};
 use crate::cluster::MemberTable;
 use crate::command::{AddMember, ChangeMember, Reply, Response};
+use crate::engine::{Engine, Family, Step};
 use crate::ids::MemberId;
-use crate::io::engine::{Engine, Family, Step};
 
 const REMOVED: &[u8] = b"removed ";
 const ID: usize = 8;

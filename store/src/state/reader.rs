@@ -10,9 +10,9 @@ use pb::response_op::Response;
 use prost::Message;
 
 use super::agreed::{self, Agreed};
-use super::check;
 use super::compactor::Compactor;
 use super::core::Core;
+use super::{check, hash};
 use crate::auth::{AuthError, AuthState, Caller};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, LogIndex, MemberId, Revision};
@@ -20,7 +20,6 @@ use crate::lease::table::LeaseChange;
 use crate::limits;
 use crate::metrics::Counts;
 use crate::mvcc::compare;
-use crate::mvcc::hash;
 use crate::mvcc::index::At;
 use crate::mvcc::interval::Interval;
 use crate::mvcc::range::{self, Gone};

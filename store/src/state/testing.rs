@@ -8,10 +8,11 @@ use kontiki_api::mvccpb::KeyValue;
 use pb::request_op::Request;
 use tempfile::TempDir;
 
-use super::{Applied, CompactionPace, Reader, State, StateOptions};
+use super::{Applied, Reader, State, StateOptions};
 use crate::command::{Command, Reply, Response};
 use crate::error::StoreError;
 use crate::ids::LogIndex;
+use crate::maintenance::CompactionPace;
 
 /// A state that commits after each command and runs physical compaction on demand.
 pub(crate) struct Harness {

@@ -6,8 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::load::decode_i64;
 use super::{Applied, OpenError};
+use crate::engine::{Batch, Engine, Family};
 use crate::ids::LogIndex;
-use crate::io::engine::{Batch, Engine, Family};
 
 const WATERMARK_KEY: &[u8] = b"mark";
 const PRUNED_KEY: &[u8] = b"compacted";

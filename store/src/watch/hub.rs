@@ -16,12 +16,12 @@ use tokio::sync::Notify;
 use super::intervals::Intervals;
 use super::replay::ReplayCache;
 use super::ring::{Block, Ring};
+use super::source::Source;
 use crate::limits;
 use crate::mvcc::interval::Interval;
-use crate::state::core::Core;
 
 pub(crate) struct Hub {
-    pub(crate) core: Arc<Core>,
+    pub(crate) source: Arc<dyn Source>,
     /// Watchers of at most this many keys replay history through the index.
     pub(crate) replay_keys_max: usize,
     pub(crate) replay_cache: Arc<ReplayCache>,
@@ -113,7 +113,7 @@ impl Slot {
 }
 
 impl Hub {
-    pub(crate) fn new(core: Arc<Core>, revision: i64, ring_bytes_max: usize, replay_keys_max: usize) -> Self {
+    pub(crate) fn new(source: Arc<dyn Source>, revision: i64, ring_bytes_max: usize, replay_keys_max: usize) -> Self {
         let inner = Inner {
             ring: Ring::new(revision, ring_bytes_max),
             groups: HashMap::new(),
@@ -124,7 +124,7 @@ impl Hub {
         };
         let replay_cache = Arc::default();
         Self {
-            core,
+            source,
             replay_keys_max,
             replay_cache,
             inner: Mutex::new(inner),
@@ -203,7 +203,7 @@ impl Hub {
         let id = inner.next_id;
         let watchers = &mut inner.groups.get_mut(&group).expect("found or created above").watchers;
         watchers.insert(id, slot);
-        self.core.metrics.watch.watchers.inc();
+        self.source.metrics().watch.watchers.inc();
         if prev_kv {
             self.previous_wanted.fetch_add(1, Ordering::Relaxed);
         }
@@ -211,7 +211,7 @@ impl Hub {
     }
 
     pub(crate) fn unregister(&self, registration: Registration) {
-        self.core.metrics.watch.watchers.dec();
+        self.source.metrics().watch.watchers.dec();
         let mut inner = self.inner.lock();
         if registration.prev_kv {
             self.previous_wanted.fetch_sub(1, Ordering::Relaxed);

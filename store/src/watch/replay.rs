@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 
 use super::hub::Hub;
 use super::ring::{Block, Change};
-use crate::io::engine::{Family, Step};
+use super::source::Source;
+use crate::engine::{Family, Step};
 use crate::limits;
 use crate::mvcc::index::At;
 use crate::mvcc::interval::Interval;
-use crate::mvcc::range::{self, Records as _};
+use crate::mvcc::range::{self, Records as _, View};
 use crate::mvcc::record::{self, Kind, Stamp};
-use crate::state::core::Core;
 
 /// Consecutive revisions read from disk.
 pub(crate) struct Chunk {
@@ -111,14 +111,14 @@ pub(crate) struct Compacted(pub(crate) i64);
 /// the range holds few keys, the index tells which records to read. Otherwise all records are read, and the chunk is
 /// shared with other watchers.
 pub(crate) fn slice(hub: &Hub, interval: &Interval, (from, newest): (i64, i64)) -> Result<Slice, Compacted> {
-    let core = &hub.core;
-    let _reading = core.metrics.reading();
-    let chunk = match indexed(core, interval, (from, newest), hub.replay_keys_max) {
+    let source = &*hub.source;
+    let _reading = source.metrics().reading();
+    let chunk = match indexed(source, interval, (from, newest), hub.replay_keys_max) {
         Some(own) => Arc::new(own),
-        None => hub.replay_cache.find_or(from, || scanned(core, (from, newest))),
+        None => hub.replay_cache.find_or(from, || scanned(source, (from, newest))),
     };
     // Compaction may have removed records during the read, but none from `from` on if the floor is not above it.
-    let floor = core.index.read().floor();
+    let floor = source.index().read().floor();
     if from < floor && !planted!(ReplayIgnoresCompaction) {
         return Err(Compacted(floor));
     }
@@ -152,8 +152,9 @@ fn is_full(records: usize, bytes: usize) -> bool {
 }
 
 /// Reads only the range's own records. `None` if it holds too many keys, or if a record was compacted meanwhile.
-fn indexed(core: &Core, interval: &Interval, (from, newest): (i64, i64), keys_max: usize) -> Option<Chunk> {
-    let mut changes = core.index.read().changes(interval, (from, newest), keys_max, limits::WATCH_REPLAY_RECORDS)?;
+fn indexed(source: &dyn Source, interval: &Interval, (from, newest): (i64, i64), keys_max: usize) -> Option<Chunk> {
+    let mut changes =
+        source.index().read().changes(interval, (from, newest), keys_max, limits::WATCH_REPLAY_RECORDS)?;
     let mut bytes = 0;
     let rest = changes.iter().enumerate().position(|(index, past)| {
         // A revision must not be split.
@@ -164,7 +165,7 @@ fn indexed(core: &Core, interval: &Interval, (from, newest): (i64, i64), keys_ma
     let next = rest.map_or(newest + 1, |rest| changes[rest].stamp.main);
     changes.truncate(rest.unwrap_or(changes.len()));
     let stamps: Vec<Stamp> = changes.iter().map(|past| past.stamp).collect();
-    let engine = core.engine();
+    let engine = source.engine();
     let mut revisions = Revisions::default();
     for (stamp, record) in stamps.iter().zip(engine.load(&stamps)?) {
         let decoded = record::decode(record).map_err(std::io::Error::other);
@@ -174,7 +175,7 @@ fn indexed(core: &Core, interval: &Interval, (from, newest): (i64, i64), keys_ma
     Some(revisions.between(from, next))
 }
 
-fn scanned(core: &Core, (from, newest): (i64, i64)) -> Chunk {
+fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
     let mut revisions = Revisions::default();
     let mut next = newest + 1;
     let (mut records, mut bytes, mut last) = (0, 0, 0);
@@ -192,17 +193,17 @@ fn scanned(core: &Core, (from, newest): (i64, i64)) -> Chunk {
         revisions.push(stamp.main, kind, kv);
         Ok::<_, std::io::Error>(Step::Next)
     };
-    let engine = core.engine();
+    let engine = source.engine();
     let scanned = engine.scan(Family::Records, &Stamp::first(from).to_bytes(), &mut visit);
     scanned.unwrap_or_else(|error| engine.abort_unreadable(&error));
     revisions.between(from, next)
 }
 
 /// The value of `key` before its change at `revision`; `None` if there was none or it has been compacted.
-pub(crate) fn previous(core: &Core, key: &Bytes, revision: i64) -> Option<KeyValue> {
+pub(crate) fn previous(source: &dyn Source, key: &Bytes, revision: i64) -> Option<KeyValue> {
     let before = revision - i64::from(!planted!(PreviousIsCurrent));
-    if before < core.index.read().floor() {
+    if before < source.index().read().floor() {
         return None;
     }
-    range::get(core.view(core), At::Revision(before), key).ok().flatten()
+    range::get(View { index: source.index(), records: source }, At::Revision(before), key).ok().flatten()
 }

@@ -17,9 +17,8 @@ use kontiki_api::mvccpb::Event;
 
 use super::hub::{Hub, Lookup, Signal, Slot};
 use super::outgoing::{Outgoing, SharedEvents};
-use super::replay;
-use super::response;
 use super::watcher::{Filter, Replaying, Watcher};
+use super::{replay, response};
 use crate::io::clock::Stopwatch;
 use crate::io::time::Ticks;
 use crate::limits;
@@ -105,7 +104,7 @@ impl WatchHub {
 
     #[must_use]
     pub fn stream_with(&self, options: WatchStreamOptions) -> WatchStream {
-        self.hub.core.metrics.watch.streams.inc();
+        self.hub.source.metrics().watch.streams.inc();
         WatchStream {
             hub: self.hub.clone(),
             options,
@@ -128,7 +127,7 @@ impl WatchStream {
     /// Adds a watcher. Each call, even a rejected one, is followed by exactly one created response, in the order of the
     /// calls.
     pub fn create(&mut self, request: pb::WatchCreateRequest) {
-        let floor = self.hub.core.index.read().floor();
+        let floor = self.hub.source.index().read().floor();
         match self.accept(&request) {
             Err(reason) => self.replies.push_back(response::refused(self.hub.revision(), reason)),
             Ok((watch_id, _)) if (1..floor).contains(&request.start_revision) => {
@@ -237,7 +236,7 @@ impl WatchStream {
         if self.fragments.is_empty()
             && let Some(since) = self.since.take()
         {
-            self.hub.core.metrics.watch.note_sent(since.elapsed(), &self.sending);
+            self.hub.source.metrics().watch.note_sent(since.elapsed(), &self.sending);
             self.sending.clear();
         }
     }
@@ -394,7 +393,7 @@ impl WatchStream {
                 self.replies.push_back(response::progress(revision, *watch_id));
             }
         }
-        self.hub.core.metrics.watch.progress_s.observe(watch.elapsed().as_secs_f64());
+        self.hub.source.metrics().watch.progress_s.observe(watch.elapsed().as_secs_f64());
     }
 }
 
@@ -430,7 +429,7 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, bu
                 let events = match shared.take() {
                     Some(known) if known.is_of(block, watcher) => known.at(watcher.next, newest),
                     _ => {
-                        let events = watcher.events(&hub.core, std::slice::from_ref(block));
+                        let events = watcher.events(&*hub.source, std::slice::from_ref(block));
                         SharedEvents::new(block.clone(), watcher, newest, events)
                     }
                 };
@@ -439,7 +438,7 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, bu
             let last = blocks.last().expect("at least one block").revision;
             watcher.next = last + 1;
             // As in etcd, history is reported with the current revision in the header, new events with their own.
-            let events = watcher.events(&hub.core, &blocks);
+            let events = watcher.events(&*hub.source, &blocks);
             deliver(watcher, events, if catches_up { newest } else { last })
         }
         Lookup::Behind { from, newest } => {
@@ -449,7 +448,7 @@ fn serve(hub: &Hub, watcher: &mut Watcher, shared: &mut Option<SharedEvents>, bu
                 Ok(slice) => {
                     watcher.next = slice.next();
                     watcher.slot.enqueue();
-                    let events = watcher.events(&hub.core, slice.blocks());
+                    let events = watcher.events(&*hub.source, slice.blocks());
                     // A chunk read by another watcher may extend beyond `newest`.
                     deliver(watcher, events, newest.max(slice.next() - 1))
                 }
@@ -477,7 +476,7 @@ fn share(watcher: &mut Watcher, shared: &SharedEvents) -> Served {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.hub.core.metrics.watch.streams.dec();
+        self.hub.source.metrics().watch.streams.dec();
         for watcher in self.watchers.values() {
             self.hub.unregister(watcher.registration);
         }

@@ -11,9 +11,9 @@ use prometheus::IntGauge;
 use super::hub::{Hub, Registration, Slot};
 use super::replay::{self, ReplayCache};
 use super::ring::{Block, Change};
+use super::source::Source;
 use crate::mvcc::cost::{Budget, Heavy};
 use crate::mvcc::interval::Interval;
-use crate::state::core::Core;
 
 pub(crate) struct Watcher {
     pub(crate) registration: Registration,
@@ -41,7 +41,7 @@ pub(crate) struct Replaying {
 
 impl Replaying {
     pub(crate) fn new(replaying: bool, hub: &Hub) -> Self {
-        let slow = hub.core.metrics.watch.slow_watchers.clone();
+        let slow = hub.source.metrics().watch.slow_watchers.clone();
         let mut this = Self { replaying: false, slow, replay_cache: hub.replay_cache.clone() };
         this.set(replaying);
         this
@@ -110,20 +110,20 @@ impl Watcher {
     }
 
     /// The watcher's events in these blocks, in order.
-    pub(crate) fn events(&self, core: &Core, blocks: &[Arc<Block>]) -> Vec<Event> {
+    pub(crate) fn events(&self, source: &dyn Source, blocks: &[Arc<Block>]) -> Vec<Event> {
         let changes = blocks.iter().flat_map(|block| block.changes.iter());
         changes
             .filter(|change| self.interval.contains(change.key()) && self.filter.wants(&change.event))
-            .map(|change| self.event(core, change))
+            .map(|change| self.event(source, change))
             .collect()
     }
 
-    fn event(&self, core: &Core, change: &Change) -> Event {
+    fn event(&self, source: &dyn Source, change: &Change) -> Event {
         let Event { r#type, kv, prev_kv } = &change.event;
         let prev_kv = match (self.filter.prev_kv, change.previous_on_disk) {
             (false, _) => None,
             (true, false) => prev_kv.clone(),
-            (true, true) => replay::previous(core, &change.kv().key, change.kv().mod_revision),
+            (true, true) => replay::previous(source, &change.kv().key, change.kv().mod_revision),
         };
         Event { r#type: *r#type, kv: kv.clone(), prev_kv }
     }

@@ -9,16 +9,16 @@ use super::{
     KeepAliveSettings, RaftSettings, RequestSettings, StoreSettings,
 };
 use crate::config::flags::{Class, Flag};
-use crate::config::gates::FeatureGates;
 use crate::config::listen::{self, Listener};
 use crate::config::logs::LogSettings;
 use crate::config::notice::Notice;
-use crate::config::tls::TlsSettings;
-use crate::config::url::{Scheme, Url, strings};
 use crate::config::values::{Origin, Values};
 use crate::config::{ConfigError, duration, exposure, wiring};
+use crate::gates::FeatureGates;
 use crate::limits;
-use crate::state::CompactionPace;
+use crate::maintenance::CompactionPace;
+use crate::tls::settings::TlsSettings;
+use crate::url::{Scheme, Url, strings};
 
 /// etcd's limit: a longer timeout could leave the cluster without a leader for minutes.
 const ELECTION_MS_MAX: u64 = 50_000;

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, StreamExt, stream};
-use kontiki_api::authpb;
-use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
-use kontiki_api::{v3electionpb as election, v3lockpb as lock};
+use kontiki_api::{authpb, etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::client::{Grpc, GrpcService};
@@ -21,12 +19,13 @@ use tonic::{Code, Request, Status};
 use super::*;
 use crate::auth::{AuthCommand, AuthOptions};
 use crate::command::Command;
-use crate::config::url::Address;
+use crate::edge::serve::{ServeOptions, serve};
 use crate::edge::{self, EdgeConfig};
 use crate::ids::{ClusterId, MemberId};
-use crate::io::serve::{ServeOptions, Socket, serve};
-use crate::io::tls::Acceptor;
+use crate::io::network::Socket;
 use crate::member::{Member, MemberConfig, Peer};
+use crate::tls::Acceptor;
+use crate::url::Address;
 
 /// An RPC from the `.proto` files.
 #[derive(Clone, Debug)]

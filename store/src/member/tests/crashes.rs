@@ -10,8 +10,8 @@ use super::{Cluster, get, put, run, until, within};
 use crate::ids::MemberId;
 use crate::io::disk::LocalDisk;
 use crate::io::random::SystemRandom;
-use crate::io::wal::{Wal, WalOptions};
 use crate::member::{Member, Timing};
+use crate::wal::{Wal, WalOptions};
 use crate::wal_format::segment::Owner;
 use crate::wal_format::{Entry, EntryId};
 

@@ -8,12 +8,13 @@ use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
 
 use super::{Cluster, get, put, run, until, within};
-use crate::command::{Command, Response};
+use crate::command::{Command, Quarantine, Response};
+use crate::engine;
+use crate::engine::{Engine, EngineOptions, Family};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
-use crate::io::engine::{self, Engine, EngineOptions, Family};
 use crate::maintenance::version::DowngradeError;
-use crate::maintenance::{AutoCompaction, MaintenanceOptions, Quarantine};
+use crate::maintenance::{AutoCompaction, MaintenanceOptions};
 use crate::member::{DowngradeRefusal, Member};
 use crate::mvcc::record::{self, Kind, Stamp};
 

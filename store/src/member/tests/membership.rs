@@ -11,12 +11,12 @@ use tokio_util::sync::CancellationToken;
 use super::{Cluster, free_ports, get, put, run, within};
 use crate::cluster::MembershipOptions;
 use crate::cluster::reconfig_check::Health;
-use crate::config::url::Url;
+use crate::engine;
 use crate::error::StoreError;
 use crate::ids::{ClusterId, MemberId};
-use crate::io::{engine, member_list};
 use crate::member::raft_config::View;
-use crate::member::{Member, MemberConfig, Peer, StartError, Tuning};
+use crate::member::{Member, MemberConfig, Peer, StartError, Tuning, member_file};
+use crate::url::Url;
 
 /// Disables the checks, which require members to be active for five seconds.
 const LAX: MembershipOptions = MembershipOptions { strict_reconfig_check: false, max_learners: 1 };
@@ -425,7 +425,7 @@ fn a_joiner_saves_the_members_before_it_creates_its_log() {
         let tuning = Tuning { log_dir: Some(obstacle.join("log")), ..Tuning::default() };
         let joining = MemberConfig { tuning, ..cluster.joining(&url) };
         assert!(within(Member::start(joining.clone())).await.is_err());
-        let saved = member_list::load(&joining.data_dir.join("member")).unwrap().unwrap();
+        let saved = member_file::load(&joining.data_dir.join("member")).unwrap().unwrap();
         assert_eq!(Vec::from_iter(saved.members.iter().map(|member| member.id)), [MemberId(1), id]);
         cluster.stop_all().await;
     });
@@ -456,7 +456,7 @@ fn members_that_joined_or_moved_later_can_rebuild_each_other() {
         within(cluster.members[&first].propose(put("k", "v"))).await.unwrap();
         within(cluster.members[&id].read_barrier()).await.unwrap();
         for (which, config) in [(first, &at_first), (id, &joining)] {
-            let known = || member_list::load(&config.data_dir.join("member")).unwrap().unwrap();
+            let known = || member_file::load(&config.data_dir.join("member")).unwrap().unwrap();
             let there = || {
                 let members = known().members;
                 members.len() == 2 && members.iter().any(|member| member.peer_urls == [moved.clone()])

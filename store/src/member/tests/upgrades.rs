@@ -6,8 +6,8 @@ use kontiki_data_dir::format::{INITIAL, NEWEST};
 
 use super::{Cluster, put, until, within};
 use crate::ids::MemberId;
-use crate::io::peer::{Lane, PeerError};
 use crate::member::{Member, MemberConfig};
+use crate::transport::{Lane, PeerError};
 
 const FUTURE: u16 = NEWEST + 1;
 const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];

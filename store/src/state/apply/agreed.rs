@@ -5,11 +5,10 @@ use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
 
 use super::Writer;
-use crate::command::Response;
+use crate::command::{ClusterVersion, Quarantine, Response};
 use crate::ids::MemberId;
 use crate::maintenance::alarms::{Alarm, Cause};
 use crate::maintenance::version::Version;
-use crate::maintenance::{ClusterVersion, Quarantine};
 use crate::state::agreed;
 
 const CORRUPT: i32 = AlarmType::Corrupt as i32;

@@ -1,13 +1,12 @@
 //! Auth: permission checks in apply, persistence, and visibility to readers.
 
-use kontiki_api::authpb;
 use kontiki_api::authpb::permission::Type as Access;
-use kontiki_api::etcdserverpb as pb;
+use kontiki_api::{authpb, etcdserverpb as pb};
 
 use super::super::Context;
 use super::super::testing::{Harness, put};
-use crate::auth::command::AssignToken;
 use crate::auth::{AuthCommand, AuthError, Caller};
+use crate::command::auth::AssignToken;
 use crate::command::{Command, Reply};
 use crate::error::StoreError;
 use crate::ids::LogIndex;

@@ -1,8 +1,8 @@
 use kontiki_api::etcdserverpb as pb;
 
+use crate::engine::{Family, Step};
 use crate::error::StoreError;
 use crate::ids::Revision;
-use crate::io::engine::{Family, Step};
 use crate::limits::EMPTY_STORE_BYTES;
 use crate::mvcc::record::Stamp;
 use crate::state::testing::{Harness, pairs, range, uncached};
@@ -151,8 +151,9 @@ async fn physical_compaction_can_be_awaited() {
 /// whatever compaction does meanwhile.
 #[test]
 fn current_reads_are_consistent_during_writes_and_compaction() {
-    use crate::state::testing::{put_op, txn};
     use std::sync::atomic::{AtomicBool, Ordering};
+
+    use crate::state::testing::{put_op, txn};
 
     let mut harness = Harness::with(crate::state::StateOptions { background_compaction: true, ..uncached() });
     let write = |harness: &mut Harness, n: i64| {

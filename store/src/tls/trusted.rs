@@ -14,9 +14,9 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::identity::Owner;
+use super::settings::TlsSettings;
 use super::verify::Allowed;
 use super::{TlsError, files};
-use crate::config::tls::TlsSettings;
 
 /// The side that presents a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,11 @@ use std::io;
 
 use parking_lot::RwLock;
 
-use super::index::Index;
-use super::record::{self, Kind, Stamp};
-use crate::io::engine::{Engine, Family, Step};
+use crate::engine::{Engine, Family, Step};
 use crate::limits;
+use crate::mvcc::index::Index;
+use crate::mvcc::record;
+use crate::mvcc::record::{Kind, Stamp};
 
 /// The hash as of `revision`. Valid only if the index's floor is still `floor` afterwards. `rest` is called at regular
 /// intervals.

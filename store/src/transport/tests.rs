@@ -19,11 +19,11 @@ use super::dial::Dialer;
 use super::handshake::Refusal;
 use super::keys::Keyring;
 use super::{Answer, Deferred, Identity, JOINER, Kind, Lane, PeerError, Service, server};
-use crate::config::url::{Address, Url};
-use crate::consensus::types::Address as PeerAddress;
+use crate::cluster::Address as PeerAddress;
 use crate::ids::{ClusterId, MemberId};
 use crate::io::network::{Network, Tcp};
 use crate::limits::PEER_HANDSHAKES_MAX;
+use crate::url::{Address, Url};
 
 const SERVER: Identity = Identity { cluster: ClusterId(1), member: MemberId(0xb) };
 const SECOND: Duration = Duration::from_secs(1);

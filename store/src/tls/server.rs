@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 
 use super::identity::Owner;
+use super::settings::TlsSettings;
 use super::{Certificates, TlsError, files, suites, verify};
-use crate::config::tls::TlsSettings;
 use crate::io::network::Stream;
 use crate::limits::TLS_HANDSHAKE_TIMEOUT;
 

@@ -3,12 +3,15 @@
 //! As with etcd, renewing a certificate requires no restart. Every handshake compares the files' modification times and
 //! reloads them after a change. If that fails, the previous certificates stay in use and one warning is logged.
 
+#![allow(clippy::disallowed_methods, reason = "reads and writes certificates")]
+
 mod automatic;
 mod connect;
 mod files;
 mod identity;
 mod origin;
 mod server;
+pub mod settings;
 mod suites;
 mod trusted;
 mod verify;
@@ -24,7 +27,7 @@ use rustls::{ClientConfig, ServerConfig};
 pub use self::automatic::self_signed;
 pub use self::connect::SecureTcp;
 pub use self::server::{Accepted, Acceptor, OverTls};
-use crate::config::tls::TlsSettings;
+use self::settings::TlsSettings;
 
 /// A TLS configuration error; the message names the file or flag.
 #[derive(Debug, thiserror::Error)]

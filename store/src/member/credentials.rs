@@ -5,11 +5,11 @@ use std::path::Path;
 use bcrypt::Version;
 use tokio::sync::Semaphore;
 
-use super::random::Random;
 use crate::auth::AuthError;
 use crate::auth::jwt::Jwt;
 use crate::auth::options::{AuthOptionsError, JwtOptions};
 use crate::error::StoreError;
+use crate::io::random::Random;
 use crate::limits;
 
 /// Loads the keys for signed tokens.

@@ -10,9 +10,9 @@
 use std::io;
 use std::path::Path;
 
-use super::disk::disk;
 use crate::cluster::join::MemberList;
-use crate::consensus::codec;
+use crate::codec;
+use crate::io::disk::disk;
 
 const MAGIC: &[u8; 8] = b"kontikiM";
 const HEADER: usize = 12;

@@ -1,15 +1,14 @@
 //! The log on a simulated disk that loses and tears writes and lies about syncs.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 
-use super::super::disk::Disk;
-use super::super::disk::simulated::SimulatedDisk;
-use super::super::random::SeededRandom;
 use super::{OpenError, Wal, WalOptions};
+use crate::io::disk::Disk;
+use crate::io::disk::simulated::SimulatedDisk;
+use crate::io::random::SeededRandom;
 use crate::wal_format::recovery::Damage;
 use crate::wal_format::segment::{Owner, SEGMENT_HEADER};
 use crate::wal_format::{Entry, EntryId};

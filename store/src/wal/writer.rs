@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::clock::Stopwatch;
-use super::super::disk::File;
-use super::super::disk_full::exit_if_full;
-use super::super::worker::{Cause, Next, Worker};
 use super::files::Files;
 use super::{Done, Job, Shared, WalOptions};
+use crate::io::clock::Stopwatch;
+use crate::io::disk::File;
+use crate::io::disk_full::exit_if_full;
+use crate::io::worker::{Cause, Next, Worker};
 use crate::limits::{LOG_FRAME_BYTES_MAX, LOG_MARK_PAUSE, LOG_MARK_PAUSE_MAX};
 use crate::wal_format::frame::FrameBuilder;
 use crate::wal_format::recovery::position;

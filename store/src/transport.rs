@@ -7,6 +7,8 @@
 //!
 //! This module does not interpret messages: `consensus::network` and `member` send them, [`Service`] handles them.
 
+#![allow(clippy::disallowed_methods, reason = "connects, and reads the clock")]
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -17,17 +19,15 @@ pub mod admission;
 pub mod client;
 mod connection;
 pub mod dial;
-pub mod fetch;
 pub(crate) mod frame;
 mod handshake;
 pub mod keys;
 pub mod server;
-pub mod snapshot;
 mod status_pages;
 #[cfg(test)]
 mod tests;
 
-pub use server::Deferred;
+pub use self::server::Deferred;
 
 /// The connection that a message uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -12,9 +12,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::identity::Owner;
+use super::settings::TlsSettings;
 use super::trusted::{Purpose, TrustedCertificates};
 use super::{TlsError, files, suites};
-use crate::config::tls::TlsSettings;
 
 /// The verifier for client certificates; `None` if clients need none.
 pub(super) fn client_verifier(settings: &TlsSettings) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {

@@ -7,7 +7,7 @@ use rustls::crypto::ring::{self, cipher_suite as suite};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
 use super::TlsError;
-use crate::config::tls::{TlsSettings, TlsVersion};
+use super::settings::{TlsSettings, TlsVersion};
 
 /// TLS 1.2 suites, which are configurable. Those of TLS 1.3 are always enabled, as in Go.
 const CHOSEN: [(&str, SupportedCipherSuite); 8] = [

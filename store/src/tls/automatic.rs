@@ -6,7 +6,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose};
 
 use super::TlsError;
-use crate::config::tls::TlsSettings;
+use super::settings::TlsSettings;
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 

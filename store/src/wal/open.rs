@@ -11,12 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::disk::{Disk, File};
-use super::super::random::Random;
 use super::files::{Files, SEGMENT, list, segment_path};
 use super::tail::Tail;
 use super::writer::{Active, Closed, Writer};
 use super::{OpenError, Shared, Wal, WalOptions};
+use crate::io::disk::{Disk, File};
+use crate::io::random::Random;
 use crate::metrics::WalMetrics;
 use crate::wal_format::Record;
 use crate::wal_format::recovery::{Damage, Scan, check_header, check_version, scan};

@@ -12,9 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::client::Client;
-use super::{Kind, PeerError};
-use crate::consensus::codec;
+use crate::codec;
 use crate::consensus::types::{SnapshotMeta, SnapshotResponse, Vote};
 use crate::ids::MemberId;
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
@@ -23,6 +21,8 @@ use crate::io::disk::{File, Node, disk};
 use crate::io::offload::blocking;
 use crate::limits::{SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES};
 use crate::metrics::SnapshotMetrics;
+use crate::transport::client::Client;
+use crate::transport::{Kind, PeerError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {

@@ -1,12 +1,12 @@
 //! The client port: accepts connections over TCP or a unix socket and serves HTTP/1.1, HTTP/2 and gRPC.
 
+#![allow(clippy::disallowed_methods, reason = "listens on sockets")]
+
 mod placed;
 
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,23 +18,21 @@ use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::{Gate, GuardedIo, Place, Timeouts};
-use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
 
 use self::placed::Placed;
+pub use crate::io::network::Socket;
 use crate::io::network::Stream;
-use crate::io::tls::{Accepted, Acceptor};
 use crate::limits;
+use crate::tls::{Accepted, Acceptor};
 
 /// How long open calls may run on after shutdown starts.
 const DRAIN: Duration = Duration::from_secs(2);
 /// etcd's clients keep idle connections, and HTTP/2 pings detect dead ones, so only clients that never send a request
 /// time out.
 const TIMEOUTS: Timeouts = Timeouts { first_request: limits::FIRST_CALL_TIMEOUT, idle: None, unread: None };
-/// Limit on connections waiting to be accepted; the kernel refuses further ones.
-const BACKLOG: u32 = 1024;
 
 /// Connection settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,40 +55,7 @@ impl Default for ServeOptions {
     }
 }
 
-/// A listening socket for clients.
-#[derive(Debug)]
-pub enum Socket {
-    Tcp(TcpListener),
-    Unix(UnixListener),
-}
-
 impl Socket {
-    /// # Errors
-    /// The address is in use or does not belong to this machine.
-    pub fn tcp(address: SocketAddr, reuse_port: bool) -> io::Result<Self> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.set_reuseport(reuse_port)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG).map(Self::Tcp)
-    }
-
-    /// Replaces a stale socket file, but not one that a process listens on.
-    ///
-    /// # Errors
-    /// The path is in use or cannot be created.
-    pub fn unix(path: &Path) -> io::Result<Self> {
-        use std::os::unix::fs::FileTypeExt;
-        let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
-        if is_socket {
-            match std::os::unix::net::UnixStream::connect(path) {
-                Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
-                Err(_) => std::fs::remove_file(path)?,
-            }
-        }
-        UnixListener::bind(path).map(Self::Unix)
-    }
-
     /// Accepts the next client that `gate` admits. A full port closes other connections immediately, instead of leaving
     /// them in the kernel's queue.
     async fn accept(&self, gate: &Arc<Gate>) -> io::Result<Client> {

@@ -16,11 +16,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
 use super::identity::Owner;
+use super::settings::TlsSettings;
 use super::trusted::ServerVerifier;
 use super::{Certificates, TlsError, files, origin, suites};
-use crate::config::tls::TlsSettings;
-use crate::config::url::Address;
 use crate::io::network::{Listener, Network, Stream, Tcp, accept_peer, host_port};
+use crate::url::Address;
 
 /// The configuration for outgoing connections; `None` if there is nothing to verify servers against.
 pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, TlsError> {

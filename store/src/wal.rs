@@ -17,9 +17,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::disk::{Disk, File};
-use super::random::Random;
-use super::worker::{Signal, Worker};
+use crate::io::disk::{Disk, File};
+use crate::io::random::Random;
+use crate::io::worker::{Signal, Worker};
 use crate::metrics::WalMetrics;
 use crate::wal_format::frame::decode_record;
 use crate::wal_format::recovery::Damage;

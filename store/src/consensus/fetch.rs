@@ -12,10 +12,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::client::Client;
-use super::snapshot::{Incoming, Part, list, read_chunk};
-use super::{Kind, PeerError};
-use crate::consensus::{Storage, codec};
+use super::transfer::{Incoming, Part, list, read_chunk};
+use crate::codec;
+use crate::consensus::Storage;
 use crate::ids::{LogIndex, MemberId};
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::clock::{Clock, SystemClock};
@@ -23,6 +22,8 @@ use crate::io::disk::disk;
 use crate::io::offload::blocking;
 use crate::limits::{FETCH_IDLE, SNAPSHOT_CALL_TIMEOUT, SNAPSHOT_CHUNK_BYTES};
 use crate::metrics::SnapshotMetrics;
+use crate::transport::client::Client;
+use crate::transport::{Kind, PeerError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
-use super::disk::disk;
+use crate::io::disk::disk;
 use crate::mvcc::range::Records;
 use crate::mvcc::record::Stamp;
 
@@ -115,7 +115,7 @@ impl Engine {
     /// Passes on the error of a write or flush, but exits the process if the disk is full, since RocksDB accepts no
     /// writes after that.
     pub fn exit_if_full(&self, error: io::Error) -> io::Error {
-        super::disk_full::exit_if_full(&error, &self.files.path, "the state database");
+        crate::io::disk_full::exit_if_full(&error, &self.files.path, "the state database");
         error
     }
 
@@ -201,7 +201,7 @@ impl Engine {
             },
             _ => "aborting the process".to_owned(),
         };
-        super::abort(&format!("the state database cannot be {access}: {error}; {remedy}"))
+        crate::io::abort(&format!("the state database cannot be {access}: {error}; {remedy}"))
     }
 
     /// Memory used by unflushed writes.

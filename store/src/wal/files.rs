@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::super::disk::{Disk, File};
-use super::super::worker::{Cause, Next, Signal, Worker};
+use crate::io::disk::{Disk, File};
+use crate::io::worker::{Cause, Next, Signal, Worker};
 
 /// The first segment is smaller, because startup waits until it is filled.
 const FIRST_SEGMENT_BYTES: u64 = 8 << 20;
