@@ -69,6 +69,15 @@ impl ElectionTimer {
         self.retry_at = self.silence + self.randomized(self.timing.election_min, round_trip);
     }
 
+    /// Leaves the next election to a candidate with a longer log and an older term.
+    ///
+    /// That one refuses this member, and needs a whole timeout to catch up with its term. Without a pre-vote, this
+    /// member would have raised the term again by then.
+    pub(super) fn stand_back(&mut self) {
+        let longest = self.factor() * self.timing.election_max + 3 * self.round_trip;
+        self.retry_at = self.retry_at.max(self.silence + 2 * longest);
+    }
+
     /// How long the driver may sleep before it calls [`ElectionTimer::advance`].
     pub(super) fn step(&self) -> Duration {
         let left = self.timeout().saturating_sub(self.silence);
@@ -204,6 +213,23 @@ mod tests {
         hear(&mut timer, ms(10_000));
         assert!(!timer.is_due());
         assert_eq!(silent_until(&mut timer, ElectionTimer::is_due), ms(209));
+    }
+
+    #[test]
+    fn a_member_that_stands_back_waits_for_the_slowest_other_candidate() {
+        for round_trip in [ms(0), ms(400)] {
+            let [mut behind, mut ahead] = [0.0, 1.0].map(|jitter| {
+                let mut timer = timer(Role::Follower);
+                timer.set_round_trip(round_trip);
+                timer.restart(Role::Undecided, jitter);
+                timer
+            });
+            behind.stand_back();
+
+            // The refusal travels there, and the next request back.
+            let next_request = silent_until(&mut ahead, ElectionTimer::is_due) + round_trip;
+            assert!(silent_until(&mut behind, ElectionTimer::is_due) > next_request, "at {round_trip:?}");
+        }
     }
 
     #[test]

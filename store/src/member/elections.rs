@@ -1,6 +1,7 @@
 //! Drives the [`ElectionTimer`]: tells Raft when to campaign and when to send heartbeats, and when not to vote.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,10 @@ impl Shared {
                 timer.restart(role, SystemRandom.fraction());
             }
 
+            if self.contact.is_outranked.swap(false, Ordering::Relaxed) {
+                timer.stand_back();
+            }
+
             if timer.is_due() {
                 if role == Role::Follower && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard)) {
                     let so_far = timer.silence().saturating_sub(3 * round_trip);
@@ -97,7 +102,14 @@ impl Shared {
         match kind {
             _ if has_leader && !request.leadership_transfer => Ok(self.raft.refuse_vote()),
             Kind::PreVote => self.raft.handle_pre_vote(request).await,
-            _ => self.raft.handle_vote(request).await,
+            _ => {
+                let candidates_log = request.last_log_id;
+                let response = self.raft.handle_vote(request).await?;
+                if !response.vote_granted && candidates_log > response.last_log_id {
+                    self.contact.is_outranked.store(true, Ordering::Relaxed);
+                }
+                Ok(response)
+            }
         }
     }
 

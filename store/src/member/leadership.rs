@@ -5,7 +5,7 @@
 //! from it, or the leader from a quorum, within two election timeouts.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -31,6 +31,8 @@ pub(super) struct Contact {
     silence: AtomicU64,
     width: AtomicU32,
     round_trip: AtomicU64,
+    /// A candidate with a longer log was refused, for its older term.
+    pub(super) is_outranked: AtomicBool,
 }
 
 impl Contact {
