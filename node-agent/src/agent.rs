@@ -3,17 +3,14 @@
 //! [`run`] opens the runtime, adopts the pods of a previous agent, registers the Node and then starts the driver of
 //! each feature. Pods keep running when the agent stops.
 
-mod config;
 pub mod erase;
-pub mod flags;
+mod former_paths;
 mod lock_out;
 
 use std::collections::HashMap;
-use std::io;
 use std::sync::Arc;
 
-use futures::future::LocalBoxFuture;
-use futures::future::OptionFuture;
+use futures::future::{LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kube::runtime::wait::await_condition;
@@ -21,14 +18,21 @@ use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+#[doc(hidden)]
+pub use self::former_paths::*;
 use crate::check;
+pub use crate::client::access::ClusterAccess;
 use crate::client::known_cluster::KnownCluster;
-use crate::client::recorder::Recorder;
+use crate::client::recorder::{Note, Recorder};
 use crate::client::{failover, recorder};
+use crate::config::Mode;
+pub use crate::config::{AgentConfig, CapacityOverrides, PodLimits};
 use crate::device::Devices;
+pub use crate::error::AgentError;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::io::machine;
+pub use crate::io::machine::is_shutting_down;
 use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
 use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
@@ -37,7 +41,6 @@ use crate::network::host::Damage;
 use crate::network::host::driver::Host;
 use crate::network::pod_rules::PodRules;
 use crate::network::routes::driver::Outcome;
-use crate::network::routes::table::Mode;
 use crate::network::routes::{Family, Networks};
 use crate::network::services::driver::Services;
 use crate::network::services::host_ports::PodPorts;
@@ -54,27 +57,12 @@ use crate::pod::driver::api::KubeApi;
 use crate::pod::driver::context::Context;
 use crate::pod::driver::pod_table::PodTable;
 use crate::pod::driver::{pods, start, static_pods};
-use crate::pod::machine::{Note, Restored, RestoredContainer, RestoredState};
-use crate::pod::name_resolution::NodeNames;
+use crate::pod::machine::{Restored, RestoredContainer, RestoredState};
 use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, RuntimeError};
+use crate::spec::name_resolution::NodeNames;
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
 use crate::volume::nfs;
-
-pub use crate::io::machine::is_shutting_down;
-pub use config::{AgentConfig, CapacityOverrides, ClusterAccess, PodLimits};
-
-#[derive(Debug, thiserror::Error)]
-pub enum AgentError {
-    #[error("{what}")]
-    Config { what: String },
-    #[error("{what}: {source}")]
-    Io { what: String, source: io::Error },
-    #[error("cannot start the runtime: {0}")]
-    Runtime(#[from] RuntimeError),
-    #[error("cannot create the API client: {0}")]
-    Client(#[source] Box<kube::Error>),
-}
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails only if the machine or the
 /// configuration prevents a start, or the cluster revokes the node's certificate.
@@ -332,7 +320,11 @@ impl Agent {
         NodeNames {
             hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
             hosts: machine::read("/etc/hosts"),
-            resolv_conf: self.config.resolv_conf.as_ref().map_or_else(machine::resolv_conf_for_pods, machine::read),
+            resolv_conf: self
+                .config
+                .resolv_conf
+                .as_ref()
+                .map_or_else(crate::network::dns::server::resolv_conf_for_pods, machine::read),
             cluster_dns: self.config.cluster_dns.iter().map(ToString::to_string).collect(),
             cluster_domain: self.config.cluster_domain.clone(),
         }

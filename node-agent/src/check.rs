@@ -8,10 +8,9 @@ mod facts;
 use std::fmt;
 use std::path::Path;
 
-use facts::{Facts, Firewall};
-
+use self::facts::{Facts, Firewall};
 use crate::io::machine::kernel_version;
-use crate::network::routes::kernel::{VXLAN_PORT, WIREGUARD_PORT};
+use crate::runtime::network::tunnels::{VXLAN_PORT, WIREGUARD_PORT};
 
 const KERNEL_MIN: (u32, u32) = (6, 1);
 

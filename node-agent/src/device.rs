@@ -25,14 +25,14 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+pub(crate) use self::access::Additions;
+pub(crate) use self::inventory::Count;
+use self::inventory::{Assignment, Chooser, Inventory, Plugin};
 use crate::io::blocking;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
 use crate::limits::DEVICE_PATIENCE;
-use crate::pod::machine::StartFailure;
-pub(crate) use access::Additions;
-pub(crate) use inventory::Count;
-use inventory::{Assignment, Chooser, Inventory, Plugin};
+use crate::spec::StartFailure;
 
 pub struct Devices {
     /// Has the sockets of agent and plugins.

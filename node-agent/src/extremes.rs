@@ -23,8 +23,9 @@ use crate::network::services::{ServiceName, host_ports};
 use crate::network::{ingress, policies};
 use crate::pod::admission::{Usage, rejection};
 use crate::pod::machine::{Input, Machine};
-use crate::pod::name_resolution::{self, NodeNames};
-use crate::pod::{resources, spec_of, status};
+use crate::pod::status;
+use crate::spec::name_resolution::NodeNames;
+use crate::spec::{name_resolution, resources, spec_of};
 
 const SEEDS_DEFAULT: u64 = 12;
 const LONG: usize = 1500;

@@ -7,7 +7,6 @@ pub(crate) mod access;
 mod containers;
 mod exec;
 mod idle;
-pub(crate) mod log_file;
 mod logs;
 mod port_forward;
 mod session;
@@ -43,16 +42,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::agent::{AgentError, ClusterAccess};
+use self::access::{Guest, Reviewer};
+use self::session::Sessions;
+use crate::client::access::ClusterAccess;
+use crate::error::AgentError;
 use crate::io::files::Files;
 use crate::limits::{
     GUEST_BUFFER_BYTES, GUEST_CONNECTIONS, GUEST_STREAMS_MAX, GUEST_TIMEOUTS, HANDSHAKES, TLS_HANDSHAKE_TIMEOUT,
 };
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::driver::pod_table::PodTable;
-use crate::pod::status::all_containers;
-use access::{Guest, Reviewer};
-use session::Sessions;
+use crate::spec::all_containers;
 
 pub(crate) struct KubeletApi {
     listener: TcpListener,

@@ -13,7 +13,10 @@
 pub mod agent;
 pub mod check;
 mod client;
+pub mod config;
 pub mod device;
+mod error;
+pub mod eviction;
 #[cfg(test)]
 mod extremes;
 #[cfg(any(test, feature = "fuzz"))]
@@ -28,5 +31,6 @@ pub mod network;
 pub mod node;
 pub mod pod;
 pub mod runtime;
+pub mod spec;
 pub mod supervision;
 pub mod volume;

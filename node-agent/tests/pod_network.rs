@@ -14,10 +14,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
+use kontiki_node_agent::config::Mode;
 use kontiki_node_agent::network::routes::echo::answers;
-use kontiki_node_agent::network::routes::table::Mode;
 use kontiki_rules::network::octets;
-use machine::{Machine, PORT, Site};
+
+use self::machine::{Machine, PORT, Site};
 
 /// For what should work.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -26,14 +26,15 @@ use kontiki_node_agent::pod::driver::context::{ApiFailure, Context, PodApi};
 use kontiki_node_agent::pod::driver::pod_table::PodTable;
 use kontiki_node_agent::pod::driver::worker::{Message, Worker};
 use kontiki_node_agent::pod::machine::{Machine, Note};
-use kontiki_node_agent::pod::name_resolution::NodeNames;
-use kontiki_node_agent::pod::resources::Allocatable;
 use kontiki_node_agent::runtime::RuntimeEvent;
+use kontiki_node_agent::spec::name_resolution::NodeNames;
+use kontiki_node_agent::spec::resources::Allocatable;
 use kontiki_node_agent::volume::csi::Csi;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use support::{Node, on_a_node, wait_until};
 use tokio::sync::mpsc;
+
+use self::support::{Node, on_a_node, wait_until};
 
 #[derive(Default)]
 struct Api {
@@ -164,7 +165,7 @@ fn run(mut node: Node, spec: Value) -> Run {
         },
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable { memory_bytes: 1 << 30, ..Allocatable::default() },
-        pod_limits: kontiki_node_agent::agent::PodLimits::default(),
+        pod_limits: kontiki_node_agent::config::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
     });

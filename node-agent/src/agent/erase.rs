@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::AgentConfig;
+use crate::config::AgentConfig;
 use crate::io::removal::remove_tree;
 
 /// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the administrator's.

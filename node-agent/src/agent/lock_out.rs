@@ -8,8 +8,10 @@ use std::collections::HashSet;
 
 use futures::future::join_all;
 
-use super::{AgentConfig, AgentError, remove_pods, runtime_config};
+use super::{remove_pods, runtime_config};
 use crate::client::failover::LockOut;
+use crate::config::AgentConfig;
+use crate::error::AgentError;
 use crate::limits::LOCK_OUT_GRACE;
 use crate::runtime::{ContainerState, Runtime, RuntimeEvent};
 

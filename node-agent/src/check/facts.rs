@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{FsOpenFlags, fsopen};
 
 use crate::io::machine;
-use crate::network::host::firewall::{BaseChain, base_chains, obstacle};
-use crate::network::host::iptables::{Filter, drops_by_default};
-use crate::network::routes::kernel::VXLAN_PORT;
 use crate::network::routes::{Family, Network};
 use crate::network::services::kernel::ServiceRules;
+use crate::runtime::network::firewall::{BaseChain, base_chains, obstacle};
+use crate::runtime::network::iptables::{Filter, drops_by_default};
 use crate::runtime::network::netlink::Tunnel;
+use crate::runtime::network::tunnels::VXLAN_PORT;
 use crate::runtime::{Netlink, is_clock_synchronised, unshare_network_of_thread};
 
 /// Each with who needs it, and the flag that changes it.

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use http::{Method, Request, Response, StatusCode, request::Parts};
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use kontiki_encodings::metrics::standard;
@@ -26,9 +27,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::access::ClusterAccess;
 use super::known_cluster::KnownCluster;
 use super::outage::Outage;
-use crate::agent::ClusterAccess;
 use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
 
 /// A request extension that shortens the timeout, provided that there is another server to try.
@@ -267,9 +268,10 @@ fn is_connect_failure(error: &kube::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kontiki_eventually::free_port;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
 
     fn config(port: u16) -> kube::Config {
         let _ = rustls::crypto::ring::default_provider().install_default();

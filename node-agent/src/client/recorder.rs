@@ -14,7 +14,6 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::limits::{EVENT_DELAY, EVENT_QUEUE_LEN, EVENT_SERIES_AGE, EVENT_SERIES_MAX};
-use crate::pod::machine::Note;
 
 const COMPONENT: &str = "kubelet";
 
@@ -97,4 +96,14 @@ async fn write(client: &Client, series: &mut Series, record: &EventRecord, at: T
             }
         }
     }
+}
+
+/// A Kubernetes Event about the pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Note {
+    pub is_warning: bool,
+    pub reason: &'static str,
+    pub message: String,
+    /// `spec.containers{name}`
+    pub field_path: Option<String>,
 }

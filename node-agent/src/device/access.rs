@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::messages::Access;
 use crate::runtime::plan::{Device, Mount, MountSource, Propagation};
-use crate::volume::mount_points::container_path;
+use crate::spec::container_path;
 
 /// What a container gets for its devices.
 #[derive(Debug, Default)]

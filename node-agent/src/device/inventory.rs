@@ -7,9 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Access, Candidates, Options};
-use crate::pod::machine::containers_of;
-use crate::pod::quantity;
-use crate::pod::restart::ContainerKind;
+use crate::spec::{ContainerKind, containers_of, quantity};
 
 /// By resource name, such as `example.com/gpu`. Its JSON is the record on disk.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -229,5 +229,4 @@ pub(crate) fn component(name: &OsStr) -> io::Result<&OsStr> {
 }
 
 #[cfg(test)]
-#[path = "directory_test.rs"]
 mod tests;

@@ -6,11 +6,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 
-use crate::pod::name_resolution::is_only_local;
-
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Lists the servers behind the stub of systemd-resolved.
-const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The detected capacity, which settings can override.
 #[derive(Debug, Clone, Copy)]
@@ -79,12 +75,6 @@ fn os_image(os_release: &str) -> String {
 /// Reads a small system file. Empty on failure, because none of them is essential.
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
-}
-
-/// The machine's resolver configuration, with servers that pods can reach if there are any.
-pub(crate) fn resolv_conf_for_pods() -> String {
-    let own = read(RESOLV_CONF);
-    if is_only_local(&own) { std::fs::read_to_string(RESOLVED_UPSTREAM).unwrap_or(own) } else { own }
 }
 
 /// Whether systemd is shutting the machine down, as opposed to stopping only this service.

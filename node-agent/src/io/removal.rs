@@ -129,5 +129,4 @@ impl Removal<'_> {
 }
 
 #[cfg(test)]
-#[path = "removal_test.rs"]
 mod tests;

@@ -19,10 +19,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Served;
-use super::log_file::{self, Instance, LogOptions};
 use crate::io::files::Files;
 use crate::limits::LOG_CHUNKS_IN_FLIGHT;
-use crate::pod::status::all_containers;
+use crate::pod::log_file;
+use crate::pod::log_file::{Instance, LogOptions};
+use crate::spec::all_containers;
 
 /// The WebSocket protocols.
 const BINARY: &str = "binary.k8s.io";
@@ -152,8 +153,9 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn check(container: serde_json::Value, previous: bool) -> Result<i32, String> {
         let status: PodStatus = serde_json::from_value(json!({"containerStatuses": [container]})).unwrap();

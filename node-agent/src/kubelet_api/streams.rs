@@ -16,7 +16,7 @@ use super::streaming::options::{self, StreamOptions};
 use super::streaming::protocol::{self, Carrier, PortProtocol};
 use super::{Served, exec, port_forward as forward};
 use crate::limits::{FORWARDED_PORTS_MAX, WEBSOCKET_MESSAGE_BYTES_MAX};
-use crate::pod::status::all_containers;
+use crate::spec::all_containers;
 
 type Parameters = Query<Vec<(String, String)>>;
 type Refused = (StatusCode, String);

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::KubeletApi;
 use super::session::{Process, Sessions};
-use crate::agent::ClusterAccess;
+use crate::client::access::ClusterAccess;
 use crate::io::files::Files;
 use crate::kubelet_api::streaming::options::StreamOptions;
 use crate::node::usage::driver::{Accounting, UsageMonitor};

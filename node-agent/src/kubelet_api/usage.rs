@@ -16,7 +16,7 @@ pub(super) async fn metrics(
         None => {
             let mut page = metrics::agent(&usage.sample(), &usage.node_name);
             crate::metrics::write(&mut page, &access.borrow().certificate);
-            crate::volume::driver::metrics::write(&mut page, &files, pod_table.all()).await;
+            crate::pod::driver::volumes::metrics::write(&mut page, &files, pod_table.all()).await;
             page.into_text()
         }
         Some("resource") => metrics::resource(&usage.sample()),

@@ -1,13 +1,11 @@
 //! Shares the machine's network with firewalls, udev and administrators.
 //!
 //! [`driver`] learns from the kernel what other programs change ([`changes`]), repairs the bridge, and tells the drivers
-//! of routes, Services and policies to write their part again. [`iptables`] lets pods pass the chains of Docker and ufw.
-//! [`firewall`] finds the chains that only an administrator may open.
+//! of routes, Services and policies to write their part again. [`crate::runtime::network::iptables`] lets pods pass the chains of Docker and ufw.
+//! [`crate::runtime::network::firewall`] finds the chains that only an administrator may open.
 
 mod changes;
 pub(crate) mod driver;
-pub(crate) mod firewall;
-pub(crate) mod iptables;
 
 use tokio::sync::watch;
 

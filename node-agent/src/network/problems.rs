@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 
-use crate::client::recorder::Recorder;
-use crate::pod::machine::Note;
+use crate::client::recorder::{Note, Recorder};
 use crate::supervision::Panic;
 
 /// Becomes a warning Event.

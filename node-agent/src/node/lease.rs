@@ -24,16 +24,15 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::agent::AgentConfig;
 use crate::client::api_backoff::retry;
 use crate::client::failover::FailOverAfter;
 use crate::client::outage::warn_unless_outage;
-use crate::client::recorder::Recorder;
+use crate::client::recorder::{Note, Recorder};
+use crate::config::AgentConfig;
 use crate::limits::{
     API_RESPONSE_TIMEOUT, API_RETRY_FIRST, LEASE_RESPONSE_TIMEOUT, LEASE_RESPONSE_TIMEOUT_MAX,
     LEASE_RESPONSE_TIMEOUT_MIN,
 };
-use crate::pod::machine::Note;
 use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
 

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
@@ -25,26 +26,25 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::eviction::EVICTED;
 use super::eviction::availability;
-use super::eviction::pressure::{Pressure, Texts, refusal};
-use super::eviction::threshold::Signal;
-use crate::agent::AgentConfig;
 use crate::client::api_backoff::{ApiBackoff, retry};
-use crate::client::recorder::Recorder;
+use crate::client::recorder::{Note, Recorder};
 use crate::client::resumption::for_watcher;
+use crate::config::{AgentConfig, Mode};
 use crate::device::Count;
+use crate::eviction::EVICTED;
+use crate::eviction::pressure::{Pressure, Texts, refusal};
+use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
 use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
 use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
-use crate::network::routes::table::Mode;
 use crate::network::routes::{LINK, WIREGUARD_KEY};
 use crate::pod::admission::{forbidden_sysctl, other_node};
+use crate::pod::driver::pods::OwnNode;
 use crate::pod::driver::sandbox::runtime_handlers;
-use crate::pod::machine::Note;
-use crate::pod::resources::Allocatable;
+use crate::spec::resources::Allocatable;
 
 /// What pods can request without causing evictions.
 pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
@@ -137,23 +137,6 @@ impl NodeReporter {
         }
     }
 
-    /// Reason and message, if the node's settings or shortages rule out a new pod.
-    pub(crate) fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
-        let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-        forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
-    }
-
-    /// Whether the pod selects the Node as it was last seen.
-    pub(crate) fn is_selected_by(&self, pod: &Pod) -> bool {
-        other_node(pod, &self.seen.lock()).is_none()
-    }
-
-    /// The current Node, if the API responds in time.
-    pub(crate) async fn read(self: Arc<Self>) -> Option<Node> {
-        let nodes = Api::<Node>::all(self.client.clone());
-        tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
-    }
-
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
     pub(crate) async fn register(&self) -> Node {
         retry("register the node", || self.try_register()).await
@@ -192,10 +175,6 @@ impl NodeReporter {
             Err(error) => return Err(error),
         }
         self.report(&nodes).await
-    }
-
-    pub(crate) fn is_shutting_down(&self) -> bool {
-        self.is_shutting_down.load(Ordering::Relaxed)
     }
 
     /// Reports the Node as not ready from now on, so that it gets no more pods.
@@ -309,6 +288,27 @@ impl NodeReporter {
             node_info: Some(machine::system_info()),
             ..NodeStatus::default()
         }
+    }
+}
+
+#[async_trait]
+impl OwnNode for NodeReporter {
+    fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
+        let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
+        forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
+    }
+
+    fn is_selected_by(&self, pod: &Pod) -> bool {
+        other_node(pod, &self.seen.lock()).is_none()
+    }
+
+    fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.load(Ordering::Relaxed)
+    }
+
+    async fn read(self: Arc<Self>) -> Option<Node> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        tokio::time::timeout(NODE_READ_TIMEOUT, Box::pin(nodes.get(&self.config.node_name))).await.ok()?.ok()
     }
 }
 

@@ -10,9 +10,8 @@ use kontiki_rules::affinity;
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
 
 use super::allocation::Allocation;
-use super::machine::containers_of;
-use super::resources::{Allocatable, Amounts, pod_amounts};
-use super::restart::ContainerKind;
+use crate::spec::resources::{Allocatable, Amounts, pod_amounts};
+use crate::spec::{ContainerKind, containers_of};
 
 /// Resources requested by one or more pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Combines a pod's `command` and `args` with the image's ENTRYPOINT and CMD into the container's argv.
 
-use super::environment::{Budget, TooLarge, expand};
+use crate::spec::environment::{Budget, TooLarge, expand};
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum ArgvError {

@@ -21,4 +21,5 @@ pub(crate) mod static_pods;
 pub(crate) mod status_sync;
 #[cfg(test)]
 mod tests;
+pub(crate) mod volumes;
 pub mod worker;

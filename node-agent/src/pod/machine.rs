@@ -20,16 +20,17 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, ContainerUser, Pod, PodSpec};
 use k8s_openapi::jiff::Timestamp;
 
+pub use self::container::{Activity, ContainerRecord, ImageRef, PostStart, RunState, Stopping};
+pub use self::resize::Resizing;
+pub use self::restore::{Restored, RestoredContainer, RestoredState};
 use super::backoff::Retry;
-use super::restart::{ContainerKind, RestartPolicy};
-use super::spec_of;
+use super::restart::RestartPolicy;
 use super::termination::Termination;
+pub use crate::client::recorder::Note;
+use crate::eviction::Eviction;
 use crate::limits::GRACE_DEFAULT_S;
-use crate::node::eviction::Eviction;
-
-pub use container::{Activity, ContainerRecord, ImageRef, PostStart, RunState, Stopping};
-pub use resize::Resizing;
-pub use restore::{Restored, RestoredContainer, RestoredState};
+use crate::spec::{ContainerKind, spec_of};
+pub use crate::spec::{StartFailure, containers_of};
 
 /// An observation. `container` is an index into [`Machine::containers`].
 #[derive(Debug, Clone)]
@@ -107,18 +108,6 @@ pub enum Input {
     Deleted,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StartFailure {
-    /// The pod's configuration is invalid or refers to missing objects. Retried.
-    Config(String),
-    /// The node failed to create the container. Retried.
-    Create(String),
-    /// The command could not be executed. Counts as an exit with code 128.
-    Command { container_id: String, message: String },
-    /// The pod cannot have its devices. It fails.
-    Rejected { reason: &'static str, message: String },
-}
-
 /// The result of a container's probes, after applying thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
@@ -177,16 +166,6 @@ pub enum Step {
     /// Delete the object from the API, after its last status update → `Deleted`
     Delete,
     RecordEvent(Note),
-}
-
-/// A Kubernetes Event about the pod.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
-    pub is_warning: bool,
-    pub reason: &'static str,
-    pub message: String,
-    /// `spec.containers{name}`
-    pub field_path: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -377,13 +356,4 @@ impl Machine {
 fn ephemeral_of(spec: &PodSpec) -> Vec<Container> {
     let as_container = |ephemeral| serde_json::to_value(ephemeral).and_then(serde_json::from_value).ok();
     spec.ephemeral_containers.iter().flatten().filter_map(as_container).collect()
-}
-
-/// The containers that a pod starts with and their kinds, in the order of [`Machine::containers`].
-pub fn containers_of(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Container)> {
-    let init = spec.init_containers.iter().flatten().map(|container| {
-        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        (if is_sidecar { ContainerKind::Sidecar } else { ContainerKind::Init }, container)
-    });
-    init.chain(spec.containers.iter().map(|container| (ContainerKind::Main, container)))
 }

@@ -2,24 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-/// Determines start order and restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ContainerKind {
-    /// Must succeed before the next container starts.
-    Init,
-    /// An init container with `restartPolicy: Always`. Keeps running, and is ignored when the pod completes.
-    Sidecar,
-    Main,
-    /// Added to a running pod for debugging. The pod does not depend on it.
-    Ephemeral,
-}
-
-impl ContainerKind {
-    /// Whether the pod waits for the container before it completes.
-    pub fn is_work(self) -> bool {
-        matches!(self, Self::Init | Self::Main)
-    }
-}
+use crate::spec::ContainerKind;
 
 /// `spec.restartPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

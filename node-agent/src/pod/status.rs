@@ -11,10 +11,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
 use super::machine::{ContainerRecord, Machine, Phase, Resizing, RunState, Sandbox};
-use super::resources::{qos_class, reported_total};
-use super::restart::ContainerKind;
 use super::termination::Termination;
 use crate::limits::POD_TERMINATION_MESSAGES_BYTES_MAX;
+use crate::spec::ContainerKind;
+use crate::spec::resources::{qos_class, reported_total};
 
 /// Prefix of container ids in the API.
 pub(crate) const ID_SCHEME: &str = "kontiki://";
@@ -60,12 +60,6 @@ pub(crate) fn of(machine: &Machine, previous: Option<&PodStatus>, host_ips: &[St
         ephemeral_container_statuses: some(by_name(ContainerKind::Ephemeral)),
         ..PodStatus::default()
     }
-}
-
-/// The statuses of all containers, whatever their kind.
-pub(crate) fn all_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
-    let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
-    lists.into_iter().flatten().flatten()
 }
 
 pub(crate) fn phase(machine: &Machine) -> Phase {

@@ -15,25 +15,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use kontiki_rules::network::Networks;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
+use self::connection::{CallError, Connection};
+use self::empty_sandbox::EmptySandbox;
+pub use self::session::CommandResult;
+pub(super) use self::session::SessionHandle;
+use self::spawn::{ShimProcess, ShimProgram};
 use super::cgroup::{self, CgroupDriver};
 use super::error::{RuntimeError, Stage, StartError};
 use super::journal::{pods_dir, state_dir};
-use super::lease;
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
 use super::protocol::{Answer, Call, HAS_DEVICES, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS};
-use super::raw_bytes;
+use super::{lease, raw_bytes};
 use crate::io::removal::remove_tree;
-use crate::network::routes::Networks;
-use connection::{CallError, Connection};
-use empty_sandbox::EmptySandbox;
-pub use session::CommandResult;
-pub(super) use session::SessionHandle;
-use spawn::{ShimProcess, ShimProgram};
 
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {

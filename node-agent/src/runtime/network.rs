@@ -10,11 +10,14 @@
 mod arp;
 pub(crate) mod boundary_rules;
 mod cni;
+pub(crate) mod firewall;
 mod ipam;
+pub(crate) mod iptables;
 pub(crate) mod netlink;
 pub(crate) mod nftables;
 mod repair;
 pub(crate) mod sysctls;
+pub(crate) mod tunnels;
 mod virtual_address;
 
 use std::collections::BTreeSet;
@@ -24,23 +27,19 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use kontiki_rules::network::{Family, Network, Networks};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
+pub use self::arp::announce;
+pub use self::cni::Cni;
+use self::ipam::Ipam;
+pub use self::netlink::Netlink;
+use self::nftables::Socket;
+use self::sysctls::set;
+pub use self::virtual_address::hold_address;
 use super::error::RuntimeError;
 use super::protocol::Address;
-use crate::network::host::iptables;
-use crate::network::policies::kernel::PolicyRules;
-use crate::network::routes::kernel::PodRoutes;
-use crate::network::routes::{Family, Network, Networks};
-use crate::network::services;
-pub use arp::announce;
-pub use cni::Cni;
-use ipam::Ipam;
-pub use netlink::Netlink;
-use nftables::Socket;
-use sysctls::set;
-pub use virtual_address::hold_address;
 
 /// The pod's end of its veth pair.
 const POD_INTERFACE: &str = "eth0";
@@ -192,12 +191,12 @@ impl NodeNetwork {
     /// Deletes the bridge, the firewall rules and the routes to other nodes.
     pub(super) fn tear_down(&self) -> io::Result<()> {
         // These fail only if the kernel has no nf_tables, and then there are no rules.
-        for table in [table_name(&self.bridge), services::kernel::table_name(&self.bridge)] {
-            let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &table));
+        for name_of in [table_name, services_table_name, policies_table_name] {
+            let _ = Socket::open().and_then(|socket| nftables::remove_tables(&socket, &name_of(&self.bridge)));
         }
-        let _ = PolicyRules::new(&self.bridge).remove();
         iptables::remove_rules(&self.bridge);
-        PodRoutes::new(&self.bridge).remove()?;
+        tunnels::remove_all(&self.bridge)?;
+
         let mut netlink = Netlink::open()?;
         match netlink.index(&self.bridge)? {
             Some(index) => netlink.delete_link(index),
@@ -279,6 +278,14 @@ pub(crate) fn is_port(name: &str) -> bool {
 pub(crate) fn table_name(bridge: &str) -> String {
     let plain = |character: char| if character.is_ascii_alphanumeric() { character } else { '_' };
     format!("kontiki_{}", bridge.chars().map(plain).collect::<String>())
+}
+
+pub(crate) fn services_table_name(bridge: &str) -> String {
+    format!("{}_services", table_name(bridge))
+}
+
+pub(crate) fn policies_table_name(bridge: &str) -> String {
+    format!("{}_policies", table_name(bridge))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::network::policies::selector::Selector;
 
 /// A signer's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     Issued {
         chain: String,
         renew_at: Timestamp,
@@ -25,7 +25,7 @@ pub(super) enum Verdict {
 }
 
 /// The field selector for the bundles that a projection may contain.
-pub(super) fn candidates(source: &ClusterTrustBundleProjection) -> String {
+pub(crate) fn candidates(source: &ClusterTrustBundleProjection) -> String {
     match &source.name {
         Some(name) => format!("metadata.name={name}"),
         None => format!("spec.signerName={}", source.signer_name.as_deref().unwrap_or_default()),
@@ -33,7 +33,7 @@ pub(super) fn candidates(source: &ClusterTrustBundleProjection) -> String {
 }
 
 /// The certificates of the selected bundles, each once. They are sorted, so that the file changes only with them.
-pub(super) fn trust_anchors(
+pub(crate) fn trust_anchors(
     source: &ClusterTrustBundleProjection,
     candidates: &[ClusterTrustBundle],
 ) -> Result<String, String> {
@@ -54,7 +54,7 @@ pub(super) fn trust_anchors(
 }
 
 /// `None` while the request is pending.
-pub(super) fn verdict(status: &PodCertificateRequestStatus) -> Option<Verdict> {
+pub(crate) fn verdict(status: &PodCertificateRequestStatus) -> Option<Verdict> {
     status.conditions.iter().flatten().find_map(|condition| match condition.type_.as_str() {
         "Issued" => Some(Verdict::Issued {
             chain: certificates(status.certificate_chain.as_deref()?).collect(),
@@ -68,7 +68,7 @@ pub(super) fn verdict(status: &PodCertificateRequestStatus) -> Option<Verdict> {
 }
 
 /// The contents of a projection's files, by path.
-pub(super) fn files(source: &PodCertificateProjection, key: &str, chain: &str) -> Vec<(String, String)> {
+pub(crate) fn files(source: &PodCertificateProjection, key: &str, chain: &str) -> Vec<(String, String)> {
     let files = [
         (&source.credential_bundle_path, format!("{key}{chain}")),
         (&source.key_path, key.to_owned()),

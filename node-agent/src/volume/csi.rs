@@ -26,15 +26,15 @@ use kube::{Api, Client, ResourceExt as _};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use self::drivers::{Driver, Registrar};
+use self::messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
+use self::records::{Record, Records};
+pub use self::volume::CsiVolume;
 use crate::client::outage::warn_unless_outage;
+use crate::client::pod_api::PodApi;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
 use crate::limits::{CSI_ATTACH_PATIENCE, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
-use crate::pod::driver::context::PodApi;
-use drivers::{Driver, Registrar};
-use messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
-use records::{Record, Records};
-pub use volume::CsiVolume;
 
 pub struct Csi {
     client: Client,
@@ -266,5 +266,5 @@ fn create_private(dir: &Path) -> Result<(), String> {
 }
 
 fn message(error: kube::Error) -> String {
-    crate::pod::driver::api::failure(error).to_string()
+    crate::client::pod_api::failure(error).to_string()
 }

@@ -5,30 +5,16 @@
 //! works after a restart of the agent.
 
 use std::collections::BTreeSet;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PodSpec, VolumeMount};
 
-use crate::pod::machine::containers_of;
+use crate::spec::{container_path, containers_of};
 
 /// The files that the agent mounts in every container.
 pub(crate) const HOSTS: &str = "/etc/hosts";
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(crate) const HOSTNAME: &str = "/etc/hostname";
-
-/// The absolute form of a path in a spec or an image. A relative one counts from the container's root, and `..` is
-/// resolved by name, as runc does with a mount's destination.
-pub(crate) fn container_path(text: &str) -> PathBuf {
-    let mut path = PathBuf::from("/");
-    for component in Path::new(text).components() {
-        match component {
-            Component::Normal(name) => path.push(name),
-            Component::ParentDir => _ = path.pop(),
-            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
-        }
-    }
-    path
-}
 
 pub(crate) fn termination_log(message_path: Option<&str>) -> PathBuf {
     container_path(message_path.filter(|path| !path.is_empty()).unwrap_or("/dev/termination-log"))

@@ -9,15 +9,13 @@ use k8s_openapi::api::core::v1::{
     VolumeMount, VolumeProjection,
 };
 
-use super::mount_points::container_path;
 use crate::limits::PROJECTED_BYTES_MAX;
-use crate::pod::downward_api::{self, Facts};
-use crate::pod::environment::{Budget, TooLarge, expand};
-use crate::pod::machine::containers_of;
-use crate::pod::references::{Objects, References};
-use crate::pod::security::requested_uid;
-use crate::pod::spec_of;
 use crate::runtime::plan::{Mount, MountSource, Propagation};
+use crate::spec::downward_api::Facts;
+use crate::spec::environment::{Budget, TooLarge, expand};
+use crate::spec::references::{Objects, References};
+use crate::spec::security::requested_uid;
+use crate::spec::{container_path, containers_of, downward_api, spec_of};
 
 /// Files by their path in the volume.
 pub type Contents = BTreeMap<String, FileContent>;
@@ -307,10 +305,11 @@ fn expand_sub_path(expression: &str, env: &[(String, String)], budget: &mut Budg
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::{Expect, expect};
     use k8s_openapi::api::core::v1::{ConfigMap, Secret};
     use serde_json::json;
+
+    use super::*;
 
     fn check(volume: serde_json::Value, expected: Expect) {
         let volume: Volume = serde_json::from_value(volume).unwrap();

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use kontiki_node_agent::config::Mode;
 use kontiki_node_agent::network::routes::kernel::{Links, PodRoutes};
-use kontiki_node_agent::network::routes::table::{Mode, Node, OwnNode, routes};
+use kontiki_node_agent::network::routes::table::{Node, OwnNode, routes};
 use kontiki_node_agent::network::routes::{Network, Networks};
 use kontiki_node_agent::runtime::plan::Sandbox;
 use kontiki_node_agent::runtime::{Netlink, Runtime, RuntimeConfig, unshare_network_of_thread};

@@ -28,6 +28,7 @@ use crate::limits::{
 };
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
+use crate::spec::name_resolution::is_only_local;
 
 const PORT: u16 = 53;
 
@@ -210,7 +211,7 @@ impl Forwarder {
             return Some(answer);
         }
         // Read each time, because laptops change networks.
-        let servers = crate::pod::name_resolution::nameservers(&machine::read(&self.resolv_conf));
+        let servers = crate::spec::name_resolution::nameservers(&machine::read(&self.resolv_conf));
         for server in std::iter::repeat_n(&servers, DNS_ROUNDS).flatten() {
             let server = SocketAddr::new(*server, PORT);
             match timeout(DNS_SERVER_TIMEOUT, ask(server, query, transport)).await {
@@ -253,3 +254,12 @@ async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Resu
         }
     }
 }
+
+/// The machine's resolver configuration, with servers that pods can reach if there are any.
+pub(crate) fn resolv_conf_for_pods() -> String {
+    let own = machine::read(machine::RESOLV_CONF);
+    if is_only_local(&own) { std::fs::read_to_string(RESOLVED_UPSTREAM).unwrap_or(own) } else { own }
+}
+
+/// Lists the servers behind the stub of systemd-resolved.
+const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";

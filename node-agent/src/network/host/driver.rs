@@ -11,13 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Damage;
 use super::changes::Changed;
-use super::firewall::{base_chains, obstacle};
-use super::iptables::Filter;
-use crate::agent::AgentConfig;
+use crate::config::{AgentConfig, Mode};
 use crate::limits::{HOST_POLL_INTERVAL, HOST_SETTLE_TIME};
 use crate::network::routes::kernel::{self, pod_mtu};
-use crate::network::routes::table::Mode;
 use crate::runtime::Runtime;
+use crate::runtime::network::firewall::{base_chains, obstacle};
+use crate::runtime::network::iptables::Filter;
 use crate::runtime::network::netlink::Notices;
 
 /// Why the host's firewall drops packets of pods, with the remedy.

@@ -26,21 +26,21 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::secrets::{Keeper, Secrets};
+use self::sockets::Sockets;
 use super::certificates::{Certificates, parse, secret_names};
 use super::passwords::Passwords;
 use super::server::{Ingresses, Proxy, Rules, fallback_certificate, tls};
 use super::table::Table;
 use super::trusted::TrustedProxies;
-use crate::agent::AgentConfig;
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
 use crate::client::resumption::for_watcher;
+use crate::config::AgentConfig;
 use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
-use secrets::{Keeper, Secrets};
-use sockets::Sockets;
 
 /// The Ingresses that belong to the proxy. Changes for the first time when they are known.
 #[derive(Default)]

@@ -14,13 +14,13 @@ use kontiki_rules::network::octets;
 use super::chains::{Action, Chain, Id, Kind, Match, Name};
 use super::rules::Direction;
 use super::table::{Changes, Element};
-use crate::network::services::kernel::{commit, port_key, protocol_and_port, protocol_number};
-use crate::runtime::network::kernel_families;
+use crate::network::services::kernel::{commit, port_key, protocol_number};
 use crate::runtime::network::nftables::Side::{self, Destination, Source};
 use crate::runtime::network::nftables::{
     ADDRESS, Element as Entry, ElementValue, Expression as E, Hook, ID, PORT, PROTOCOL, Socket, Transaction, Value,
-    Verdict,
+    Verdict, protocol_and_port,
 };
+use crate::runtime::network::{kernel_families, policies_table_name};
 
 const INGRESS: &str = "ingress";
 const EGRESS: &str = "egress";
@@ -39,7 +39,7 @@ impl PolicyRules {
     /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
     #[must_use]
     pub fn new(bridge: &str) -> Self {
-        Self { table: format!("{}_policies", crate::runtime::network::table_name(bridge)), socket: None }
+        Self { table: policies_table_name(bridge), socket: None }
     }
 
     /// Replaces the whole table at once, including that of an earlier agent. Allowed connections continue.

@@ -15,19 +15,19 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::echo;
 use super::kernel::{Links, PodRoutes};
 use super::link::Link;
 use super::objects::{Location, Node};
-use super::table::{self, Hop, Mode, OwnNode, PublicKey, Routes, routes};
-use super::{LINK, Network, Networks};
-use crate::agent::AgentConfig;
+use super::table::{Hop, OwnNode, Routes, routes};
+use super::{LINK, Network, Networks, echo, table};
 use crate::client::api_backoff::{ApiBackoff, retry};
 use crate::client::resumption::for_watcher;
+use crate::config::{AgentConfig, Mode};
 use crate::limits::{
     LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK, WATCH_TIMEOUT_S,
 };
 use crate::network::host::Damage;
+use crate::runtime::network::netlink::PublicKey;
 
 /// Why pods may not reach those of other nodes. `None` until the routes are written for the first time, or if another
 /// program takes care of them.

@@ -9,18 +9,16 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
 use kontiki_rules::network::{Network, Networks, octets};
-use sha2::{Digest as _, Sha256};
 
-use super::table::{Hop, Mode, OwnNode, PublicKey, Routes};
+use super::table::{Hop, OwnNode, Routes};
+use crate::config::Mode;
 use crate::runtime::network::boundary_rules::{self, Boundary};
-use crate::runtime::network::netlink::{ETHERNET_MTU, Netlink, Route, Tunnel, Via, WireGuard};
+use crate::runtime::network::netlink::{ETHERNET_MTU, Netlink, PublicKey, Route, Tunnel, Via, WireGuard};
 use crate::runtime::network::sysctls;
+use crate::runtime::network::tunnels::{VXLAN_PORT, WIREGUARD_PORT, device_name, metric, remove_route, wireguard_name};
 
-/// Linux' own default. Some virtual switches keep the official one, 4789, for themselves.
-pub(crate) const VXLAN_PORT: u16 = 8472;
 /// What VXLAN adds to a packet: Ethernet, IPv4, UDP and its own header.
 const VXLAN_OVERHEAD: u32 = 50;
-pub(crate) const WIREGUARD_PORT: u16 = 51820;
 /// IPv4, UDP, its own header and the authentication tag.
 const WIREGUARD_OVERHEAD: u32 = 60;
 /// The least with which an interface has IPv6.
@@ -176,11 +174,7 @@ impl PodRoutes {
             // Fails if this node was a neighbour.
             let _ = netlink.delete_tunnel(interface, range.gateway(), Tunnel::to(range));
         }
-        match netlink.delete_route(Route { destination: range, metric: metric(&self.bridge) }) {
-            // The kernel has removed it with its interface.
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
-            result => result,
-        }
+        remove_route(netlink, &self.bridge, range)
     }
 
     /// The interface for tunnels. Keeps that of an earlier agent.
@@ -224,19 +218,6 @@ impl PodRoutes {
             Some(interface) => netlink.delete_link(interface),
             None => Ok(()),
         }
-    }
-
-    /// Removes the routes and the interfaces for tunnels.
-    pub(crate) fn remove(&self) -> io::Result<()> {
-        let mut netlink = Netlink::open()?;
-        self.remove_device(&mut netlink)?;
-        if let Some(interface) = netlink.index(&wireguard_name(&self.bridge))? {
-            netlink.delete_link(interface)?;
-        }
-        for route in netlink.routes(metric(&self.bridge))? {
-            self.remove_route(&mut netlink, route.destination, None)?;
-        }
-        Ok(())
     }
 }
 
@@ -291,30 +272,6 @@ pub(crate) fn pod_mtu(mode: Mode, address: IpAddr, pods: Networks) -> io::Result
     }
     let mtu = limits.into_iter().min().unwrap_or(ETHERNET_MTU);
     Ok(if pods.ipv6.is_some() { mtu.max(IPV6_MTU_MIN) } else { mtu })
-}
-
-fn wireguard_name(bridge: &str) -> String {
-    companion_name(bridge, "wg")
-}
-
-fn device_name(bridge: &str) -> String {
-    companion_name(bridge, "vx")
-}
-
-/// The name of an interface has at most 15 bytes, which the bridge's may use up.
-fn companion_name(bridge: &str, suffix: &str) -> String {
-    if bridge.len() <= 12 {
-        return format!("{bridge}-{suffix}");
-    }
-    let hash = Sha256::digest(bridge.as_bytes());
-    format!("kt{:08x}-{suffix}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
-}
-
-/// Tells the routes of this machine's agents apart. The kernel prefers the lowest, and goes on to the next one when an
-/// agent removes its routes.
-fn metric(bridge: &str) -> u32 {
-    let hash = Sha256::digest(bridge.as_bytes());
-    1000 + u32::from(u16::from_be_bytes([hash[0], hash[1]]))
 }
 
 fn failed(what: &str) -> impl FnOnce(io::Error) -> io::Error {

@@ -7,46 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::str::FromStr;
 
 use super::{Family, Network, Networks};
-
-/// Of WireGuard.
-pub type PublicKey = [u8; 32];
-
-/// `kontiki node-agent --network`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// Direct routes to machines on the same link, and tunnels to others: WireGuard if both have it, else VXLAN.
-    #[default]
-    Auto,
-    /// Only direct routes, to machines on the same link. Routers must know the way to others.
-    Routes,
-    /// Tunnels to all machines.
-    Vxlan,
-    /// Encrypted tunnels to all machines.
-    WireGuard,
-    /// Something else takes care of the routes.
-    None,
-    /// CNI plugins connect the pods.
-    Cni,
-}
-
-impl FromStr for Mode {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "auto" => Ok(Self::Auto),
-            "routes" => Ok(Self::Routes),
-            "vxlan" => Ok(Self::Vxlan),
-            "wireguard" => Ok(Self::WireGuard),
-            "cni" => Ok(Self::Cni),
-            "none" => Ok(Self::None),
-            _ => Err("must be auto, routes, vxlan, wireguard, cni or none"),
-        }
-    }
-}
+pub use crate::config::Mode;
+pub use crate::runtime::network::netlink::PublicKey;
 
 /// A node, as far as its API object shows.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -16,11 +16,13 @@ use super::conntrack::{self, Stale};
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 use crate::limits::SERVICE_CHAINS_ADDED_MAX;
+use crate::runtime::network::iptables::HIDE_CLIENT;
 use crate::runtime::network::nftables::Side::{Destination, Source};
 use crate::runtime::network::nftables::{
     ADDRESS, Element as Entry, ElementValue, Expression as E, Field, Hook, NUMBER, PORT, PROTOCOL, Socket, Transaction,
-    Value, Verdict, interface,
+    Value, Verdict, interface, protocol_and_port,
 };
+use crate::runtime::network::services_table_name;
 
 const INSIDE: &str = "inside";
 const OUTSIDE: &str = "outside";
@@ -37,9 +39,6 @@ const BACKEND: [Field; 2] = [ADDRESS, PORT];
 
 /// Choices for connections from outside have numbers from here on, since their backends may differ.
 const FIRST_OUTSIDE: u32 = 1 << 16;
-
-/// Marks packets whose source has to be hidden. The same bit as kube-proxy's.
-pub(crate) const HIDE_CLIENT: u32 = 0x4000;
 
 /// One agent's tables, one for each address family.
 #[derive(Debug)]
@@ -60,7 +59,7 @@ impl ServiceRules {
     /// Does not change anything yet: the rules of an earlier agent stay until [`replace`](Self::replace).
     #[must_use]
     pub fn new(bridge: &str, families: &[Family]) -> Self {
-        let (table, bridge, families) = (table_name(bridge), bridge.to_owned(), families.to_vec());
+        let (table, bridge, families) = (services_table_name(bridge), bridge.to_owned(), families.to_vec());
         Self { table, bridge, families, is_open: false, chains: BTreeSet::new(), chains_at_first: 0, socket: None }
     }
 
@@ -126,10 +125,6 @@ pub(crate) fn commit(transaction: Transaction<'_>, socket: &mut Option<Socket>) 
     Ok(())
 }
 
-pub(crate) fn table_name(bridge: &str) -> String {
-    format!("{}_services", crate::runtime::network::table_name(bridge))
-}
-
 /// Adds the elements of the transaction's family, and the chains that they need.
 fn add(transaction: &mut Transaction<'_>, elements: &[Element], chains: &mut BTreeSet<(Family, Target)>) {
     let family = transaction.family;
@@ -161,11 +156,6 @@ fn create_sets(transaction: &mut Transaction<'_>) {
     transaction.create_set(OWN_PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
     transaction.create_set(SOURCES, &[&client[..], &[NUMBER]].concat(), &Value::Nothing);
     transaction.create_set(CLIENTS, &client, &Value::Remembered(&BACKEND));
-}
-
-pub(crate) fn protocol_and_port(to: u32) -> [E<'static>; 2] {
-    let port = E::Header { offset: 2, length: 2, to: to + 1 };
-    [E::Meta { key: libc::NFT_META_L4PROTO, to }, port]
 }
 
 /// The key of a frontend. That of a node port is the same for all addresses.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::threshold::{Observation, Signal};
+use crate::eviction::threshold::{Observation, Signal};
 use crate::io::machine;
 use crate::node::usage::driver::Accounting;
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, Dir, FileType};
 
-use super::{ContainerUse, DiskUse, PodUse};
+use crate::eviction::{ContainerUse, DiskUse, PodUse};
 use crate::io::directory::Directory;
 use crate::io::files::Files;
 use crate::limits::MEASURED_DEPTH_MAX;

@@ -12,11 +12,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::availability::Availability;
 use super::disk_usage;
 use super::image_collection::ImageCollector;
-use super::pressure::{Pressure, Pressures};
-use super::threshold::{Resource, Shortage};
-use super::{Cause, ContainerUse, Eviction, PodUse, is_critical, message, ranking, storage};
-use crate::agent::AgentConfig;
-use crate::client::recorder::Recorder;
+use crate::client::recorder::{Note, Recorder};
+use crate::config::AgentConfig;
+use crate::eviction::pressure::{Pressure, Pressures};
+use crate::eviction::threshold::{Resource, Shortage};
+use crate::eviction::{Cause, ContainerUse, Eviction, Order, PodUse, is_critical, message, ranking, storage};
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE, SHUTDOWN_REPORT_TIME};
@@ -24,18 +24,6 @@ use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::backoff::after;
 use crate::pod::driver::pod_table::PodTable;
-use crate::pod::machine::Note;
-
-/// An order to stop a pod.
-#[derive(Debug)]
-pub(crate) struct Order {
-    pub uid: String,
-    pub eviction: Eviction,
-    pub stopped: Stopped,
-}
-
-/// Dropped when the pod has left the node, except for its logs.
-pub(crate) type Stopped = oneshot::Sender<()>;
 
 pub(crate) struct Evictor {
     pub config: Arc<AgentConfig>,

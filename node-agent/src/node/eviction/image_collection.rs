@@ -1,7 +1,7 @@
 //! Removes images that no pod needs when their disk fills up.
 //!
 //! The evictor calls it at regular intervals, and before it stops a pod for lack of disk space. Which images go is
-//! decided in [`crate::node::eviction::images`].
+//! decided in [`crate::eviction::images`].
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -9,9 +9,9 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::availability;
 use super::driver::Evictor;
-use super::images::{self, History};
-use crate::image::Image;
-use crate::image::pinned_images;
+use crate::eviction::images;
+use crate::eviction::images::History;
+use crate::image::{Image, pinned_images};
 use crate::limits::IMAGE_COLLECTION_INTERVAL_S;
 use crate::pod::backoff::after;
 

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use super::{Account, PodAccount, Report, Sample, base};
 use crate::limits::USAGE_INTERVAL;
 use crate::pod::driver::pod_table::PodTable;
-use crate::pod::status::all_containers;
 use crate::runtime::{Runtime, Usage};
+use crate::spec::all_containers;
 
 /// Where usage is read from, implemented by [`Runtime`].
 pub(crate) trait Accounting: Send + Sync {

@@ -22,12 +22,12 @@ use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client, Resource as _, ResourceExt as _};
 use serde_json::Value;
 
-use super::context::{ApiFailure, PodApi};
-use crate::client::recorder::Recorder;
+use crate::client::pod_api::{ApiFailure, PodApi, failure};
+use crate::client::recorder::{Note, Recorder};
 use crate::limits::SIGNER_WAIT;
 use crate::network::services::driver::Services;
-use crate::pod::machine::Note;
-use crate::pod::{spec_of, status_patch};
+use crate::pod::status_patch;
+use crate::spec::spec_of;
 
 pub(crate) struct KubeApi {
     client: Client,
@@ -214,18 +214,6 @@ impl PodApi for KubeApi {
 fn account_of(pod: &Pod) -> &str {
     let name = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
     name.filter(|name| !name.is_empty()).unwrap_or("default")
-}
-
-/// Maps a client error to what a pod's worker can do about it.
-pub(crate) fn failure(error: kube::Error) -> ApiFailure {
-    match error {
-        kube::Error::Api(status) => match status.code {
-            404 | 410 => ApiFailure::Gone(status.message.clone()),
-            400 | 403 | 405 | 413 | 415 | 422 => ApiFailure::Refused(status.message.clone()),
-            _ => ApiFailure::Unavailable(status.message.clone()),
-        },
-        other => ApiFailure::Unavailable(other.to_string()),
-    }
 }
 
 #[cfg(test)]

@@ -4,26 +4,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use k8s_openapi::api::certificates::v1::{ClusterTrustBundle, PodCertificateRequestStatus};
-use k8s_openapi::api::core::v1::{
-    ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret, Service,
-};
-use k8s_openapi::jiff::Timestamp;
-use serde_json::Value;
+use k8s_openapi::api::core::v1::Pod;
 
 use super::pod_table::PodTable;
-use crate::agent::PodLimits;
+pub use crate::client::pod_api::{ApiFailure, PodApi};
+use crate::config::PodLimits;
 use crate::device::Devices;
 use crate::image::Images;
 use crate::io::files::Files;
 use crate::metrics::operation;
 use crate::network::pod_rules::PodRules;
-use crate::pod::downward_api::Facts;
-use crate::pod::name_resolution::NodeNames;
-use crate::pod::references::{Objects, References};
-use crate::pod::resources::Allocatable;
 use crate::runtime::plan::{CgroupLimits, ContainerKey, ContainerPlan, Sandbox, SandboxPlan, Started};
 use crate::runtime::{CommandResult, Runtime, RuntimeError, StartError, User};
+use crate::spec::downward_api::Facts;
+use crate::spec::name_resolution::NodeNames;
+use crate::spec::references::{Objects, References};
+use crate::spec::resources::Allocatable;
 use crate::volume::csi::Csi;
 
 pub struct Context {
@@ -140,67 +136,4 @@ impl Containers for Runtime {
     fn user(&self, layers: &[PathBuf], spec: &str) -> Result<User, String> {
         crate::runtime::lookup_user(layers, spec).map_err(|error| error.to_string())
     }
-}
-
-/// API errors, by the reaction they need.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ApiFailure {
-    /// The object does not exist, or its name belongs to another one.
-    #[error("{0}")]
-    Gone(String),
-    /// The server rejected the request. A retry would not help.
-    #[error("{0}")]
-    Refused(String),
-    /// No server was able to respond. Worth a retry.
-    #[error("{0}")]
-    Unavailable(String),
-}
-
-fn no_certificates() -> ApiFailure {
-    ApiFailure::Refused("this API has no certificates".to_owned())
-}
-
-/// The API requests of a pod worker.
-#[async_trait]
-pub trait PodApi: Send + Sync {
-    async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, ApiFailure>;
-    async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, ApiFailure>;
-    async fn claim(&self, namespace: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
-    async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure>;
-    /// The handler of a RuntimeClass.
-    async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure>;
-    /// Whether the pod still exists and is not being deleted.
-    async fn is_wanted(&self, pod: &Pod) -> Result<bool, ApiFailure>;
-    /// Requests a token for the pod's service account, bound to the pod. Returns it with its expiry.
-    async fn token(
-        &self,
-        pod: &Pod,
-        audience: Option<&str>,
-        expiration_s: i64,
-    ) -> Result<(String, Option<Timestamp>), ApiFailure>;
-    /// The ClusterTrustBundles that match a field selector.
-    async fn trust_bundles(&self, _fields: &str) -> Result<Vec<ClusterTrustBundle>, ApiFailure> {
-        Err(no_certificates())
-    }
-    /// Creates a PodCertificateRequest with an empty PKCS #10 request as `proof`. Returns its name.
-    async fn request_certificate(
-        &self,
-        _pod: &Pod,
-        _source: &PodCertificateProjection,
-        _proof: Vec<u8>,
-    ) -> Result<String, ApiFailure> {
-        Err(no_certificates())
-    }
-    /// The status of such a request, after a short wait for its signer.
-    async fn await_certificate(&self, _pod: &Pod, _name: &str) -> Result<PodCertificateRequestStatus, ApiFailure> {
-        Err(no_certificates())
-    }
-    /// Applies `status` as a strategic merge patch, if the pod still has this uid.
-    async fn patch_status(&self, namespace: &str, name: &str, uid: &str, status: &Value) -> Result<(), ApiFailure>;
-    /// Deletes the object without a grace period, if the pod still has this uid.
-    async fn delete(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiFailure>;
-    /// All Services of the cluster. Waits for the first complete list.
-    async fn services(&self) -> Vec<std::sync::Arc<Service>>;
-    /// Records an Event about the pod. Never blocks or fails.
-    fn record(&self, pod: &Pod, note: crate::pod::machine::Note);
 }

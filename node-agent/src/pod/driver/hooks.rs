@@ -10,7 +10,8 @@ use kube::ResourceExt as _;
 
 use super::context::Context;
 use super::http_probe;
-use crate::pod::machine::{Machine, Note};
+use crate::client::recorder::Note;
+use crate::pod::machine::Machine;
 
 pub(crate) struct Hooks {
     context: Arc<Context>,

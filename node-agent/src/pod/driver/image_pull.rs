@@ -13,10 +13,10 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::images::HOST_IMAGE;
 
 use super::context::Context;
-use crate::image::pinned_images;
-use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pull_with_progress};
+use crate::client::recorder::Note;
+use crate::image::{Access, Credential, Image, Origin, Progress, PullError, pinned_images, pull_with_progress};
 use crate::pod::go_duration::go_duration;
-use crate::pod::machine::{ImageRef, Note};
+use crate::pod::machine::ImageRef;
 use crate::pod::pull_secrets;
 
 /// How long to wait for the registry if the image was imported.

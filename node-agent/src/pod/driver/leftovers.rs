@@ -7,8 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::context::Context;
 use crate::io::blocking;
-use crate::pod::machine::containers_of;
-use crate::volume;
+use crate::spec::containers_of;
 
 /// The uids of pods with files or NFS shares on this node.
 pub(super) async fn pods(context: &Context) -> Vec<String> {
@@ -39,5 +38,5 @@ pub(super) async fn remove(context: &Context, uid: &str) {
     if let Err(error) = blocking(move || files.remove_unknown(&name).map_err(|error| error.to_string())).await {
         tracing::warn!(pod = uid, error, "cannot remove all files of an orphan");
     }
-    volume::driver::unmount(context, uid).await;
+    super::volumes::unmount(context, uid).await;
 }

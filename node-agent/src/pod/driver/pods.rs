@@ -8,6 +8,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
@@ -19,15 +20,13 @@ use tokio::task::JoinSet;
 
 use super::context::Context;
 use super::label_check::LabelCheck;
-use super::leftovers;
-use super::quarantine;
 use super::worker::{Message, Worker};
+use super::{leftovers, quarantine};
 use crate::client::api_backoff::ApiBackoff;
 use crate::client::resumption::for_watcher;
+use crate::eviction::Order;
 use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
 use crate::network::pod_rules::OwnPod;
-use crate::node::eviction::driver::Order;
-use crate::node::reporter::NodeReporter;
 use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
@@ -45,7 +44,7 @@ struct Handle {
 
 pub(crate) struct Pods {
     evictions: mpsc::Receiver<Order>,
-    node: Arc<NodeReporter>,
+    node: Arc<dyn OwnNode>,
     context: Arc<Context>,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
@@ -63,7 +62,7 @@ impl Pods {
         context: Arc<Context>,
         restored: HashMap<String, Restored>,
         evictions: mpsc::Receiver<Order>,
-        node: Arc<NodeReporter>,
+        node: Arc<dyn OwnNode>,
     ) -> Self {
         Self {
             evictions,
@@ -369,4 +368,16 @@ fn uid_of(event: &RuntimeEvent) -> &str {
         RuntimeEvent::Exited { container, .. } => &container.pod_uid,
         RuntimeEvent::ShimLost { pod_uid } => pod_uid,
     }
+}
+
+/// What admission needs to know of this node.
+#[async_trait]
+pub(crate) trait OwnNode: Send + Sync {
+    /// The reason and message with which the node rejects a new pod, whatever its labels.
+    fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)>;
+    /// Whether the pod selects the Node as it was last seen.
+    fn is_selected_by(&self, pod: &Pod) -> bool;
+    fn is_shutting_down(&self) -> bool;
+    /// The current Node, if the API responds in time.
+    async fn read(self: Arc<Self>) -> Option<Node>;
 }

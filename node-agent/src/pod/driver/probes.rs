@@ -17,10 +17,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::context::Context;
 use super::{grpc_probe, http_probe, quarantine};
+use crate::client::recorder::Note;
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
-use crate::pod::environment::{Budget, TooLarge, expand};
-use crate::pod::machine::{Machine, Note, RunState, Verdict};
+use crate::pod::machine::{Machine, RunState, Verdict};
 use crate::pod::probe::{Counter, ProbeSeries, initial_delay};
+use crate::spec::environment::{Budget, TooLarge, expand};
 use crate::supervision::contain_async;
 
 /// Container, attempt and verdict.
@@ -290,8 +291,9 @@ fn expanded(action: &ExecAction, container: &Container) -> Result<Vec<String>, T
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn literal_variables_are_expanded_in_commands() {

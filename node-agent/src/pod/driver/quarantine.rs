@@ -11,15 +11,16 @@ use kube::ResourceExt as _;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::context::{ApiFailure, Context};
+use super::context::Context;
 use super::sandbox;
 use super::worker::Message;
 use crate::client::api_backoff::retry;
+use crate::client::pod_api::ApiFailure;
+use crate::client::recorder::Note;
 use crate::io::blocking;
 use crate::limits::{EVICTION_GRACE_S, ORPHAN_GRACE_S};
-use crate::pod::machine::{Note, containers_of};
+use crate::spec::containers_of;
 use crate::supervision::{Panic, contain_async};
-use crate::volume;
 
 pub(super) fn report(context: &Context, pod: &Pod, panic: &Panic) {
     tracing::error!(pod = pod.uid(), %panic, "contained a panic");
@@ -79,7 +80,7 @@ async fn fail(context: &Context, pod: Arc<Pod>, panic: &Panic) {
 async fn tear_down(context: &Context, pod: &Pod) {
     stop(context, pod, pod.metadata.deletion_grace_period_seconds.unwrap_or(ORPHAN_GRACE_S)).await;
     let (uid, files) = (pod.uid().unwrap_or_default(), context.files.clone());
-    volume::driver::unmount(context, &uid).await;
+    super::volumes::unmount(context, &uid).await;
     if let Err(error) = blocking(move || files.remove_unknown(&uid).map_err(|error| error.to_string())).await {
         tracing::warn!(pod = pod.uid(), error, "cannot remove all files of the pod");
     }

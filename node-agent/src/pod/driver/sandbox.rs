@@ -10,9 +10,8 @@ use kube::ResourceExt as _;
 use super::context::Context;
 use crate::client::api_backoff::retry;
 use crate::io::machine;
-use crate::pod::{name_resolution, resources, spec_of};
 use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
-use crate::volume;
+use crate::spec::{name_resolution, resources, spec_of};
 use crate::volume::disk::empty_dir_mode;
 
 const BUILT_IN: &str = "kontiki";
@@ -42,7 +41,7 @@ pub(crate) async fn remove(context: &Context, uid: &str) {
 fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     let spec = spec_of(pod);
     let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
-    let group = volume::driver::fs_group(pod);
+    let group = super::volumes::fs_group(pod);
     let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
         let source = volume.empty_dir.as_ref().filter(|source| source.medium.as_deref() == Some("Memory"))?;
         let size = resources::memory_volume_size(spec, source, &context.allocatable);
@@ -73,7 +72,7 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
 /// The current period of the node's lease, if the pod is fenced.
 async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
     // Ending a pod that cannot run elsewhere would gain nothing.
-    if fencing::delay(pod).is_none() || volume::driver::has_local(context, pod).await? {
+    if fencing::delay(pod).is_none() || super::volumes::has_local(context, pod).await? {
         return Ok(None);
     }
     // If the cluster replaces the pod after the second step, the period of the first one is over.

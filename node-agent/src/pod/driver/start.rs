@@ -14,6 +14,8 @@ use kube::ResourceExt as _;
 use rand::RngCore as _;
 
 use super::context::Context;
+use super::volumes::{make_missing_host_paths, place, probe_shares};
+use crate::client::recorder::Note;
 use crate::device::Additions;
 use crate::image::Image;
 use crate::io::blocking;
@@ -21,18 +23,17 @@ use crate::io::directory::Directory;
 use crate::io::files::write_text;
 use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
 use crate::network::services::objects::cluster_dns;
-use crate::pod::environment::{self, Inputs, services};
-use crate::pod::machine::{Input, Note, StartFailure};
-use crate::pod::resources::{self, Amounts};
-use crate::pod::security::{self, ImageUser, Privileges};
-use crate::pod::{argv, name_resolution, spec_of};
+use crate::pod::argv;
+use crate::pod::machine::Input;
 use crate::runtime::plan::{
     ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths, default_read_only_paths,
 };
 use crate::runtime::raw_bytes;
-use crate::volume::driver::{make_missing_host_paths, place, probe_shares};
-use crate::volume::mount_points::{self, container_path};
-use crate::volume::plan;
+use crate::spec::environment::{Inputs, services};
+use crate::spec::resources::Amounts;
+use crate::spec::security::{ImageUser, Privileges};
+use crate::spec::{StartFailure, container_path, environment, name_resolution, resources, security, spec_of};
+use crate::volume::{mount_points, plan};
 
 /// Annotation of a plan: the image as the spec named it.
 pub(crate) const IMAGE: &str = "image";

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PodStatus;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-use super::context::ApiFailure;
+use crate::client::pod_api::ApiFailure;
 use crate::limits::PENDING_REPORT_DELAY;
 use crate::pod::backoff::Retry;
 use crate::pod::machine::Machine;
@@ -141,8 +141,9 @@ impl StatusSync {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn an_overwritten_status_is_sent_once_more() {

@@ -12,19 +12,21 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 
-use super::context::{ApiFailure, Containers, Context, PodApi};
+use super::context::{Containers, Context};
 use super::pod_table::PodTable;
 use super::worker::{Message, Worker};
+use crate::client::pod_api::{ApiFailure, PodApi};
+use crate::client::recorder::Note;
 use crate::image::{Access, Credential, Image, ImageConfig, Images, Origin, PullError};
 use crate::io::files::Files;
 use crate::network::pod_rules::{OwnPod, PodRules};
-use crate::pod::machine::{Machine, Note};
-use crate::pod::name_resolution::NodeNames;
-use crate::pod::resources::Allocatable;
+use crate::pod::machine::Machine;
 use crate::runtime::plan::{
     CgroupLimits, ContainerKey, ContainerPlan, Exit, MountSource, Sandbox, SandboxPlan, Started,
 };
 use crate::runtime::{CommandResult, RuntimeError, StartError, User};
+use crate::spec::name_resolution::NodeNames;
+use crate::spec::resources::Allocatable;
 
 /// Fake runtime, image store and API with a log of all calls.
 #[derive(Default)]
@@ -293,7 +295,7 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
         },
         host_ips: vec!["192.0.2.1".to_owned()],
         allocatable: Allocatable::default(),
-        pod_limits: crate::agent::PodLimits::default(),
+        pod_limits: crate::config::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
     });

@@ -25,21 +25,19 @@ use super::start::{self, Start};
 use super::status_sync::{Saved, StatusSync};
 use super::{quarantine, sandbox};
 use crate::client::api_backoff::retry;
+use crate::eviction::{Eviction, Stopped};
 use crate::image::Image;
 use crate::io::blocking;
 use crate::io::files::read_start;
 use crate::limits::{TERMINATION_LOG_BYTES_MAX, TERMINATION_MESSAGE_BYTES_MAX, VOLUME_REFRESH_S};
-use crate::node::eviction::Eviction;
-use crate::node::eviction::driver::Stopped;
 use crate::pod::backoff::after;
 use crate::pod::machine::{Ending, Input, Machine, RunState, Step, Volumes};
-use crate::pod::resources::{Amounts, container_limits, pod_limits};
 use crate::pod::termination::{self, Termination};
 use crate::pod::timeline;
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{ContainerKey, Exit};
+use crate::spec::resources::{Amounts, container_limits, pod_limits};
 use crate::supervision::contain_async;
-use crate::volume;
 use crate::volume::plan::is_refreshed;
 
 /// Events from the API and the runtime.
@@ -79,7 +77,7 @@ pub struct Worker {
     images: HashMap<usize, Image>,
     status_sync: StatusSync,
     published_status: watch::Sender<PodStatus>,
-    volume_states: volume::driver::States,
+    volume_states: super::volumes::States,
     refresh_at: Timestamp,
     /// Volumes are not removed meanwhile, or the refresh would bring them back.
     is_refreshing: bool,
@@ -98,7 +96,7 @@ impl Worker {
             status_sync: StatusSync::for_new_pod(now),
             in_flight: FuturesUnordered::new(),
             images: HashMap::new(),
-            volume_states: volume::driver::states(&machine.pod),
+            volume_states: super::volumes::states(&machine.pod),
             refresh_at: after(now, SignedDuration::from_secs(VOLUME_REFRESH_S)),
             is_refreshing: false,
             deferred: Vec::new(),
@@ -205,7 +203,7 @@ impl Worker {
             let message = blocking(move || {
                 let text = read_start(&file, TERMINATION_MESSAGE_BYTES_MAX);
                 Ok(termination::message(&text, is_fallback, code, || {
-                    crate::kubelet_api::log_file::tail_text(&log, TERMINATION_LOG_BYTES_MAX)
+                    crate::pod::log_file::tail_text(&log, TERMINATION_LOG_BYTES_MAX)
                 }))
             });
             let time = |at| Timestamp::try_from(at).ok();
@@ -309,7 +307,7 @@ impl Worker {
             Step::PrepareVolumes => {
                 let states = self.volume_states.clone();
                 input(async move {
-                    match volume::driver::prepare(context, pod, states).await {
+                    match super::volumes::prepare(context, pod, states).await {
                         Ok(()) => Input::VolumesReady,
                         Err(message) => Input::VolumesFailed { message },
                     }
@@ -336,7 +334,7 @@ impl Worker {
             }),
             Step::RemoveVolumes => input(async move {
                 context.devices.release(&uid).await;
-                volume::driver::unmount(&context, &uid).await;
+                super::volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let name = uid.clone();
                 let removed = blocking(move || files.remove_volumes(&name).map_err(|error| error.to_string())).await;
@@ -347,7 +345,7 @@ impl Worker {
             }),
             Step::TearDown => input(async move {
                 context.devices.release(&uid).await;
-                volume::driver::unmount(&context, &uid).await;
+                super::volumes::unmount(&context, &uid).await;
                 let files = context.files.clone();
                 let removed = blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string())).await;
                 if let Err(error) = removed {
@@ -447,7 +445,7 @@ impl Worker {
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
         self.is_refreshing = true;
         let refreshing =
-            volume::driver::refresh(self.context.clone(), self.machine.pod.clone(), self.volume_states.clone());
+            super::volumes::refresh(self.context.clone(), self.machine.pod.clone(), self.volume_states.clone());
         self.in_flight.push(Box::pin(async move {
             refreshing.await;
             Done::Refreshed

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::{ContainerUser, ResourceRequirements};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::pod::backoff::{Backoff, Retry};
-use crate::pod::resources::Amounts;
-use crate::pod::restart::ContainerKind;
 use crate::pod::termination::Termination;
+use crate::spec::ContainerKind;
+use crate::spec::resources::Amounts;
 
 /// A container's image as shown in its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -8,12 +8,12 @@ use k8s_openapi::jiff::Timestamp;
 use super::container::ImageFailure;
 use super::stop::seconds_until;
 use super::{
-    Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState, Sandbox, StartFailure,
-    Verdict, Volumes, ephemeral_of,
+    Activity, ContainerRecord, Ending, Finished, Input, Machine, Phase, PostStart, RunState, Sandbox, Verdict, Volumes,
+    ephemeral_of,
 };
 use crate::limits::{GRACE_DEFAULT_S, ORPHAN_GRACE_S};
-use crate::pod::restart::ContainerKind;
 use crate::pod::termination::{self, Termination};
+use crate::spec::{ContainerKind, StartFailure};
 
 impl Machine {
     pub fn handle(&mut self, input: Input, now: Timestamp) {

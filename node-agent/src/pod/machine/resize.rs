@@ -8,8 +8,8 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Machine, Next, Sandbox, Step};
 use crate::pod::backoff::Retry;
-use crate::pod::resources::{Amounts, pod_amounts, reported_total};
-use crate::pod::restart::ContainerKind;
+use crate::spec::ContainerKind;
+use crate::spec::resources::{Amounts, pod_amounts, reported_total};
 
 /// Progress of the pod's resizes.
 #[derive(Debug, Default)]

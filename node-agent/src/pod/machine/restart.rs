@@ -2,11 +2,12 @@
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
-use super::{Activity, ContainerRecord, Machine, Next, containers_of};
+use super::{Activity, ContainerRecord, Machine, Next};
 use crate::limits::GRACE_DEFAULT_S;
 use crate::pod::backoff::{Backoff, after};
-use crate::pod::restart::{ContainerKind, RestartPolicy, rule_action};
+use crate::pod::restart::{RestartPolicy, rule_action};
 use crate::pod::termination::Termination;
+use crate::spec::{ContainerKind, containers_of};
 
 /// How long a container keeps running after its image has changed. A kubelet takes about this long to report the stop,
 /// and clients such as the conformance suite expect a pod that they have just patched to be still ready.

@@ -9,9 +9,8 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Finished, Machine, Phase, RunState, Sandbox};
 use crate::pod::machine::ImageRef;
-use crate::pod::restart::ContainerKind;
-use crate::pod::status::all_containers;
 use crate::pod::termination::{self, Termination};
+use crate::spec::{ContainerKind, all_containers};
 
 /// A pod's state as found on the node.
 #[derive(Debug, Clone, Default)]

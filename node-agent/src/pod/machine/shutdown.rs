@@ -3,11 +3,11 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
+use crate::eviction::{Cause, EVICTED, Eviction};
 use crate::limits::EVICTION_GRACE_S;
-use crate::node::eviction::{Cause, EVICTED, Eviction};
 use crate::pod::backoff::after;
-use crate::pod::restart::ContainerKind;
 use crate::pod::termination::DEADLINE_EXCEEDED;
+use crate::spec::ContainerKind;
 
 impl Machine {
     /// Whether containers can be ready. A deleted pod gets the traffic of Services that have no other. One that the node

@@ -6,8 +6,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use super::{Activity, Machine, Next, PostStart, RunState, Sandbox, Step, Volumes};
 use crate::pod::backoff::after;
 use crate::pod::go_duration::go_duration;
-use crate::pod::restart::ContainerKind;
-use crate::pod::{full_name, spec_of};
+use crate::spec::{ContainerKind, full_name, spec_of};
 
 /// How long the status shows ErrImagePull before it changes to ImagePullBackOff.
 const PULL_ERROR_SHOWN: SignedDuration = SignedDuration::from_secs(2);

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use super::{ContainerRecord, Ending, Machine, Next, Step, Stopping};
 use crate::limits::GRACE_AFTER_WAIT_S;
 use crate::pod::backoff::after;
-use crate::pod::restart::ContainerKind;
+use crate::spec::ContainerKind;
 
 impl Machine {
     /// Runs all hooks at once, but signals sidecars last and in reverse order, because later containers may need them.

@@ -12,7 +12,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
-use crate::node::eviction::Cause;
+use crate::eviction::Cause;
 use crate::pod::status;
 use crate::pod::termination::{self, Termination};
 

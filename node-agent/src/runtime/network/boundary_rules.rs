@@ -14,10 +14,10 @@ use super::netlink::Tunnel;
 use super::nftables::Side::{Destination, Source};
 use super::nftables::{
     ADDRESS, Element, ElementValue, Expression as E, Hook, Socket, Transaction, Value, Verdict, interface,
+    protocol_and_port,
 };
+use super::tunnels::VXLAN_PORT;
 use super::{sysctls, table_name};
-use crate::network::routes::kernel::VXLAN_PORT;
-use crate::network::services::kernel::protocol_and_port;
 
 /// The ranges of all pods: mask and first address.
 const PODS: &str = "pods";

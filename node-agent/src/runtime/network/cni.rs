@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use kontiki_rules::network::Networks;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::POD_INTERFACE;
-use crate::network::routes::Networks;
 use crate::runtime::limits::CNI_TIMEOUT;
 use crate::runtime::plan::SandboxPlan;
 

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::network::routes::Network;
+use kontiki_rules::network::Network;
+
 use crate::runtime::limits::ADDRESS_REUSE_DELAY;
 
 #[derive(Debug, Clone)]

@@ -14,10 +14,11 @@ use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use kontiki_rules::network::{Family, octets};
-pub(crate) use notices::{Notices, bind_as_agent};
-pub(crate) use routes::{Link, PROTOCOL, Route, Tunnel, Via, ip};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send, socket_with};
-pub(crate) use wireguard::WireGuard;
+
+pub(crate) use self::notices::{Notices, bind_as_agent};
+pub(crate) use self::routes::{Link, PROTOCOL, Route, Tunnel, Via, ip};
+pub(crate) use self::wireguard::WireGuard;
 
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
@@ -348,6 +349,9 @@ impl Encoder {
         self.bytes
     }
 }
+
+/// Of WireGuard.
+pub type PublicKey = [u8; 32];
 
 #[cfg(test)]
 mod tests {

@@ -12,9 +12,9 @@ use rustix::net::netlink::NETFILTER;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
 
+pub(crate) use self::expression::{Expression, Side, Verdict, interface};
+use self::expression::{encode_verdict, number};
 use super::netlink::{self, Encoder, acknowledgement};
-pub(crate) use expression::{Expression, Side, Verdict, interface};
-use expression::{encode_verdict, number};
 
 // Numbers of attributes and messages, from linux/netfilter/nf_tables.h. `libc` has only those of values.
 pub(crate) const TABLE_NAME: u16 = 1;
@@ -291,4 +291,9 @@ fn encode_element(list: &mut Encoder, element: &Element) {
             ElementValue::Bytes(bytes) => out.nested(2, |data| data.attribute(DATA_VALUE, bytes)),
         }
     });
+}
+
+pub(crate) fn protocol_and_port(to: u32) -> [Expression<'static>; 2] {
+    let port = Expression::Header { offset: 2, length: 2, to: to + 1 };
+    [Expression::Meta { key: libc::NFT_META_L4PROTO, to }, port]
 }

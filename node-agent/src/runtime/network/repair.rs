@@ -5,9 +5,10 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use kontiki_rules::network::Networks;
+
 use super::netlink::Link;
 use super::{Netlink, NodeNetwork, boundary_rules, is_port, make_bridge, stable_mac, sysctls};
-use crate::network::routes::Networks;
 
 impl NodeNetwork {
     fn networks(&self) -> Option<Networks> {

@@ -20,13 +20,12 @@ use tokio::time::{Instant, timeout};
 use super::Csi;
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
 use crate::client::outage::warn_unless_outage;
-use crate::client::recorder::Recorder;
+use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
 use crate::io::grpc;
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL, CSI_REGISTRATION_TIMEOUT,
 };
-use crate::pod::machine::Note;
 use crate::supervision::{Panic, contain_async};
 
 const REGISTRATION: &str = "/pluginregistration.Registration";

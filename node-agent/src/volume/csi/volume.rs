@@ -6,7 +6,7 @@ use kontiki_rules::csi::hash;
 use kube::ResourceExt as _;
 
 use super::messages::{AccessMode, Choice, MountVolume, Texts, VolumeCapability};
-use crate::pod::spec_of;
+use crate::spec::spec_of;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CsiVolume {

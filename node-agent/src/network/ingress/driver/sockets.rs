@@ -18,10 +18,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Served;
-use crate::agent::AgentConfig;
 use crate::client::api_backoff::retry;
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Recorder;
+use crate::config::AgentConfig;
 use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::ingress::server::{self, Proxy};
 use crate::network::problems::{Problem, Problems};

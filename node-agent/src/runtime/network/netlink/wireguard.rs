@@ -11,8 +11,7 @@ use rustix::net::netlink::GENERIC;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::routes::dump;
-use super::{CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, attributes, code, family, find};
-use crate::network::routes::table::PublicKey;
+use super::{CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, PublicKey, attributes, code, family, find};
 
 // From linux/genetlink.h and linux/wireguard.h. A command is followed by the protocol's version.
 const CONTROLLER: u16 = 16;

@@ -4,7 +4,7 @@
 use std::str::FromStr;
 
 use super::pressure::Pressure;
-use crate::pod::quantity::{binary, decimal, units};
+use crate::spec::quantity::{binary, decimal, units};
 
 /// The kubelet's defaults.
 pub const DEFAULT: &str =

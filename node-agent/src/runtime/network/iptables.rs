@@ -13,7 +13,6 @@ use std::process::{Command, Stdio};
 use kontiki_rules::network::Family;
 
 use super::firewall::{BaseChain, base_chains};
-use crate::network::services::kernel::HIDE_CLIENT;
 use crate::runtime::network::table_name;
 
 /// The kernel has two implementations, and a host may use both at once.
@@ -38,7 +37,7 @@ impl Filter {
         of_nf_tables.into_iter().filter(exists).chain(Self::legacy()).collect()
     }
 
-    pub(super) fn legacy() -> impl Iterator<Item = Self> {
+    pub(crate) fn legacy() -> impl Iterator<Item = Self> {
         let exists = |(_, file): &(Family, &str)| {
             std::fs::read_to_string(file).is_ok_and(|tables| tables.lines().any(|table| table == "filter"))
         };
@@ -47,7 +46,7 @@ impl Filter {
     }
 
     /// Adds the rules for a bridge where they are needed and missing.
-    pub(super) fn admit(self, bridge: &str) -> io::Result<()> {
+    pub(crate) fn admit(self, bridge: &str) -> io::Result<()> {
         self.run_all(&admission(&self.list()?, bridge))
     }
 
@@ -150,6 +149,9 @@ fn removal(listing: &str, chain: &str, bridge: &str) -> Vec<String> {
     let own = rules(listing, chain).into_iter().filter(|rule| rule.ends_with(&accept));
     own.map(|rule| format!("-D {chain} {rule}")).collect()
 }
+
+/// Marks packets whose source has to be hidden. The same bit as kube-proxy's.
+pub(crate) const HIDE_CLIENT: u32 = 0x4000;
 
 #[cfg(test)]
 mod tests {

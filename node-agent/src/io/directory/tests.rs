@@ -1,6 +1,7 @@
-use super::*;
 use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+
+use super::*;
 
 /// A directory that a pod can write to, next to a secret of the node.
 struct Fixture {

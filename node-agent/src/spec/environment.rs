@@ -9,11 +9,10 @@ pub(crate) mod services;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelector, Pod};
 
+pub(crate) use self::expansion::{Budget, TooLarge, expand};
 use super::downward_api::{self, Facts, FieldError};
 use super::references::{Objects, References};
 use crate::runtime::raw_bytes;
-
-pub(crate) use expansion::{Budget, TooLarge, expand};
 
 /// PATH, unless the image or the pod sets it.
 pub(crate) const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -214,11 +213,13 @@ impl Variables {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::collections::BTreeMap;
+
     use expect_test::{Expect, expect};
     use k8s_openapi::api::core::v1::{ConfigMap, Secret};
     use serde_json::json;
-    use std::collections::BTreeMap;
+
+    use super::*;
 
     fn objects() -> Objects {
         let map: ConfigMap = serde_json::from_value(json!({"data": {"color": "blue", "A": "map"}})).unwrap();

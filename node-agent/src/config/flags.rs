@@ -9,8 +9,8 @@ use k8s_openapi::jiff::SignedDuration;
 use kontiki_rules::names::{label_value, qualified_name};
 use kontiki_rules::node_labels::is_agent_label;
 
-use crate::pod::quantity;
 use crate::runtime::limits::PIDS_UNLIMITED;
+use crate::spec::quantity;
 
 /// A part of the machine that pods cannot request.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -203,9 +203,10 @@ fn render(mut resolver: Resolver) -> (String, Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::expect;
     use serde_json::json;
+
+    use super::*;
 
     fn spec(value: serde_json::Value) -> PodSpec {
         let mut value = value;

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::threshold::Resource;
 use super::{PodUse, is_critical, priority};
-use crate::pod::resources::{ephemeral_storage, pod_amounts};
-use crate::pod::spec_of;
+use crate::spec::resources::{ephemeral_storage, pod_amounts};
+use crate::spec::spec_of;
 
 /// The pod to evict so that the node regains the resource. `None` if every pod is critical.
 pub(crate) fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod, PodUse)> {
@@ -36,7 +36,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::node::eviction::DiskUse;
+    use crate::eviction::DiskUse;
 
     /// A pod with a priority, which requests and uses this much of everything.
     fn pod(name: &str, priority: i32, requested: u64, used: u64) -> (Pod, PodUse) {

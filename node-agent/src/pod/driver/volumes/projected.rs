@@ -14,7 +14,7 @@ use super::{State, fs_group, with_path};
 use crate::io::blocking;
 use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
 use crate::pod::driver::context::Context;
-use crate::pod::spec_of;
+use crate::spec::spec_of;
 use crate::volume::mount_points::MountPoints;
 use crate::volume::{certificates, disk, plan};
 

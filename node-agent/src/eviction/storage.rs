@@ -4,11 +4,9 @@
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::PodUse;
-use crate::pod::machine::containers_of;
-use crate::pod::quantity::units;
-use crate::pod::resources::ephemeral_storage;
-use crate::pod::restart::ContainerKind;
-use crate::pod::spec_of;
+use crate::spec::quantity::units;
+use crate::spec::resources::ephemeral_storage;
+use crate::spec::{ContainerKind, containers_of, spec_of};
 
 /// Whether the pod has any limit to check.
 pub(crate) fn is_limited(pod: &Pod) -> bool {
@@ -32,7 +30,7 @@ fn volume_excess(pod: &Pod, used: &PodUse) -> Option<String> {
 
 fn pod_excess(pod: &Pod, used: &PodUse) -> Option<String> {
     let limit_bytes = ephemeral_storage(spec_of(pod)).limit_bytes?;
-    let limit = crate::pod::quantity::binary(limit_bytes);
+    let limit = crate::spec::quantity::binary(limit_bytes);
     let is_over = used.disk.is_some_and(|disk| disk.bytes > limit_bytes);
     is_over.then(|| format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "))
 }
@@ -61,7 +59,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::node::eviction::{ContainerUse, DiskUse};
+    use crate::eviction::{ContainerUse, DiskUse};
 
     #[test]
     fn pods_above_their_own_limits_are_found() {

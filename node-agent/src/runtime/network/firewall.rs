@@ -48,7 +48,7 @@ impl BaseChain {
         self.table == FIREWALLD
     }
 
-    pub(super) fn sees(&self, families: &[Family]) -> bool {
+    pub(crate) fn sees(&self, families: &[Family]) -> bool {
         self.family.0 != libc::NFPROTO_IPV6 || families.contains(&Family::V6)
     }
 

@@ -4,9 +4,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::PodUse;
 use super::threshold::{Resource, Shortage};
-use crate::pod::machine::containers_of;
-use crate::pod::quantity::units;
-use crate::pod::spec_of;
+use crate::spec::quantity::units;
+use crate::spec::{containers_of, spec_of};
 
 /// The message for a pod that the node evicts because of a shortage. It names the containers that use more than they
 /// requested.
@@ -42,7 +41,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::node::eviction::{ContainerUse, DiskUse};
+    use crate::eviction::{ContainerUse, DiskUse};
 
     #[test]
     fn messages_name_the_containers_above_their_requests() {

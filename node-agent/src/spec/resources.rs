@@ -209,8 +209,9 @@ pub(crate) fn for_oom_score(spec: &PodSpec, container: &Container) -> Amounts {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn spec(containers: serde_json::Value, init: serde_json::Value) -> PodSpec {
         serde_json::from_value(json!({"containers": containers, "initContainers": init})).unwrap()

@@ -17,16 +17,16 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::plan::{self, Place};
-use super::{disk, nfs};
+pub(crate) use self::persistent::has_local;
+use self::persistent::linked;
 use crate::client::api_backoff::retry;
 use crate::client::outage::warn_unless_outage;
 use crate::io::blocking;
 use crate::io::files::Files;
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
-pub(crate) use persistent::has_local;
-use persistent::linked;
+use crate::volume::plan::Place;
+use crate::volume::{disk, nfs, plan};
 
 /// The directory of links to persistent, NFS and CSI volumes.
 const CLAIMS: &str = "kontiki~claim";

@@ -1,8 +1,9 @@
-use super::*;
 use std::os::unix::fs::symlink;
 
 use rustix::fs::{CWD, FileType, Mode};
 use rustix::mount::{MountFlags, mount};
+
+use super::*;
 
 #[test]
 fn symlinks_are_removed_and_not_followed() {

@@ -9,7 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
 use crate::client::outage::warn_unless_outage;
-use crate::pod::driver::context::{ApiFailure, PodApi};
+use crate::client::pod_api::{ApiFailure, PodApi};
 use crate::volume::certificates::{self, Verdict};
 
 /// The state of one projection.

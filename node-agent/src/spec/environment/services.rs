@@ -76,8 +76,9 @@ fn variable_name(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use expect_test::expect;
+
+    use super::*;
 
     fn service(namespace: &str, name: &str, ip: &str, ports: serde_json::Value) -> Service {
         serde_json::from_value(serde_json::json!({

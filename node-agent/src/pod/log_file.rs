@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use crate::io::directory::Directory;
 use crate::io::files::Files;
 use crate::limits::{LOG_CHUNK_BYTES, LOG_LINE_BYTES_MAX};
-use crate::pod::status::all_containers;
+use crate::spec::all_containers;
 
 /// The supported options of `kubectl logs`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -271,9 +271,11 @@ impl Changes {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use k8s_openapi::api::core::v1::{ContainerState, ContainerStateRunning, ContainerStatus};
     use std::io::Write as _;
+
+    use k8s_openapi::api::core::v1::{ContainerState, ContainerStateRunning, ContainerStatus};
+
+    use super::*;
 
     const LOG: &str = concat!(
         "2026-01-01T00:00:00.1Z stdout F one\n",

@@ -8,9 +8,9 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::is_critical;
 use crate::limits::PRESSURE_TRANSITION;
-use crate::pod::resources::qos_class;
-use crate::pod::spec_of;
 use crate::runtime::plan::QosClass;
+use crate::spec::resources::qos_class;
+use crate::spec::spec_of;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {

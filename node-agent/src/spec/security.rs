@@ -146,8 +146,9 @@ fn capabilities(own: &SecurityContext) -> Result<CapabilitySet, SecurityError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn check(pod: serde_json::Value, own: serde_json::Value, image: ImageUser) -> Result<Privileges, SecurityError> {
         let container: Container = serde_json::from_value(json!({"name": "c", "securityContext": own})).unwrap();

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::image::reference::Reference;
 use crate::image::{Image, Origin};
-use crate::pod::status::all_containers;
+use crate::spec::all_containers;
 
 /// When unused images are removed. The percentages are of the disk that holds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

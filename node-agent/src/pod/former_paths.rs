@@ -1,0 +1,3 @@
+//! What earlier releases exported here, and has moved.
+
+pub use crate::spec::{full_name, name_resolution, resources, spec_of};
