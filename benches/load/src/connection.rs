@@ -295,3 +295,7 @@ impl http_body::Body for Received {
         self.0.is_end_stream()
     }
 }
+
+pub(crate) fn closed() -> Status {
+    Status::cancelled("the stream has ended")
+}

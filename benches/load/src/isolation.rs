@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use crate::disk::Disk;
-use crate::failover::Fault;
+use crate::fault::Fault;
 use crate::netns::{Link, Network};
 
 /// Of a member with its own network.

@@ -17,6 +17,7 @@ mod disk;
 mod distance;
 mod drive;
 mod failover;
+mod fault;
 mod isolation;
 mod kubernetes;
 mod live;
@@ -29,6 +30,7 @@ mod report;
 mod responses;
 mod servers;
 mod table;
+mod tally;
 mod threads;
 mod timeline;
 mod verify;
@@ -46,11 +48,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::access::Access;
 use self::compare::Comparison;
-use self::failover::{Fault, Trial};
+use self::failover::Trial;
 use self::isolation::Isolation;
 use self::load::{Kind, Load, Loads};
 use self::measure::Sample;
 use self::servers::{Server, Servers};
+use crate::fault::Fault;
 
 /// Only the debug profile has debug assertions, and it optimises neither Kontiki nor RocksDB.
 const IS_OPTIMISED: bool = !cfg!(debug_assertions);
@@ -323,7 +326,7 @@ async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) ->
 
 async fn measure_all(arguments: &Arguments, loads: &Loads, servers: &mut Servers, results: &mut Results) -> Result<()> {
     let table = arguments.output == Output::Table;
-    let plan = drive::Plan {
+    let plan = crate::tally::Plan {
         duration: arguments.duration,
         warm_up: arguments.warm_up,
         rate: arguments.rate,
@@ -393,7 +396,12 @@ async fn start(arguments: &Arguments, isolation: Isolation) -> Result<Servers> {
 }
 
 /// Runs one load: on A alone, or on A and B in the order A B, B A, A B …
-async fn in_turn(arguments: &Arguments, load: Load, servers: &mut Servers, plan: &drive::Plan) -> Result<Vec<Sample>> {
+async fn in_turn(
+    arguments: &Arguments,
+    load: Load,
+    servers: &mut Servers,
+    plan: &crate::tally::Plan,
+) -> Result<Vec<Sample>> {
     // Keys are new only in the first round.
     let rounds = if servers.len() == 2 && load.kind != Kind::Fill { arguments.pairs } else { 1 };
     let mut samples = Vec::new();

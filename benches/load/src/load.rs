@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Result, bail};
 
-use crate::failover::Fault;
+use crate::fault::Fault;
 
 /// A load and its default number of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

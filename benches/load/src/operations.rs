@@ -13,19 +13,17 @@ use kontiki_api::etcdserverpb::lease_client::LeaseClient;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
-use rand::Rng as _;
-use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, is_outage, persist};
-use crate::drive::{Operate, Tally};
+use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, is_outage, persist};
 use crate::load::{Kind, Load};
 use crate::servers::Server;
-use crate::watchers;
+use crate::tally::{Operate, Tally};
 
 /// Number of keys for puts and gets.
 const KEYS: u32 = 10_000;
@@ -61,7 +59,6 @@ impl Keys {
 pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<()> {
     let (prefix, count) = match load.kind {
         Kind::Get | Kind::GetSerializable | Kind::Mixed => ("spread", KEYS),
-        Kind::WatchResume => return watchers::make_history(server, keys, load.clients).await,
         Kind::Range(count) => ("range", count),
         _ => return Ok(()),
     };
@@ -278,10 +275,6 @@ impl KeepAlive {
         requests.send(renewal).await.map_err(|_| closed())?;
         Ok((requests, self.client.lease_keep_alive(ReceiverStream::new(waiting)).await?.into_inner()))
     }
-}
-
-pub(crate) fn closed() -> Status {
-    Status::cancelled("the stream has ended")
 }
 
 impl Operate for KeepAlive {

@@ -14,8 +14,7 @@ use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt as _;
 
-use crate::connection::Connection;
-use crate::operations::closed;
+use crate::connection::{Connection, closed};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// gRPC's prefix of every message: compression flag and length.

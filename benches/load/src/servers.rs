@@ -23,7 +23,7 @@ use crate::access::Access;
 use crate::connection::{self, Connection};
 use crate::disk::Disk;
 use crate::distance::Distance;
-use crate::failover::Fault;
+use crate::fault::Fault;
 use crate::isolation::{Isolation, Site};
 use crate::measure::{Usage, micros};
 use crate::netns::Link;

@@ -16,11 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
-use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, persist};
-use crate::drive::{Operate, Pace, Plan, Tally, Window};
-use crate::operations::{Keys, closed, get, key, put};
+use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, persist};
+use crate::operations::{Keys, get, key, put};
 use crate::responses;
 use crate::servers::Server;
+use crate::tally::{Operate, Pace, Plan, Tally, Window};
 use crate::threads::PinnedConnection;
 use crate::watch_stream::WatchStream;
 

@@ -1,0 +1,158 @@
+//! What the clients of a run share: its parameters, its window, and the tally of their operations.
+
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use tonic::Status;
+
+use crate::measure::{histogram, micros};
+
+/// Parameters of a run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan {
+    pub duration: Duration,
+    pub warm_up: Duration,
+    /// Operations per second of an open loop. `None` is a closed loop: each client waits for a response before its next
+    /// request.
+    pub rate: Option<u32>,
+    pub clients: Option<u32>,
+    pub value_bytes: usize,
+    /// Number of keys of the load `fill`.
+    pub keys: u32,
+}
+
+/// Start of a run, and the measured interval.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    pub begin: Instant,
+    pub from: Instant,
+    pub until: Instant,
+}
+
+impl Window {
+    pub(crate) fn starting_now(plan: &Plan) -> Self {
+        let begin = Instant::now();
+        let from = begin + plan.warm_up;
+        Self { begin, from, until: from + plan.duration }
+    }
+
+    pub(crate) fn counts(&self, at: Instant) -> bool {
+        at >= self.from && at < self.until
+    }
+}
+
+/// Results within the window.
+pub(crate) struct Tally {
+    pub latency: Histogram<u64>,
+    pub operations: u64,
+    pub errors: u64,
+    pub error: Option<String>,
+    /// The longest time for which a client got only errors.
+    pub gap: Duration,
+    /// When the first of the latest operations that failed was due.
+    failing_since: Option<Instant>,
+    /// The time in which these operations ran.
+    pub span: Option<(Instant, Instant)>,
+}
+
+impl Default for Tally {
+    fn default() -> Self {
+        Self {
+            latency: histogram(),
+            operations: 0,
+            errors: 0,
+            error: None,
+            gap: Duration::ZERO,
+            failing_since: None,
+            span: None,
+        }
+    }
+}
+
+impl Tally {
+    pub(crate) fn over(span: (Instant, Instant)) -> Self {
+        Self { span: Some(span), ..Self::default() }
+    }
+
+    pub(crate) fn note(&mut self, window: &Window, from: Instant, outcome: Result<(), Status>) {
+        if window.counts(from) {
+            self.count(from, outcome);
+        }
+    }
+
+    pub(crate) fn count(&mut self, from: Instant, outcome: Result<(), Status>) {
+        let failing_since = match outcome {
+            Ok(()) => {
+                self.operations += 1;
+                self.latency.saturating_record(micros(from.elapsed()));
+                self.failing_since.take()
+            }
+            Err(status) => {
+                self.errors += 1;
+                self.error.get_or_insert_with(|| status.message().to_owned());
+                Some(*self.failing_since.get_or_insert(from))
+            }
+        };
+        self.gap = self.gap.max(failing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+    }
+
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.latency.add(&other.latency).expect("all have the same bounds");
+        self.operations += other.operations;
+        self.add_failures(other);
+    }
+
+    pub(crate) fn add_failures(&mut self, other: &Self) {
+        self.errors += other.errors;
+        self.gap = self.gap.max(other.gap);
+        if self.error.is_none() {
+            self.error.clone_from(&other.error);
+        }
+    }
+}
+
+/// One operation of a client.
+pub(crate) trait Operate: Send + 'static {
+    fn operate(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
+}
+
+/// Schedules the operations of one client of an open loop.
+pub(crate) struct Pace {
+    next: Instant,
+    every: Duration,
+}
+
+impl Pace {
+    pub(crate) fn of(rate: u32, clients: u32, number: u32, begin: Instant) -> Self {
+        let every = Duration::from_secs(1) * clients / rate;
+        Self { next: begin + every * number / clients, every }
+    }
+
+    /// Waits until the next operation is due, and returns the time from which to measure it: its due time if slow
+    /// responses have delayed the client, else now, so that late timers are not charged to the server.
+    pub(crate) async fn due(&mut self) -> Instant {
+        let due = self.next;
+        self.next += self.every;
+        if Instant::now() > due {
+            return due;
+        }
+        tokio::time::sleep_until(due.into()).await;
+        Instant::now()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_lasts_from_the_first_failure_to_the_next_success() {
+        let (mut tally, now) = (Tally::default(), Instant::now());
+        let ago = |seconds| now - Duration::from_secs(seconds);
+        tally.count(ago(9), Ok(()));
+        tally.count(ago(4), Err(Status::unavailable("down")));
+        tally.count(ago(2), Err(Status::unavailable("still down")));
+        tally.count(ago(0), Ok(()));
+        assert_eq!((tally.gap.as_secs(), tally.errors, tally.failing_since), (4, 2, None));
+    }
+}
