@@ -4,15 +4,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks do I/O")]
 
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use kontiki_store::io::disk::LocalDisk;
 use kontiki_store::io::random::SystemRandom;
-use kontiki_store::io::wal::{Wal, WalOptions};
 use kontiki_store::limits::LOG_SEGMENT_BYTES;
+use kontiki_store::wal::{Wal, WalOptions};
 use kontiki_store::wal_format::segment::Owner;
 use kontiki_store::wal_format::{Entry, EntryId};
 use tempfile::TempDir;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_control::scheduler::decide::schedule;
-use kontiki_control::scheduler::view::ClusterView;
+use kontiki_scheduler::decide::schedule;
+use kontiki_scheduler::view::ClusterView;
 use serde_json::json;
 
 fn node(n: usize) -> Node {

@@ -4,8 +4,8 @@
 
 use std::path::PathBuf;
 
-use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane};
+use kontiki_control::storage::Storage;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,9 +1,8 @@
 //! The Kubernetes API server.
 //!
-//! A request enters through [`http`], and [`api`] executes its verb against [`etcd`] or the [`watch_cache`]. These
-//! modules and their helpers do I/O. [`admission`], [`audit`], [`fairness`] and [`openapi`] are pure.
+//! A request enters through [`http`], and [`api`] executes its verb against [`crate::storage`] or the [`watch_cache`]. These
+//! modules and their helpers do I/O. [`kontiki_auth::admission`], [`audit`], [`fairness`] and [`openapi`] are pure.
 
-pub(crate) mod admission;
 pub(crate) mod api;
 pub mod audit;
 pub(crate) mod authorizers;
@@ -12,8 +11,8 @@ mod bound_pods;
 pub(crate) mod compaction;
 mod conversion;
 pub(crate) mod definitions;
-pub mod etcd;
 mod fairness;
+mod former_paths;
 pub(crate) mod http;
 pub mod identity;
 mod openapi;
@@ -22,3 +21,6 @@ mod review_webhook;
 pub mod revocation;
 pub(crate) mod token_webhook;
 mod watch_cache;
+
+#[doc(hidden)]
+pub use self::former_paths::*;

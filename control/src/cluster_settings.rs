@@ -12,7 +12,7 @@ use kontiki_rules::network::Networks;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::apiserver::etcd::{Storage, StoreFailure, Written};
+use crate::storage::{Storage, StoreFailure, Written};
 
 pub const POD_NETWORK: &str = "pod-network";
 pub const SERVICE_NETWORK: &str = "service-network";

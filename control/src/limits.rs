@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+pub use kontiki_auth::limits::*;
+pub use kontiki_controllers::limits::CONTROLLERS_SILENCE_MAX;
+pub use kontiki_informers::limits::FOREIGN_MESSAGE_LENGTH_MAX;
+
 /// Larger request bodies get 413, as in Kubernetes.
 pub const REQUEST_BODY_SIZE_MAX: usize = 3 << 20;
 /// Largest gRPC message from the store, such as a page of a list. Larger ones fail the request.
@@ -98,26 +102,11 @@ pub const LARGE_BODIES_SIZE_PER_NAMESPACE_MAX: usize = REQUEST_BODY_SIZE_MAX;
 pub const UNREADABLE_NAMED_MAX: usize = 10;
 /// How long the response to a request that has panicked waits for its Event to be written.
 pub const PANIC_EVENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Combinations of verb, group, resource and name that a user without `escalate` or `bind` may grant at once. More get
-/// 403.
-pub const GRANTS_MAX: usize = 100_000;
 
 /// Larger bodies are left out of audit events, which then have the annotation `audit.k8s.io/truncated`.
 pub const AUDITED_BODY_SIZE_MAX: usize = REQUEST_BODY_SIZE_MAX;
 /// Smaller responses are never compressed. Upstream's value.
 pub const COMPRESSED_SIZE_MIN: u64 = 128 << 10;
-
-/// Shortest lifetime of a ServiceAccount token. Shorter requests get 422.
-pub const TOKEN_EXPIRATION_S_MIN: u64 = 600;
-
-/// Lifetime of a ServiceAccount token if the request names none.
-pub const TOKEN_EXPIRATION_S_DEFAULT: u64 = 3600;
-
-/// Longest lifetime of a ServiceAccount token. Longer requests are capped.
-pub const TOKEN_EXPIRATION_S_MAX: u64 = 1 << 32;
-
-/// Accepted clock skew between servers when one verifies another's fresh token.
-pub const TOKEN_CLOCK_SKEW_S: u64 = 60;
 
 /// How long an OpenID Connect provider may take to send its keys.
 pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -126,12 +115,8 @@ pub const PROVIDER_INTERVAL: Duration = Duration::from_secs(10);
 /// Size of a provider's configuration and keys.
 pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
 
-/// Longest timeout that an authorization webhook may be given. Upstream's value.
-pub const AUTHORIZER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Cached verdicts per authentication or authorization webhook. A full cache is emptied, of refused tokens first.
 pub const CACHED_VERDICTS_MAX: usize = 8192;
-/// Tokens per key whose signatures are known to be valid. When there are more, all are verified again.
-pub const VERIFIED_TOKENS_MAX: usize = 16_384;
 /// JSON of the objects of one resource that stay parsed for admission and authentication. Past it, all are dropped.
 pub const PARSED_JSON_SIZE_MAX: usize = 256 << 10;
 /// Idle connections to webhooks and aggregated API servers, all together. Past it, the oldest is closed.
@@ -154,8 +139,6 @@ pub const REVIEW_RETRY_MAX: Duration = Duration::from_secs(1);
 pub const TOKEN_REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// Calls of it in flight; further ones wait.
 pub const TOKEN_REVIEWS_AT_ONCE_MAX: usize = 64;
-/// Characters that are kept of the error message of such a webhook, or of a metrics adapter.
-pub const FOREIGN_MESSAGE_LENGTH_MAX: usize = 512;
 
 /// How long an aggregated API server may take to list its resources. Then it is unavailable.
 pub const AGGREGATED_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -170,14 +153,6 @@ pub const OBJECTS_PER_CONVERSION_MAX: usize = 100;
 /// Longest name of a field manager. Longer ones get 422, and longer user agents are cut.
 pub const FIELD_MANAGER_SIZE_MAX: usize = 128;
 
-/// Lifetime of issued certificates. They are renewed after two thirds of it.
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// Lifetime of the cluster's CA certificates, which are not renewed.
-pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-
-/// How far certificates are backdated, for machines whose clocks are behind.
-pub const CERTIFICATE_BACKDATING_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the leader deletes the records of kubeconfigs and revocations that have expired.
 pub const RECORD_COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
@@ -217,8 +192,6 @@ pub const USAGE_SUMMARY_SIZE_MAX: usize = 4 << 20;
 pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the leader counts the nodes, to choose the pace of their heartbeats.
 pub(crate) const NODE_COUNT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a leader's controllers may take to start, or be stuck. Then `/readyz` fails.
-pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Combinations of labels in the metrics of requests. Further ones are not counted.
 pub const REQUEST_SERIES_MAX: usize = 4096;
 
@@ -241,8 +214,6 @@ pub const REWRITES_AT_ONCE: usize = 16;
 pub const TOKEN_AGE_S_MAX: u64 = 24 * 3600;
 /// Time for a renewed token to reach its volume, and for the pod to read it.
 pub const TOKEN_RELOAD_S: u64 = 300;
-/// Retired CAs whose clients can still verify the servers. Clients of older ones need the current CA.
-pub const FORMER_CAS_MAX: usize = 4;
 
 /// The default size of the history of objects, in bytes. Beyond it, the oldest records go.
 pub const RECORDS_SIZE_DEFAULT: usize = 96 << 20;
@@ -275,3 +246,6 @@ pub(crate) const PLAN_STEPS_MAX: usize = 100_000;
 pub(crate) const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The same while the store has no record of it.
 pub(crate) const IDENTITY_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+// Otherwise one controller alone would overflow its queue.
+const _: () = assert!(kontiki_controllers::limits::REQUESTS_AT_ONCE_MAX <= WAITING_PER_USER_MAX);

@@ -14,8 +14,9 @@ mod tests;
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
-use kontiki_kinds::catalog::json_fields::text;
-use kontiki_kinds::verbs::meta;
+use kontiki_informers::resource::Resource;
+use kontiki_informers::untyped::Untyped;
+use kontiki_kinds::catalog::json_fields::{meta, text};
 use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -25,8 +26,6 @@ use self::rehearsal::Rehearsal;
 use self::sandbox::{Sandbox, built_in};
 use crate::clock;
 use crate::history::delta::{essence, mask};
-use crate::informers::resource::Resource;
-use crate::informers::untyped::Untyped;
 
 #[derive(Clone, Debug, Default)]
 pub struct Plan {

@@ -15,14 +15,12 @@ mod state;
 
 use std::fmt;
 
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use clients::record_node;
-pub(crate) use follow::Follower;
-pub use state::{Report, State};
-
-use crate::apiserver::etcd::Storage;
+pub(crate) use self::follow::{Follower, Settings};
+pub use self::state::{Report, State};
+pub use crate::local_member::LocalMember;
+use crate::storage::Storage;
 
 /// The keys that can be replaced, in the order in which they are. The store's CA comes first, because a server that has
 /// been removed could ask for the others with it.
@@ -136,27 +134,6 @@ impl fmt::Display for Record {
     }
 }
 
-/// The store member in this process.
-pub trait LocalMember: fmt::Debug + Send + Sync {
-    fn id(&self) -> u64;
-    /// The Raft term, which changes with every election.
-    fn term(&self) -> u64 {
-        0
-    }
-    /// The revision since which this member has run and had a leader, but for quick elections.
-    fn steady_revision(&self) -> Option<u64> {
-        None
-    }
-    /// The store's quota in bytes, if it has one.
-    fn quota(&self) -> Option<u64> {
-        None
-    }
-    /// Asks for a data format, and tells whether it is in use.
-    fn request_format(&self, format: u16) -> bool;
-    /// Removes compacted values from the disk.
-    fn defragment(&self) -> BoxFuture<'_, ()>;
-}
-
 /// Describes the unfinished rotation. `None` if there is none, or if the store does not answer.
 pub async fn in_progress(storage: &Storage) -> Option<String> {
     Some(State::read(storage).await.ok()?.record?.to_string())
@@ -166,9 +143,9 @@ pub async fn in_progress(storage: &Storage) -> Option<String> {
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
     #[error(transparent)]
-    Store(#[from] crate::apiserver::etcd::StoreFailure),
+    Store(#[from] crate::storage::StoreFailure),
     #[error(transparent)]
-    Pki(#[from] crate::pki::PkiError),
+    Pki(#[from] kontiki_auth::pki::PkiError),
     #[error(transparent)]
     Api(#[from] kontiki_schema::status::ApiError),
     #[error("{0}")]

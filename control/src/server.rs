@@ -8,6 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use kontiki_auth::authentication::provider::Provider;
+use kontiki_auth::authentication::user;
+use kontiki_auth::authentication::user::{AUTHENTICATED, MASTERS};
+use kontiki_auth::authentication::webhook::TokenWebhook;
+use kontiki_auth::authorization::chain;
+use kontiki_auth::authorization::chain::Authorizer;
+use kontiki_auth::pki::{ClusterPki, CurrentTls, Identity, PkiError};
+use kontiki_controllers::watchdog::Watchdog;
+use kontiki_controllers::{ClientFactory, ControllersConfig};
 use kontiki_encodings::metrics::Page;
 pub use kontiki_kinds::admission::configuration::Configuration as AdmissionConfiguration;
 pub use kontiki_kinds::catalog::PodNetwork;
@@ -19,19 +28,13 @@ use tokio_util::sync::CancellationToken;
 use crate::apiserver::api::Api;
 use crate::apiserver::audit::AuditLog;
 use crate::apiserver::bootstrap::Registration;
-use crate::apiserver::etcd::Storage;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
 use crate::apiserver::{authorizers, bootstrap, compaction, definitions, revocation};
-use crate::auth::authentication::provider::Provider;
-use crate::auth::authentication::user::{self, AUTHENTICATED, MASTERS};
-use crate::auth::authentication::webhook::TokenWebhook;
-use crate::auth::authorization::chain::{self, Authorizer};
-use crate::controllers::{ClientFactory, ControllersConfig};
-use crate::pki::{ClusterPki, CurrentTls, Identity, PkiError};
-use crate::pulse::Pulse;
-use crate::rotation::{Follower, LocalMember};
+use crate::local_member::LocalMember;
+use crate::rotation::Follower;
+use crate::storage::Storage;
 pub use crate::tasks::TaskFailure;
 use crate::tasks::Tasks;
 
@@ -59,7 +62,7 @@ pub struct ControlConfig {
     /// The store member in this process, if there is one.
     pub member: Option<Arc<dyn LocalMember>>,
     /// For the resources that it names, replaces the encryption keys in `pki`.
-    pub encryption: Option<crate::encryption::Configuration>,
+    pub encryption: Option<crate::storage::encryption::Configuration>,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
     /// Is asked about all other tokens.
@@ -101,7 +104,7 @@ impl ControlConfig {
             authorizers: chain::built_in(),
             admission: AdmissionConfiguration::default(),
             audit: None,
-            certificate_lifetime: crate::limits::CERTIFICATE_LIFETIME,
+            certificate_lifetime: kontiki_auth::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
             controllers: ControllersConfig::default(),
             stretches_heartbeats: true,
@@ -176,7 +179,7 @@ impl ControlPlane {
             tracing::warn!("admission configuration: {warning}");
         }
         let advertised = advertised(&config, address);
-        let (tasks, pulse) = (Tasks::default(), Pulse::default());
+        let (tasks, watchdog) = (Tasks::default(), Watchdog::default());
         let shutdown = &tasks.shutdown;
 
         let folder = config.data_dir.join("pki");
@@ -184,7 +187,13 @@ impl ControlPlane {
         let (hostnames, addresses) = certificate_names(&config, &advertised);
         let shared_addresses = addresses.iter().copied().filter(|address| *address != config.address).collect();
         let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| pki.api_tls(hostnames.clone(), addresses.clone()))?);
-        let keys = Follower::start(&config, storage.clone(), pki.clone()).await?;
+        let key_settings = crate::rotation::Settings {
+            folder: config.data_dir.join("pki"),
+            given: config.encryption.clone(),
+            member: config.member.clone(),
+            peer_certificate_lifetime: config.admits_servers.then_some(config.certificate_lifetime),
+        };
+        let keys = Follower::start(key_settings, storage.clone(), pki.clone()).await?;
 
         let pod_security = config.admission.pod_security.clone();
         let api = Api::new(
@@ -198,12 +207,12 @@ impl ControlPlane {
         tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
         tasks.spawn_essential("history watch", api.clone().follow_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);
-        let encryption = crate::encryption::digest(config.encryption.as_ref());
+        let encryption = crate::storage::encryption::digest(config.encryption.as_ref());
         let join =
             JoinConfig { pki: pki.clone(), server_keys, shared_addresses, encryption, unstarted: Default::default() };
         let access = Access::new(join, &config.providers, token_webhook, authorizers, config.audit.clone())?;
         let pace = Announcer::new(config.member.clone());
-        let http = HttpServer::new(api.clone(), access, pulse.clone(), pace.clone(), shutdown.clone());
+        let http = HttpServer::new(api.clone(), access, watchdog.clone(), pace.clone(), shutdown.clone());
         let pace = pace.run(storage.clone(), leadership.clone(), config.stretches_heartbeats, shutdown.clone());
         tasks.spawn_essential("pace of heartbeats", pace);
         let server = http.clone();
@@ -240,7 +249,7 @@ impl ControlPlane {
         let (mut config, revocations) = (config, http.revocations().clone());
         config.controllers.signer = Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
         let leading =
-            run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, pulse, shutdown.clone());
+            run_while_leading(config, pki.clone(), clients.clone(), storage, leadership, watchdog, shutdown.clone());
         tasks.spawn_essential("controllers and scheduler", leading);
         tracing::info!(%address, "serving the Kubernetes API");
         Ok(Running { address, api_address, registration, pki, client, clients, http, member, tasks })
@@ -378,7 +387,7 @@ async fn run_while_leading(
     clients: ClientFactory,
     storage: Storage,
     mut leadership: watch::Receiver<bool>,
-    pulse: Pulse,
+    watchdog: Watchdog,
     shutdown: CancellationToken,
 ) {
     let mut controllers = config.controllers.clone();
@@ -396,7 +405,7 @@ async fn run_while_leading(
         let mut restores = storage.restores().subscribe();
         let work = async {
             if config.run_controllers {
-                crate::controllers::lead(&clients, &controllers, &pulse, &term).await;
+                kontiki_controllers::lead(&clients, &controllers, &watchdog, &term).await;
             }
         };
         let watch_leadership = async {

@@ -2,11 +2,10 @@
 //!
 //! A server that has lost its scheduler or a watch cache would stay leader and look healthy. So the first task that
 //! ends early is reported through [`Tasks::failed`], and the program exits. What a single object can cause must
-//! therefore not end a task, or it would do so at every start: such work runs in [`contained`].
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
+//! therefore not end a task, or it would do so at every start: such work runs in [`kontiki_informers::panics::contained`].
 
 use futures::FutureExt as _;
+use kontiki_informers::panics::contained_async;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -71,19 +70,6 @@ impl Tasks {
         self.tracker.wait().await;
     }
 }
-
-/// Runs work on one object. `None` if it panics; the panic hook has printed where.
-pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(work)).ok()
-}
-
-/// [`contained`] for a future.
-pub(crate) async fn contained_async<T>(work: impl Future<Output = T>) -> Option<T> {
-    AssertUnwindSafe(work).catch_unwind().await.ok()
-}
-
-/// Reason of the Events that report a contained panic.
-pub(crate) const PANIC_REASON: &str = "InternalError";
 
 #[cfg(test)]
 mod tests {

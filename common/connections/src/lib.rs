@@ -19,11 +19,12 @@ pub mod limits;
 mod on_wake;
 mod request_body;
 mod response_body;
+pub mod semaphores;
 pub mod table;
 pub mod unverified_tls;
 
-pub use gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
-pub use limits::raise_descriptor_limit;
-pub use on_wake::OnWake;
-pub use request_body::RequestBody;
-pub use response_body::ResponseBody;
+pub use self::gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
+pub use self::limits::raise_descriptor_limit;
+pub use self::on_wake::OnWake;
+pub use self::request_body::RequestBody;
+pub use self::response_body::ResponseBody;

@@ -1,8 +1,9 @@
 //! What the API server does with an object, from its pure parts and without a store.
 
 use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Plugin, View, Warnings};
-use kontiki_kinds::catalog::{Context, Kind, Ranges, User};
-use kontiki_kinds::verbs::{self, DeleteOptions, Target, Update};
+use kontiki_kinds::catalog::{Context, Kind, Ranges, Target, User};
+use kontiki_kinds::verbs;
+use kontiki_kinds::verbs::{DeleteOptions, Update};
 use kontiki_schema::apply::{self, Writer};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::{patch, strict};
@@ -28,7 +29,7 @@ impl View for EmptyCluster {
 }
 
 fn context(kind: &Kind, object: &Value) -> Context {
-    let uid = format!("{}-{:.40}", kind.resource, verbs::meta(object, "name"));
+    let uid = format!("{}-{:.40}", kind.resource, kontiki_kinds::catalog::json_fields::meta(object, "name"));
     let user = User::new("admin", vec!["system:masters".to_owned()]);
     Context { now: NOW.to_owned(), uid, name_suffix: "x7k2p".to_owned(), user }
 }
@@ -46,7 +47,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
     let decoded = strict::check(&kind.gvk(), sent.to_string().as_bytes())?.value;
     let status = decoded.get("status").filter(|_| kind.subresource("status").is_some()).cloned();
     let mut object = verbs::prepare_create(kind, namespace, decoded, &ctx)?;
-    let name = verbs::meta(&object, "name").to_owned();
+    let name = kontiki_kinds::catalog::json_fields::meta(&object, "name").to_owned();
     let write = Attributes {
         operation: Operation::Create,
         kind,
@@ -94,7 +95,7 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
     let update = |new| verbs::update(kind, kind.namespaced.then_some(NAMESPACE), stored, new, Target::Main, &ctx);
     let mut changed = sent.clone();
     changed["metadata"]["labels"]["changed"] = "yes".into();
-    verbs::set_meta(&mut changed, "managedFields", None);
+    kontiki_kinds::catalog::json_fields::set_meta(&mut changed, "managedFields", None);
     if let Ok(mut patched) = patch::strategic(stored, &changed, &kind.gvk()) {
         apply::track_update(kind.type_ref(), Some(stored), &mut patched, &writer("patcher", &api_version));
         let _ = update(patched);

@@ -15,7 +15,6 @@ pub mod limit_ranger;
 pub mod ownership;
 pub mod persistent_volume_claim_resize;
 pub mod pod_resize_validator;
-pub(crate) mod pod_resources;
 pub mod pod_security;
 pub mod pod_topology_labels;
 pub mod priority;

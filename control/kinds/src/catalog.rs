@@ -49,23 +49,29 @@ pub mod label_selector;
 mod pod_network;
 mod scale;
 
+pub(crate) mod metadata;
+pub(crate) mod pod_resources;
+pub mod selector;
+mod target;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use builtin::{kind, kinds};
-pub use catalog::Catalog;
-pub use claims::{Claim, Claims, Taken};
-pub use columns::{
+use kontiki_rules::network::{Network, Networks};
+
+pub use self::builtin::{kind, kinds};
+pub use self::catalog::Catalog;
+pub use self::claims::{Claim, Claims, Taken};
+pub use self::columns::{
     AGE_COLUMN, CREATED_AT_COLUMNS, Column, DEFAULT_COLUMNS, NAME_COLUMN, age_cell, created_at_cells, name_cell,
     published,
 };
-pub use definition::{Kind, Subresource};
-use kontiki_rules::network::{Network, Networks};
-pub use pod_network::PodNetwork;
-pub use strategy::Strategy;
-pub use user::User;
+pub use self::definition::{Kind, Subresource};
+pub use self::pod_network::PodNetwork;
+pub use self::strategy::Strategy;
+pub use self::target::Target;
+pub use self::user::User;
 
 /// What a verb needs to know about a request besides the object. The HTTP edge supplies time and random values.
 #[derive(Clone, Debug)]
@@ -100,4 +106,10 @@ impl Default for Ranges {
             load_balancers: Vec::new(),
         }
     }
+}
+
+/// `v1` or `coordination.k8s.io/v1`.
+#[must_use]
+pub fn group_version(group: &str, version: &str) -> String {
+    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }

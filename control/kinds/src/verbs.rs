@@ -7,23 +7,22 @@
 mod create;
 mod delete;
 pub mod list;
-pub(crate) mod metadata;
-pub mod selector;
 pub mod table;
 mod update;
 
-pub use create::{NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create};
-pub use delete::{DeleteOptions, Deletion, delete};
-pub use update::{Target, Update, check_patched_uid, finish_update, prepare_update, update};
-
 use std::collections::HashSet;
 
-use serde_json::Value;
-
-use crate::catalog::Kind;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
 use kontiki_schema::{Gvk, json, nesting, stored, strict, structural};
+use serde_json::Value;
+
+pub use self::create::{NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create};
+pub use self::delete::{DeleteOptions, Deletion, delete};
+pub use self::update::{Update, check_patched_uid, finish_update, prepare_update, update};
+use crate::catalog::Kind;
+pub use crate::catalog::json_fields::{meta, set_meta};
+pub use crate::catalog::{Target, group_version, selector};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of custom resources may have
 /// a meaning. Their schema has removed the others.
@@ -117,12 +116,6 @@ fn drop_nulls(value: &mut Value) {
     }
 }
 
-/// `v1` or `coordination.k8s.io/v1`.
-#[must_use]
-pub fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
-}
-
 /// Checks that a body has the kind that its path implies, and fills in missing `apiVersion` and `kind`.
 pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
     // Upstream decodes a custom resource of any kind, and finds the mistake in validation.
@@ -197,26 +190,6 @@ fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option
             wanted.kind
         )
     })
-}
-
-/// A string field of `metadata`, or `""`.
-#[must_use]
-pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
-    let metadata = json::pointer(object, "/metadata").and_then(Value::as_object);
-    metadata.and_then(|metadata| json::member(metadata, field)?.as_str()).unwrap_or_default()
-}
-
-/// Sets a field of `metadata`. `None` removes it.
-pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
-    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    match value {
-        Some(value) => {
-            metadata.insert(field.to_owned(), value);
-        }
-        None => {
-            metadata.shift_remove(field);
-        }
-    }
 }
 
 /// Whether two objects are equal apart from their `resourceVersion`, so that no write is needed.

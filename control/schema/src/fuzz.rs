@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::apply::{self, Writer};
-use crate::cel::{self, Budget, Place, Program};
-use crate::structural::Columns;
+use crate::structural::cel::{Budget, Place, Program};
+use crate::structural::{Columns, cel};
 use crate::table::Table;
 use crate::types::TypeRef;
 use crate::{Gvk, patch, protobuf, stored, strict};

@@ -5,8 +5,9 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests set up their own environment"))]
 
+pub use self::structural::cel;
+
 pub mod apply;
-pub mod cel;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod json;

@@ -34,17 +34,16 @@ pub(crate) mod pattern;
 
 use serde_json::Value;
 
-pub use columns::Columns;
-pub use defaults::apply_defaults;
-pub use definition::{default_definition, definition_warnings, validate_definition};
-pub use lists::validate_lists;
-pub use metadata::{Origin, validate_embedded};
-pub use prune::{prune, prune_nulls};
-pub use rules::Rules;
-pub use scale::ScalePaths;
-pub use schema::{Additional, Limits, ListType, MapType, Rule, Schema, Type};
-pub use validate::validate;
-
+pub use self::columns::Columns;
+pub use self::defaults::apply_defaults;
+pub use self::definition::{default_definition, definition_warnings, validate_definition};
+pub use self::lists::validate_lists;
+pub use self::metadata::{Origin, validate_embedded};
+pub use self::prune::{prune, prune_nulls};
+pub use self::rules::Rules;
+pub use self::scale::ScalePaths;
+pub use self::schema::{Additional, Limits, ListType, MapType, Rule, Schema, Type};
+pub use self::validate::validate;
 use crate::limits;
 use crate::status::FieldError;
 
@@ -117,5 +116,6 @@ pub fn validate_further(
     errors
 }
 
+pub mod cel;
 #[cfg(test)]
 mod oracle;

@@ -22,26 +22,25 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_auth::authorization::rbac::Roles;
+use kontiki_kinds::admission::pod_security;
+use kontiki_kinds::catalog::custom::KnownDefinitions;
+use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
+use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use definitions::definition_kind;
-pub(crate) use lists::{List, Undecryptable};
-pub(crate) use past::Listed;
-pub(crate) use webhooks::Webhooks;
-pub(crate) use writes::{Removed, WriteOptions};
-
+pub(crate) use self::definitions::definition_kind;
+pub(crate) use self::lists::{List, Undecryptable};
+pub(crate) use self::past::Listed;
+pub(crate) use self::webhooks::Webhooks;
+pub(crate) use self::writes::{Removed, WriteOptions};
 use super::conversion::Converter;
-use super::etcd::{Precondition, Storage, Stored};
 use super::watch_cache::WatchCache;
-use crate::auth::authorization::rbac::Roles;
+use crate::storage::{Precondition, Storage, Stored};
 use crate::tasks::Tasks;
-use kontiki_kinds::admission::pod_security;
-use kontiki_kinds::catalog::custom::KnownDefinitions;
-use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
-use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]

@@ -5,6 +5,8 @@
 use std::collections::HashMap;
 use std::error::Error;
 
+use kontiki_auth::authorization::chain::{Authorizer, Webhook};
+use kontiki_auth::authorization::{Attributes, Decision, chain};
 use kontiki_kinds::catalog::User;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -12,8 +14,6 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::review_webhook::ReviewWebhook;
-use crate::auth::authorization::chain::{self, Authorizer, Webhook};
-use crate::auth::authorization::{Attributes, Decision};
 use crate::limits;
 
 pub(crate) type Chain = Vec<Authorizer<WebhookClient>>;

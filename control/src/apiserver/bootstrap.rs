@@ -12,26 +12,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use kontiki_auth::authentication::user::APISERVER;
+use kontiki_auth::authorization::defaults;
+use kontiki_auth::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
+use kontiki_informers::volumes::LOCAL_PROVISIONER;
 use kontiki_kinds::catalog::apiregistration::api_service;
 use kontiki_kinds::catalog::json_fields::items;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::scheduling::priority_class;
 use kontiki_kinds::catalog::storage::storage_class;
-use kontiki_kinds::catalog::{Context, Kind, Ranges, User, kind};
-use kontiki_kinds::verbs::Target;
+use kontiki_kinds::catalog::{Context, Kind, Ranges, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::addresses::{Registration, SERVERS};
 use super::api::{Api, ObjectKey, WriteOptions, core_kind};
-use super::etcd::Storage;
-use crate::auth::authentication::user::APISERVER;
-use crate::auth::authorization::defaults;
-use crate::controllers::volumes::LOCAL_PROVISIONER;
-use crate::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
-pub(crate) use addresses::{Registration, SERVERS};
+use crate::storage::Storage;
 
 /// Present once the default StorageClass has been created, so that it does not come back if somebody deletes it.
 const HAS_STORAGE_CLASS: &str = "/kontiki/has-default-storageclass";

@@ -1,7 +1,8 @@
 //! The pods of each node, for authorization: the watch cache of pods has them by node.
 
+use kontiki_auth::authorization::node::BoundPods;
+
 use super::watch_cache::WatchCache;
-use crate::auth::authorization::node::BoundPods;
 
 impl BoundPods for WatchCache {
     fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
@@ -13,10 +14,10 @@ impl BoundPods for WatchCache {
 mod tests {
     use std::cell::Cell;
 
+    use kontiki_auth::authorization::node::Referent;
     use serde_json::json;
 
     use super::*;
-    use crate::auth::authorization::node::Referent;
 
     #[tokio::test]
     async fn only_the_pods_of_one_node_and_namespace_are_looked_at() {

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::etcd::Storage;
 use crate::limits::COMPACTION_INTERVAL;
+use crate::storage::Storage;
 
 /// Samples per [`COMPACTION_INTERVAL`].
 const SAMPLES: u32 = 5;

@@ -6,17 +6,15 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::custom::{ConversionWebhook, CustomResource};
-use kontiki_kinds::catalog::json_fields::text;
-use kontiki_kinds::verbs::set_meta;
+use kontiki_kinds::catalog::json_fields::{set_meta, text};
 use kontiki_schema::stored::parse;
 use serde_json::Value;
 
 use super::api::Webhooks;
-use super::etcd::{StoreFailure, Stored};
 use super::watch_cache::{Entry, complete, encode};
-use crate::clock;
-use crate::encryption::Encryption;
-use crate::limits;
+use crate::storage::encryption::Encryption;
+use crate::storage::{StoreFailure, Stored};
+use crate::{clock, limits};
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]

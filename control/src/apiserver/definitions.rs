@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kontiki_auth::authentication::user::APISERVER;
+use kontiki_informers::panics::contained_async;
 use kontiki_kinds::catalog::custom::{CLEANUP, conditions, names};
-use kontiki_kinds::catalog::{Catalog, Context, User};
+use kontiki_kinds::catalog::json_fields::set_meta;
+use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::{Catalog, Context, Target, User};
+use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_kinds::verbs::list::{At, ListOptions};
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
-use kontiki_kinds::verbs::{DeleteOptions, Target, set_meta};
 use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -19,8 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ObjectKey, Undecryptable, WriteOptions, definition_kind};
 use super::watch_cache::Watcher;
-use crate::auth::authentication::user::APISERVER;
-use crate::tasks::contained_async;
 
 /// Runs until `shutdown`.
 pub(crate) async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown: CancellationToken) {

@@ -55,6 +55,12 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::{HeaderMap, Method, Request, Response, Uri};
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::provider::Provider;
+use kontiki_auth::authentication::token::SigningKey;
+use kontiki_auth::authentication::{Authenticator, Credentials};
+use kontiki_auth::pki::{ClusterPki, CurrentTls, PkiError};
+use kontiki_controllers::watchdog::Watchdog;
 use kontiki_encodings::metrics::standard;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::{Catalog, Kind, User};
@@ -63,6 +69,9 @@ use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
+use self::dispatch::Exchange;
+pub(crate) use self::join::JoinConfig;
+use self::providers::KnownProvider;
 use super::api::{Api, Undecryptable, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
@@ -72,16 +81,6 @@ use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
 use super::watch_cache::WatchCache;
 use crate::apiserver::pace::Announcer;
-use crate::auth::authentication::certificate::Certificate;
-use crate::auth::authentication::provider::Provider;
-use crate::auth::authentication::token::SigningKey;
-use crate::auth::authentication::{Authenticator, Credentials};
-use crate::pki::{ClusterPki, CurrentTls, PkiError};
-use crate::pulse::Pulse;
-
-use dispatch::Exchange;
-pub(crate) use join::JoinConfig;
-use providers::KnownProvider;
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]
@@ -165,7 +164,7 @@ struct Inner {
     outgoing: pool::Pool,
     seats: Arc<seats::SeatQueue>,
     large_bodies: Arc<large_bodies::LargeBodies>,
-    controllers: Pulse,
+    controllers: Watchdog,
     pace: Arc<Announcer>,
     requests: Arc<metrics::RequestMetrics>,
     metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
@@ -224,7 +223,7 @@ impl HttpServer {
     pub(crate) fn new(
         api: Api,
         access: Access,
-        controllers: Pulse,
+        controllers: Watchdog,
         pace: Arc<Announcer>,
         shutdown: CancellationToken,
     ) -> Self {

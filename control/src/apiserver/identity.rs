@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ObjectKey, core_kind};
-use super::etcd::{StoreFailure, Written};
 use crate::clock;
 use crate::limits::{IDENTITY_CHECK_INTERVAL, IDENTITY_RETRY_INTERVAL};
+use crate::storage::{StoreFailure, Written};
 
 /// A recovery deletes it, which starts an epoch and needs no space in the store.
 pub const KEY: &str = "/kontiki/identity";

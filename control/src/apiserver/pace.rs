@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::etcd::{Storage, prefix_end};
 use crate::limits::NODE_COUNT_INTERVAL;
-use crate::rotation::LocalMember;
+use crate::local_member::LocalMember;
+use crate::storage::{Storage, prefix_end};
 
 const KEY: &str = "/kontiki/node-pace";
 const NODES: &str = "/registry/minions/";

@@ -7,11 +7,12 @@ use std::time::Duration;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::uri::PathAndQuery;
 use http::{Request, Uri};
+use kontiki_informers::json_request;
+use kontiki_informers::json_request::RequestError;
 use kontiki_rules::backoff::Backoff;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
-use crate::json_request::{self, RequestError};
 use crate::limits;
 
 pub(crate) struct ReviewWebhook {

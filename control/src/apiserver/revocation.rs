@@ -1,4 +1,4 @@
-//! Each API server's copy of the [revoked certificates](crate::auth::authentication::revoked).
+//! Each API server's copy of the [revoked certificates](kontiki_auth::authentication::revoked).
 //!
 //! It is loaded before the server listens, and follows the store by a watch. The [`records`] are no API objects, so no
 //! role can change them.
@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::mvccpb::event::EventType;
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::revoked::Revoked;
 use kontiki_schema::status::ApiError;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::etcd::{Storage, StoreFailure, StoreWatch, WatchError};
-use crate::auth::authentication::certificate::Certificate;
-use crate::auth::authentication::revoked::Revoked;
+use crate::storage::{Storage, StoreFailure, StoreWatch, WatchError};
 use crate::{clock, limits};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

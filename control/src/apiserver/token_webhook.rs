@@ -8,14 +8,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kontiki_auth::authentication::webhook;
+use kontiki_auth::authentication::webhook::{Accepted, TokenWebhook};
+use kontiki_informers::json_request::RequestError;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use super::review_webhook::ReviewWebhook;
-use crate::auth::authentication::webhook::{self, Accepted, TokenWebhook};
-use crate::json_request::RequestError;
 use crate::limits;
 
 pub(crate) struct TokenWebhookClient {
@@ -87,9 +88,9 @@ mod tests {
     use std::time::Duration;
 
     use http::uri::PathAndQuery;
+    use kontiki_informers::json_request::testing::client;
 
     use super::*;
-    use crate::json_request::tests::client;
 
     const TTL: Duration = Duration::from_secs(3600);
 
@@ -107,7 +108,7 @@ mod tests {
     }
 
     async fn accepts(webhook: &TokenWebhookClient) -> Result<bool, RequestError> {
-        Ok(webhook.ask("t", &[crate::auth::authentication::token::ISSUER]).await?.is_some())
+        Ok(webhook.ask("t", &[kontiki_auth::authentication::token::ISSUER]).await?.is_some())
     }
 
     #[tokio::test]

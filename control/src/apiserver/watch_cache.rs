@@ -21,19 +21,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
+use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-pub(crate) use entry::{Entry, check_served, complete, encode, metadata_of};
-pub(crate) use watcher::{WatchEvent, Watcher};
-
+pub(crate) use self::entry::{Entry, check_served, complete, encode, metadata_of};
+use self::subscribers::Subscribers;
+pub(crate) use self::watcher::{WatchEvent, Watcher};
 use super::conversion::Converter;
-use super::etcd::{Storage, StoreFailure};
 use crate::limits;
-use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
-use kontiki_schema::status::ApiError;
-use subscribers::Subscribers;
+use crate::storage::{Storage, StoreFailure};
 
 /// The field by which each node selects its pods.
 const NODE_NAME: &str = "spec.nodeName";

@@ -6,12 +6,12 @@
 //! The value is a `Write` as JSON, encrypted if its object is. Its version is the key's creation revision,
 //! which stays when a new encryption key rewrites it.
 
+use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::catalog::json_fields::items;
 use serde_json::Value;
 
 use super::{Subject, Verb, is_component};
-use crate::auth::authentication::user::APISERVER;
 use crate::limits;
 
 pub(crate) const PREFIX: &str = "/kontiki/history/1/";

@@ -2,8 +2,7 @@
 //!
 //! All functions take the object's changes oldest first, and its [`essence`] as it is now, or `None`.
 
-use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::verbs::set_meta;
+use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
 use serde_json::Value;
 
 use super::delta::{DERIVED_ANNOTATIONS, essence, remove, revert};

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, HeaderValue};
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
+use kontiki_auth::pki::{API_SERVER_NAME, Identity, PkiError, fingerprints, request};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
 use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
@@ -25,14 +26,13 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use self::messages::{
+    AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers,
+};
 use crate::cluster_settings::Flags;
 use crate::http_client::send_once;
 use crate::join::JoinToken;
 use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
-use crate::pki::{API_SERVER_NAME, Identity, PkiError, fingerprints, request};
-use messages::{
-    AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant, Servers,
-};
 
 /// Default port of API servers.
 pub const API_PORT: u16 = 6443;

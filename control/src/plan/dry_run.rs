@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use http::Method;
 use http::header::CONTENT_TYPE;
-use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::verbs::{meta, set_meta};
+use kontiki_informers::resource::Resource;
+use kontiki_kinds::catalog::json_fields::{items, meta, set_meta, text};
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -13,7 +13,6 @@ use serde_json::Value;
 
 use super::removals::with_removals;
 use super::sandbox::built_in;
-use crate::informers::resource::Resource;
 
 /// Managers that send patches, and remove the fields that their last manifest had and this one has not.
 const PATCHING_MANAGERS: [&str; 2] = ["kubectl-client-side-apply", "helm"];

@@ -5,20 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_controllers::cluster::Changed;
+use kontiki_controllers::controller::Controller;
+use kontiki_controllers::plan::Attempt;
+use kontiki_controllers::{self, ControllersConfig};
+use kontiki_informers::action::Action;
+use kontiki_informers::cache::Change;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Key, Resource, Target};
+use kontiki_informers::{object, pods};
+use kontiki_scheduler::decide::{Decision, schedule};
+use kontiki_scheduler::preempt::{Preemption, preempt};
 use serde_json::{Value, json};
 
 use super::sandbox::Sandbox;
 use super::{Placement, Plan, Workload, title};
-use crate::controllers::cluster::Changed;
-use crate::controllers::controller::Controller;
-use crate::controllers::plan::{Action, Attempt};
-use crate::controllers::{self, ControllersConfig, pods};
-use crate::informers::cache::Change;
-use crate::informers::object::{self, Object};
-use crate::informers::resource::{Key, Resource, Target};
 use crate::limits;
-use crate::scheduler::decide::{Decision, schedule};
-use crate::scheduler::preempt::{Preemption, preempt};
 
 /// The index of a controller, and a key of it.
 type Work = (usize, Key);
@@ -41,7 +43,7 @@ pub(super) struct Rehearsal<'a> {
 
 impl<'a> Rehearsal<'a> {
     pub(super) fn new(sandbox: &'a mut Sandbox) -> Self {
-        let controllers = controllers::of_workloads(&ControllersConfig::default());
+        let controllers = kontiki_controllers::of_workloads(&ControllersConfig::default());
         let (queue, refused, pending, unschedulable, born, workloads) = Default::default();
         Self {
             sandbox,

@@ -5,20 +5,23 @@ use std::sync::Arc;
 
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_auth::admission::PLUGINS;
+use kontiki_auth::authentication::user::MASTERS;
+use kontiki_controllers::cluster::{Changed, Cluster};
+use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::resource::{Key, Resource, Target};
+use kontiki_informers::untyped::Untyped;
+use kontiki_informers::watched::Watched;
+use kontiki_informers::with_kinds;
 use kontiki_kinds::admission::resource_quota::{self, Ledger, Usage};
 use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, View, Warnings};
+use kontiki_kinds::catalog::json_fields::{meta, set_meta};
 use kontiki_kinds::catalog::{self, Kind, User};
-use kontiki_kinds::verbs::{self, meta, set_meta};
+use kontiki_kinds::verbs;
+use kontiki_scheduler::view::ClusterView;
 use serde_json::{Value, json};
 
-use crate::apiserver::admission::PLUGINS;
-use crate::auth::authentication::user::MASTERS;
 use crate::clock;
-use crate::controllers::cluster::{Changed, Cluster, Watched, with_kinds};
-use crate::informers::cache::WatchEvent;
-use crate::informers::resource::{Key, Resource, Target};
-use crate::informers::untyped::Untyped;
-use crate::scheduler::view::ClusterView;
 
 /// Kinds whose changes can create or delete pods.
 pub(super) const WORKLOADS: [Resource; 8] = [

@@ -1,7 +1,7 @@
 use expect_test::expect;
+use kontiki_informers::resource::Target;
 
 use super::*;
-use crate::informers::resource::Target;
 
 /// Nodes with so many CPUs each.
 fn cluster(cpus: &[u32]) -> Sandbox {

@@ -3,30 +3,23 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_auth::authentication::user::APISERVER;
+use kontiki_auth::join_token;
+use kontiki_auth::pki::ClusterPki;
 use kontiki_encodings::bytes;
-use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::catalog::{Context, User};
-use kontiki_kinds::verbs::{DeleteOptions, Target, meta};
+use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use kontiki_kinds::catalog::{Context, Target, User};
+use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::lead::listed;
 use super::{Record, RotationError};
 use crate::apiserver::api::{Api, ObjectKey, WriteOptions, core_kind};
-use crate::apiserver::etcd::{Storage, StoreFailure};
-use crate::auth::authentication::user::APISERVER;
-use crate::join::token;
+use crate::join::NODE_AUTHORITIES;
 use crate::limits;
-use crate::pki::ClusterPki;
 
-/// For each node, the CA that has issued its certificate. Only written during a rotation.
-const NODES: &str = "/kontiki/node-authorities/";
 const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
-
-/// Notes that a node has a certificate of this CA, and trusts it.
-pub(crate) async fn record_node(storage: &Storage, node: &str, authority: String) -> Result<(), StoreFailure> {
-    storage.put_all(&[], vec![(format!("{NODES}{node}"), authority.into())]).await
-}
 
 /// Tells aggregated API servers which CAs to trust. Controllers publish them everywhere else.
 pub(super) async fn publish_authority(api: &Api, pki: &ClusterPki) -> Result<(), ApiError> {
@@ -48,9 +41,9 @@ pub(super) async fn move_to_authority(
     pki: &ClusterPki,
     record: &Record,
 ) -> Result<Option<String>, RotationError> {
-    let page = api.storage().range(NODES, NODES, 0, 0).await?;
+    let page = api.storage().range(NODE_AUTHORITIES, NODE_AUTHORITIES, 0, 0).await?;
     let issuers: BTreeMap<&[u8], &[u8]> =
-        page.items.iter().map(|stored| (&stored.key[NODES.len()..], &stored.value[..])).collect();
+        page.items.iter().map(|stored| (&stored.key[NODE_AUTHORITIES.len()..], &stored.value[..])).collect();
     let (nodes, current) = (api.cache(core_kind("nodes")), pki.authority_id());
     nodes.wait_for_latest().await?;
     let mut behind = Vec::from_iter(nodes.all().iter().map(|node| node.name.to_string()));
@@ -58,8 +51,8 @@ pub(super) async fn move_to_authority(
     if !behind.is_empty() && !record.is_forced {
         return Ok(Some(listed("node", &behind)));
     }
-    for secret in secrets(api, token::SECRET_TYPE).await? {
-        if meta(&secret, "namespace") == token::NAMESPACE && is_older(&secret, record) {
+    for secret in secrets(api, join_token::SECRET_TYPE).await? {
+        if meta(&secret, "namespace") == join_token::NAMESPACE && is_older(&secret, record) {
             unless_gone(api.delete(key_of(&secret), &DeleteOptions::default(), &options()).await)?;
         }
     }
@@ -111,7 +104,8 @@ fn renewal_s(pod: &Value) -> Option<u64> {
     }
     let sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
     let tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    let lifetime_s = |token: &Value| token["expirationSeconds"].as_u64().unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
+    let lifetime_s =
+        |token: &Value| token["expirationSeconds"].as_u64().unwrap_or(kontiki_auth::limits::TOKEN_EXPIRATION_S_DEFAULT);
     tokens.map(|token| (lifetime_s(token) / 5 * 4).min(limits::TOKEN_AGE_S_MAX)).max()
 }
 

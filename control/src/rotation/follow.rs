@@ -5,18 +5,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_auth::pki::encryption::keyring::Keyring;
+use kontiki_auth::pki::store::StoreAuthority;
+use kontiki_auth::pki::{ClusterPki, PkiError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::lead::Leader;
 use super::sealed::{self, Recipient};
 use super::state::{KEY_NAMES, KeyNames, PARCELS, PREFIX};
-use super::{LocalMember, Phase, Record, Report, RotationError, State, Target};
+use super::{Phase, Record, Report, RotationError, State, Target};
 use crate::apiserver::api::Api;
-use crate::apiserver::etcd::{Storage, StoreWatch};
-use crate::encryption::{self, Configuration, Keyring, Keys};
-use crate::pki::store::StoreAuthority;
-use crate::pki::{ClusterPki, PkiError};
+use crate::local_member::LocalMember;
+use crate::storage::encryption::{Configuration, Keys};
+use crate::storage::{Storage, StoreWatch, encryption};
 use crate::{clock, limits};
 
 /// Keys by name, each as the text of its file.
@@ -39,16 +41,22 @@ pub(crate) struct Follower {
     idle_until_s: u64,
 }
 
+pub(crate) struct Settings {
+    /// Of this server's keys.
+    pub folder: PathBuf,
+    /// The operator's own keys.
+    pub given: Option<Configuration>,
+    pub member: Option<Arc<dyn LocalMember>>,
+    /// `None` on a store whose certificates are not Kontiki's.
+    pub peer_certificate_lifetime: Option<std::time::Duration>,
+}
+
 impl Follower {
     /// Loads the encryption keys. No object may be read or written before.
-    pub(crate) async fn start(
-        config: &crate::server::ControlConfig,
-        storage: Storage,
-        pki: Arc<ClusterPki>,
-    ) -> Result<Self, PkiError> {
-        let folder = config.data_dir.join("pki");
-        let store_authority = config.admits_servers.then(|| StoreAuthority::new(&folder, config.certificate_lifetime));
-        let (given, member, keyring) = (config.encryption.clone(), config.member.clone(), Keyring::read(&folder)?);
+    pub(crate) async fn start(settings: Settings, storage: Storage, pki: Arc<ClusterPki>) -> Result<Self, PkiError> {
+        let Settings { folder, given, member, peer_certificate_lifetime } = settings;
+        let store_authority = peer_certificate_lifetime.map(|lifetime| StoreAuthority::new(&folder, lifetime));
+        let keyring = Keyring::read(&folder)?;
         let mut follower =
             Self { storage, pki, folder, given, member, store_authority, keyring, recipient: None, idle_until_s: 0 };
         loop {

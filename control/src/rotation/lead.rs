@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_auth::pki::encryption::keyring::Keyring;
+use kontiki_auth::pki::store::StoreAuthority;
+use kontiki_auth::pki::{ClusterKeys, ClusterPki};
 
 use super::rewrite::Rewrite;
 use super::state::{KeyNames, token_key_end};
 use super::{Phase, Record, RotationError, State, Target, clients};
 use crate::apiserver::api::Api;
-use crate::encryption::{Key, Keyring};
-use crate::pki::store::StoreAuthority;
-use crate::pki::{ClusterKeys, ClusterPki};
+use crate::storage::encryption::Key;
 use crate::{clock, limits};
 
 type Values = Vec<(String, Bytes)>;

@@ -8,10 +8,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::RotationError;
 use crate::apiserver::api::{Api, core_kind};
-use crate::apiserver::etcd::{Storage, StoreFailure, Stored, Written};
-use crate::encryption::key_name;
 use crate::history::record::Pool;
 use crate::limits;
+use crate::storage::encryption::key_name;
+use crate::storage::{Storage, StoreFailure, Stored, Written};
 
 const SECRETS: &str = "/registry/secrets/";
 const HISTORY: &str = Pool::Secrets.prefix();

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{Phase, Record, RotationError, Target};
-use crate::apiserver::etcd::{Storage, StoreFailure, Stored, Written};
 use crate::limits;
+use crate::storage::{Storage, StoreFailure, Stored, Written};
 
 pub(super) const PREFIX: &str = "/kontiki/rotation/";
 const RECORD: &str = "/kontiki/rotation/record";

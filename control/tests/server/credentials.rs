@@ -1,12 +1,13 @@
 //! Rights and credentials that controllers give: rules of aggregated roles, client certificates and tokens of Secrets, each
 //! used by kubectl. And tokens of an OpenID Connect provider.
 
-use crate::support::{Cluster, kubectls};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use kontiki_control::auth::authentication::{jwks, provider};
+use kontiki_auth::authentication::{jwks, provider};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
+
+use crate::support::{Cluster, kubectls};
 
 #[test]
 fn labelled_roles_extend_the_default_roles() {

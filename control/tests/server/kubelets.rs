@@ -1,8 +1,9 @@
 //! What a stock kubelet does to join: the test plays its part. `cargo xtask kubelet-test` runs the real one.
 
 use k8s_openapi::ByteString;
+use kontiki_auth::pki;
+use kontiki_auth::pki::Identity;
 use kontiki_control::join::{JoinToken, Role};
-use kontiki_control::pki::{self, Identity};
 use kontiki_eventually::eventually;
 use kube::Client;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};

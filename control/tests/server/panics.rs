@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, TaskFailure};
+use kontiki_control::storage::Storage;
 use kontiki_eventually::eventually;
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::pki;
 use kontiki_control::apiserver::revocation::records;
-use kontiki_control::auth::authentication::certificate::Certificate;
-use kontiki_control::pki;
 use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};

@@ -6,18 +6,18 @@ pub mod https;
 mod kubectls;
 pub mod world;
 
-pub use kubectls::{kubectls, minor_version as minor, pinned};
-
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_control::storage::Storage;
 use kontiki_eventually::free_port;
 use tokio::sync::watch;
+
+pub use self::kubectls::{kubectls, minor_version as minor, pinned};
 
 /// Timeout for every operation, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);

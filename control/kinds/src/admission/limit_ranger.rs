@@ -6,9 +6,9 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
-use super::pod_resources::{Amounts, amounts, of_pod};
 use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, text};
+use crate::catalog::pod_resources::{Amounts, amounts, of_pod};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 

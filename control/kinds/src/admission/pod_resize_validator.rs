@@ -4,9 +4,9 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::pod_resources::{add, amounts, of_pod};
 use super::{Attributes, Plugin, View};
 use crate::catalog::json_fields::{same, text};
+use crate::catalog::pod_resources::{add, amounts, of_pod};
 
 #[derive(Debug)]
 pub struct PodResizeValidator;

@@ -9,17 +9,17 @@ use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value, json};
 
-use super::pod_resources::{Amounts, add, amounts};
 use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::json_fields::{is_set, text};
+use crate::catalog::pod_resources::{Amounts, add, amounts};
 
 mod ledger;
 mod scopes;
 mod usage;
 
-pub use ledger::{Ledger, Totals, Usage};
-use scopes::Scopes;
-use usage::of_object;
+pub use self::ledger::{Ledger, Totals, Usage};
+use self::scopes::Scopes;
+use self::usage::of_object;
 
 /// [`check`] as a plugin, which measures all objects of the namespace in its view.
 #[derive(Debug)]

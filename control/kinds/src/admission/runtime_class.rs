@@ -1,15 +1,14 @@
 //! RuntimeClass: adds the overhead and the placement of a pod's runtime.
 
 use std::collections::HashSet;
-
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
 use serde_json::{Map, Value};
 
-use super::pod_resources::amounts;
 use super::{Attributes, Plugin, View};
 use crate::catalog::json_fields::{entries, is_set, items, object_mut, set, set_default};
+use crate::catalog::pod_resources::amounts;
 
 const CLASSES: (&str, &str) = ("node.k8s.io", "runtimeclasses");
 const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";

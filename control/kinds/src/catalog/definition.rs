@@ -55,7 +55,7 @@ impl Kind {
     /// `v1` or `coordination.k8s.io/v1`.
     #[must_use]
     pub fn api_version(&self) -> String {
-        crate::verbs::group_version(&self.group, &self.version)
+        super::group_version(&self.group, &self.version)
     }
 
     #[must_use]

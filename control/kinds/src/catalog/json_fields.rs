@@ -156,3 +156,23 @@ pub fn keep_field(new: &mut Value, old: &Value, field: &str) {
         }
     }
 }
+
+/// A string field of `metadata`, or `""`.
+#[must_use]
+pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
+    let metadata = json::pointer(object, "/metadata").and_then(Value::as_object);
+    metadata.and_then(|metadata| json::member(metadata, field)?.as_str()).unwrap_or_default()
+}
+
+/// Sets a field of `metadata`. `None` removes it.
+pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    match value {
+        Some(value) => {
+            metadata.insert(field.to_owned(), value);
+        }
+        None => {
+            metadata.shift_remove(field);
+        }
+    }
+}

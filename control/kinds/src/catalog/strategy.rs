@@ -9,8 +9,7 @@ use serde_json::Value;
 use super::columns::{Column, DEFAULT_COLUMNS, age_cell, name_cell};
 use super::custom::CustomResource;
 use super::json_fields::{drop_status, keep_field, remove, set, text};
-use super::{Claim, Claims, Context, Ranges, Taken};
-use crate::verbs::Target;
+use super::{Claim, Claims, Context, Ranges, Taken, Target};
 
 /// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON in the storage
 /// version; all methods are pure.

@@ -3,8 +3,9 @@
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
-use super::{check_type, drop_absent, meta, metadata, prune_applied};
-use crate::catalog::{Context, Kind};
+use super::{check_type, drop_absent, prune_applied};
+use crate::catalog::json_fields::meta;
+use crate::catalog::{Context, Kind, metadata};
 
 /// State of a new object's namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

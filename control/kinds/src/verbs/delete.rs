@@ -4,7 +4,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use super::update::is_finished;
-use super::{meta, set_meta};
+use crate::catalog::json_fields::{meta, set_meta};
 use crate::catalog::{Context, Kind};
 
 /// `DeleteOptions`, merged from body and query.

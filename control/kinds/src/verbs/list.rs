@@ -5,8 +5,8 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-use super::selector::{FieldSelector, LabelSelector};
 use crate::catalog::Kind;
+use crate::catalog::selector::{FieldSelector, LabelSelector};
 
 /// Which revision a list or the initial state of a watch may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

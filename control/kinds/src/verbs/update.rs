@@ -6,46 +6,9 @@ use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
 use super::create::reject_invalid;
-use super::{check_type, differ_only_in, drop_absent, meta, metadata, prune_applied, same, set_meta};
-use crate::catalog::json_fields::items;
-use crate::catalog::{Context, Kind};
-
-/// The updated endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    Main,
-    Status,
-    /// Of CertificateSigningRequests.
-    Approval,
-    /// Of Pods.
-    EphemeralContainers,
-    /// Of Pods.
-    Resize,
-    /// A subresource that has computed the whole object (finalize, binding, scale).
-    Exact,
-}
-
-impl Target {
-    /// The target of a subresource whose body is the whole object.
-    #[must_use]
-    pub fn of_subresource(subresource: &str) -> Option<Self> {
-        [Self::Status, Self::Approval, Self::EphemeralContainers, Self::Resize]
-            .into_iter()
-            .find(|target| target.subresource() == subresource)
-    }
-
-    /// The subresource in the path of the request; empty for the object itself.
-    #[must_use]
-    pub fn subresource(self) -> &'static str {
-        match self {
-            Self::Main | Self::Exact => "",
-            Self::Status => "status",
-            Self::Approval => "approval",
-            Self::EphemeralContainers => "ephemeralcontainers",
-            Self::Resize => "resize",
-        }
-    }
-}
+use super::{check_type, differ_only_in, drop_absent, prune_applied, same};
+use crate::catalog::json_fields::{items, meta, set_meta};
+use crate::catalog::{Context, Kind, Target, metadata};
 
 /// The write that an update requires.
 #[derive(Debug, PartialEq)]

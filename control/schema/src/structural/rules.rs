@@ -2,12 +2,11 @@
 
 use serde_json::Value as Json;
 
-use super::errors;
-use super::field_path;
+use super::cel::{Budget, Error, Object, Place, Program, Type, Value, can_be};
 use super::map_list::{MapList, is_unchanged};
 use super::path::Path;
 use super::schema::{Rule, Schema, Type as SchemaType};
-use crate::cel::{Budget, Error, Object, Place, Program, Type, Value, can_be};
+use super::{errors, field_path};
 use crate::limits;
 use crate::status::FieldError;
 

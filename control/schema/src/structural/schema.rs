@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::cel::Sizes;
+use super::cel::Sizes;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schema {

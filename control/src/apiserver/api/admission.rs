@@ -3,6 +3,11 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use kontiki_auth::admission::PLUGINS;
+use kontiki_auth::authentication::user;
+use kontiki_auth::authorization;
+use kontiki_auth::authorization::node::NoPods;
+use kontiki_auth::authorization::{Attributes as Request, ResourceRequest, authorize};
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, pod_security};
 use kontiki_kinds::catalog::{self, Claim, User};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
@@ -12,11 +17,7 @@ use serde_json::Value;
 
 use super::hooks::Phase;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
-use crate::apiserver::admission::PLUGINS;
 use crate::apiserver::watch_cache::{Entry, WatchCache};
-use crate::auth::authentication::user;
-use crate::auth::authorization::node::NoPods;
-use crate::auth::authorization::{self, Attributes as Request, ResourceRequest, authorize};
 
 #[derive(Debug)]
 pub(super) struct Phases {

@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use super::fence::{Fence, Reserved};
 use super::recorder::Transaction;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
-use crate::apiserver::etcd::{Precondition, Written};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::limits;
+use crate::storage::{Precondition, Written};
 
 /// An admitted write.
 pub(super) struct Commit<'a> {

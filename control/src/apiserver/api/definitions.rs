@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kontiki_informers::panics::contained;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Catalog, Kind, kind};
-use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::Api;
 use crate::apiserver::watch_cache::WatchCache;
-use crate::tasks::contained;
 
 /// The kind CustomResourceDefinition.
 #[must_use]

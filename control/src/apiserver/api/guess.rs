@@ -10,8 +10,8 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::Stored;
 use crate::limits;
+use crate::storage::Stored;
 
 /// The state of an object on which a write builds.
 pub(super) struct Base {

@@ -8,8 +8,7 @@ use kontiki_kinds::admission::Attributes;
 use kontiki_kinds::admission::dynamic::constraints::SeenAs;
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::text;
-use kontiki_kinds::verbs::meta;
+use kontiki_kinds::catalog::json_fields::{meta, text};
 
 use crate::apiserver::watch_cache::index::{Index, parse};
 use crate::apiserver::watch_cache::{Entry, WatchCache};

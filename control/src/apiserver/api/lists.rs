@@ -7,9 +7,9 @@ use kontiki_kinds::verbs::list::{At, Continue, ListOptions, WatchOptions};
 use kontiki_schema::status::ApiError;
 
 use super::Api;
-use crate::apiserver::etcd::StoreFailure;
 use crate::apiserver::watch_cache::{Entry, Filter, Watcher};
 use crate::limits;
+use crate::storage::StoreFailure;
 
 /// A page of a list.
 #[derive(Debug)]

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Api;
-use crate::apiserver::etcd::StoreFailure;
 use crate::history::record::PREFIX;
 use crate::limits;
+use crate::storage::StoreFailure;
 
 #[derive(Debug, Default)]
 pub(super) struct NewestRecord {

@@ -11,10 +11,10 @@ use kontiki_schema::status::{ApiError, qualified_resource};
 use serde_json::Value;
 
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::Stored;
 use crate::history::record::{Pool, RecordKey};
 use crate::history::{Change, Subject, Verb, Write};
 use crate::limits;
+use crate::storage::Stored;
 
 const NAMESPACES: &str = "/registry/namespaces/";
 

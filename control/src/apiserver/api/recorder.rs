@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{Api, ObjectKey, WriteOptions};
-use crate::apiserver::etcd::{Precondition, StoreFailure, Written};
 use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
 use crate::history::{Subject, Verb, Write, delta};
+use crate::storage::{Precondition, StoreFailure, Written};
 use crate::{clock, limits};
 
 #[derive(Debug)]

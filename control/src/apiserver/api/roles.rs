@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use kontiki_auth::authorization::rbac::{Binding, Policy, Roles, Rules};
 use kontiki_kinds::catalog::{Kind, User, kind};
 use parking_lot::RwLock;
 
 use super::{Api, RBAC};
 use crate::apiserver::watch_cache::index::{Index, parse};
 use crate::apiserver::watch_cache::{Entry, WatchCache};
-use crate::auth::authorization::rbac::{Binding, Policy, Roles, Rules};
 
 struct StoredRoles {
     cluster_bindings: Arc<WatchCache>,
@@ -95,11 +95,11 @@ impl Index for Policy {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_auth::authorization::testing::on;
     use serde_json::{Value, json};
 
     use super::*;
     use crate::apiserver::watch_cache::index::testing::counted;
-    use crate::auth::authorization::testing::on;
 
     fn binding(namespace: &str, user: &str) -> Value {
         let role = json!({"apiGroup": RBAC[0].0, "kind": "Role", "name": "reader"});

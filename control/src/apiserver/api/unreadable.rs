@@ -13,9 +13,9 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::{StoreFailure, Stored};
 use crate::apiserver::watch_cache::check_served;
 use crate::limits;
+use crate::storage::{StoreFailure, Stored};
 
 impl Api {
     /// Reads an object that is to be deleted, and tells whether it is readable. If not even its metadata is, the object

@@ -5,8 +5,10 @@
 use std::sync::Arc;
 
 use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Warnings};
-use kontiki_kinds::catalog::{Context, Kind, User};
-use kontiki_kinds::verbs::{self, DeleteOptions, Deletion, Target, Update, meta, set_meta};
+use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::{Context, Kind, Target, User};
+use kontiki_kinds::verbs;
+use kontiki_kinds::verbs::{DeleteOptions, Deletion, Update};
 use kontiki_schema::apply;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -15,11 +17,10 @@ use super::commit::{Commit, Committed};
 use super::guess::Base;
 use super::recorder::Transaction;
 use super::{Api, ObjectKey};
-use crate::apiserver::etcd::Written;
 use crate::apiserver::revocation::records;
-use crate::clock;
-use crate::encryption::Sealed;
-use crate::limits;
+use crate::storage::Written;
+use crate::storage::encryption::Sealed;
+use crate::{clock, limits};
 
 /// Who writes, and how.
 #[derive(Clone, Debug, Default)]

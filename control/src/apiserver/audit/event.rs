@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::jiff::Timestamp;
+use kontiki_auth::authorization::ResourceRequest;
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::verbs::meta;
+use kontiki_kinds::catalog::json_fields::meta;
 use serde_json::{Value, json};
 
 use super::{Level, Recording, Stage};
-use crate::auth::authorization::ResourceRequest;
 
 /// What is known about a request so far. Unknown values are `null`.
 #[derive(Debug, Default)]

@@ -1,11 +1,10 @@
 //! Audit policies: the first rule that matches a request decides how much of it is recorded.
 
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_encodings::yaml;
 use kontiki_kinds::catalog::User;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-
-use crate::auth::authorization::{Attributes, ResourceRequest};
 
 /// The file that kube-apiserver reads.
 #[derive(Clone, Debug, Deserialize)]
@@ -164,8 +163,9 @@ fn any<T>(list: &[T], matches: impl Fn(&T) -> bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_auth::authorization::testing::{on, path, user};
+
     use super::*;
-    use crate::auth::authorization::testing::{on, path, user};
 
     fn parse(rules: &str) -> Result<Policy, String> {
         Policy::parse(&format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rules}]}}"))

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kontiki_kinds::catalog::{Context, kind};
-use kontiki_kinds::verbs::{DeleteOptions, Target};
+use kontiki_kinds::catalog::{Context, Target, kind};
+use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;

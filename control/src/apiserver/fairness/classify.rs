@@ -1,13 +1,14 @@
 //! Assigns requests to flows.
 
+use kontiki_auth::authentication::user;
+use kontiki_auth::authentication::user::{
+    CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
+};
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_controllers::autoscaler;
 use kontiki_kinds::catalog::User;
 
 use super::{Flow, Level};
-use crate::auth::authentication::user::{
-    self, CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
-};
-use crate::auth::authorization::{Attributes, ResourceRequest};
-use crate::controllers::autoscaler;
 
 /// The service accounts of controllers.
 const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";

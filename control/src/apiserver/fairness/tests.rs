@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kontiki_auth::authentication::user::MASTERS;
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::catalog::User;
 
 use super::*;
-use crate::auth::authentication::user::MASTERS;
-use crate::auth::authorization::{Attributes, ResourceRequest};
 use crate::limits;
 
 const NOW: Duration = Duration::from_secs(100);

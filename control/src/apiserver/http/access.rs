@@ -7,6 +7,13 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::token::ISSUER;
+use kontiki_auth::authentication::{Credentials, bearer_token, user};
+use kontiki_auth::authorization::chain::Authorizer;
+use kontiki_auth::authorization::node::NoPods;
+use kontiki_auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
+use kontiki_auth::join_token;
 use kontiki_kinds::catalog::{User, kind};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -15,14 +22,7 @@ use super::ingress_secrets::secret_of;
 use super::{Access, HttpServer, Peer, websocket};
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
-use crate::auth::authentication::certificate::Certificate;
-use crate::auth::authentication::token::ISSUER;
-use crate::auth::authentication::{Credentials, bearer_token, user};
-use crate::auth::authorization::chain::Authorizer;
-use crate::auth::authorization::node::NoPods;
-use crate::auth::authorization::{Attributes, Decision, ResourceRequest, authorize, denial, impersonation};
 use crate::clock;
-use crate::join::token as join_token;
 
 impl HttpServer {
     /// Authenticates a request from the network. Returns its user and its credentials.

@@ -7,6 +7,7 @@ use axum::body::Body;
 use http::header::{HOST, HeaderValue};
 use http::{Request, Response};
 use hyper::body::Incoming;
+use kontiki_auth::pki::agent_server_name;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
 use kontiki_kinds::catalog::json_fields::text;
@@ -22,7 +23,6 @@ use super::HttpServer;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::http_client::send_once;
 use crate::limits;
-use crate::pki::agent_server_name;
 
 /// Unlike upstream, the servers verify a kubelet's certificate.
 const KUBELET_REMEDY: &str =

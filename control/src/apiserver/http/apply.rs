@@ -2,9 +2,10 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::catalog::Context;
+use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::{Context, Target, group_version};
+use kontiki_kinds::verbs::check_patched_uid;
 use kontiki_kinds::verbs::list::{Query, flag};
-use kontiki_kinds::verbs::{Target, check_patched_uid, group_version, meta, set_meta};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, apply, strict, structural};
 use serde_json::Value;

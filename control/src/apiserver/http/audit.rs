@@ -14,6 +14,7 @@ use http::header::{CONTENT_TYPE, HeaderMap};
 use http::request::Parts;
 use http_body_util::BodyExt as _;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_auth::authorization::Attributes;
 use kontiki_kinds::admission::AuditAnnotations;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
@@ -24,7 +25,6 @@ use serde_json::{Value, json};
 use super::negotiate::media_type;
 use super::{Exchange, body, seats};
 use crate::apiserver::audit::{AuditLog, Event, Level, Recording, Sink, Stage, object_reference};
-use crate::auth::authorization::Attributes;
 use crate::limits;
 
 /// A request that the policy records.

@@ -3,6 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::user;
 use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
@@ -10,8 +12,6 @@ use serde_json::{Value, json};
 
 use super::{HandlerResult, HttpServer, Peer, respond};
 use crate::apiserver::revocation::records;
-use crate::auth::authentication::certificate::Certificate;
-use crate::auth::authentication::user;
 use crate::clock;
 
 /// Upstream's, from half an hour to a year.

@@ -10,6 +10,7 @@ use http::header::{
 };
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::verbs::list::{Query, flag};
@@ -20,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 use super::agents::escaped;
 use super::{Call, HandlerResult, HttpServer, log};
 use crate::apiserver::api::ObjectKey;
-use crate::auth::authorization::{Attributes, ResourceRequest};
 
 /// The headers of an upgrade, which the agent sees unchanged.
 static UPGRADE_HEADERS: [HeaderName; 6] = [

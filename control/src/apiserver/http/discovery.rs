@@ -9,8 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_kinds::catalog::apiregistration::priority::Priority;
 use kontiki_kinds::catalog::custom::version::by_preference;
 use kontiki_kinds::catalog::json_fields::{first_set, flag, items, text};
-use kontiki_kinds::catalog::{Catalog, Kind, Subresource};
-use kontiki_kinds::verbs::group_version;
+use kontiki_kinds::catalog::{Catalog, Kind, Subresource, group_version};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 

@@ -7,24 +7,23 @@ use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use kontiki_auth::authentication::Credentials;
+use kontiki_auth::authentication::user::{AUTHENTICATED, is_in};
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_encodings::duration;
+use kontiki_informers::panics::contained_async;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
 use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::selector::FieldSelector;
 use kontiki_kinds::verbs::list::{Query as _, flag};
-use kontiki_kinds::verbs::selector::FieldSelector;
 use kontiki_schema::status::ApiError;
 
 use super::audit::Trail;
 use super::metrics::Labels;
 use super::route::{ResourcePath, Route, route, verb};
 use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
-use crate::auth::authentication::Credentials;
-use crate::auth::authentication::user::{AUTHENTICATED, is_in};
-use crate::auth::authorization::{Attributes, ResourceRequest};
-use crate::clock;
 use crate::join::client::messages;
-use crate::limits;
-use crate::tasks::contained_async;
+use crate::{clock, limits};
 
 /// The audit annotation that tells whether a request is authorized.
 const DECISION: &str = "authorization.k8s.io/decision";

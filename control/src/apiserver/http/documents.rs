@@ -6,6 +6,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Response, StatusCode};
+use kontiki_auth::authentication::token;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
@@ -15,7 +16,6 @@ use super::discovery::Group;
 use super::route::Route;
 use super::{Call, HandlerResult, HttpServer, discovery, gzip, negotiate, respond};
 use crate::apiserver::openapi::{DocumentId, Encoding, OpenApi};
-use crate::auth::authentication::token;
 
 /// What `/` lists besides the API groups.
 const FIXED_PATHS: [&str; 12] = [

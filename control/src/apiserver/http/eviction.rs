@@ -3,9 +3,10 @@
 use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::admission::Operation;
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
-use kontiki_kinds::catalog::{self, Context};
-use kontiki_kinds::verbs::{DeleteOptions, Target, meta};
+use kontiki_kinds::catalog::{self, Context, Target};
+use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 

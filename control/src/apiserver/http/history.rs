@@ -7,6 +7,7 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::time::Duration;
 
 use http::StatusCode;
+use kontiki_auth::authorization::{Attributes, Decision, ResourceRequest};
 use kontiki_encodings::duration;
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::verbs::list::Query as _;
@@ -15,7 +16,6 @@ use serde_json::json;
 
 use super::{HandlerResult, HttpServer, respond};
 use crate::apiserver::api::Listed;
-use crate::auth::authorization::{Attributes, Decision, ResourceRequest};
 use crate::history::delta::{essence, mask};
 use crate::history::{Changes, Subject, restore};
 use crate::{clock, limits};

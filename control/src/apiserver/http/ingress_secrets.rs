@@ -1,5 +1,7 @@
 //! The certificates and passwords of Ingresses, which all node agents may read because any of them serves requests.
 
+use kontiki_auth::authorization::node::mentions;
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
@@ -7,8 +9,6 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::HttpServer;
-use crate::auth::authorization::node::mentions;
-use crate::auth::authorization::{Attributes, ResourceRequest};
 
 const GROUP: &str = "networking.k8s.io";
 

@@ -14,6 +14,9 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_auth::authentication::{Credentials, user};
+use kontiki_auth::join_token;
+use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
 use kontiki_kinds::catalog::User;
 use kontiki_rules::names;
 use kontiki_schema::status::ApiError;
@@ -26,17 +29,15 @@ use super::{HandlerResult, HttpServer, respond};
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
-use crate::auth::authentication::{Credentials, user};
 use crate::cluster_settings::{Flags, conflict_of_joiner};
-use crate::encryption::{self, FORMAT};
 use crate::join::client::messages::{
     AgentGrant, Authorities, JoinRequest, Machine, RenewRequest, ServerGrant, Servers,
 };
 use crate::join::members::{self, Member, Step, Unstarted};
-use crate::join::{Role, token};
+use crate::join::{Role, record_node};
 use crate::limits::{JOINING_NODE_NAME_MAX, UNSTARTED_MEMBER_TIMEOUT};
-use crate::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
-use crate::rotation::record_node;
+use crate::storage::encryption;
+use crate::storage::encryption::FORMAT;
 
 /// Keys that a server needs to admit other machines.
 pub(crate) struct JoinConfig {
@@ -183,10 +184,10 @@ impl HttpServer {
     /// # Errors
     /// 403 if the token does not admit a machine of this role.
     async fn admit(&self, bootstrap: &str, role: Role, name: &str) -> Result<(), ApiError> {
-        let (id, secret) = token::parts(bootstrap).unwrap_or_default();
+        let (id, secret) = join_token::parts(bootstrap).unwrap_or_default();
         let object = self.token_secret(id).await?;
 
-        token::admit(object.as_ref(), secret, role, Timestamp::now()).map_err(|refusal| {
+        join_token::admit(object.as_ref(), secret, role, Timestamp::now()).map_err(|refusal| {
             tracing::warn!(token = id, %role, name, %refusal, "rejected a join token");
             ApiError::new(403, "Forbidden", refusal.to_string())
         })
@@ -195,13 +196,13 @@ impl HttpServer {
     /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the token is not valid.
     pub(super) async fn bootstrap_credentials(&self, id: &str, secret: &str) -> Result<Option<Credentials>, ApiError> {
         let object = self.token_secret(id).await?;
-        Ok(object.and_then(|object| token::credentials(&object, secret, Timestamp::now())))
+        Ok(object.and_then(|object| join_token::credentials(&object, secret, Timestamp::now())))
     }
 
     /// Reads from the store, so that revocation takes effect at once on all servers.
     async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
-        let name = token::object_name(id);
-        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(token::NAMESPACE), name: &name };
+        let name = join_token::object_name(id);
+        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(join_token::NAMESPACE), name: &name };
 
         match self.inner.api.get(key, false).await {
             Ok(object) => Ok(Some(object)),

@@ -3,10 +3,10 @@
 //! A body counts until its request ends, which takes long if a webhook hangs. So each namespace and each user has a
 //! share, and a request waits for its own shares before it takes anything from others.
 
+use kontiki_connections::semaphores::Semaphores;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::limits;
-use crate::semaphores::Semaphores;
 
 /// One permit per byte.
 #[derive(Debug, Default)]

@@ -12,6 +12,8 @@ use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
 use kontiki_schema::status::ApiError;
@@ -23,9 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::websocket::{self, Framing};
 use super::{HttpServer, Peer, connect, respond, route};
-use crate::auth::authentication::certificate::Certificate;
 use crate::limits;
-use crate::pki::CurrentTls;
 
 const TIMEOUTS: Timeouts = Timeouts {
     first_request: limits::FIRST_REQUEST_TIMEOUT,

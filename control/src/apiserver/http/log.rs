@@ -4,8 +4,8 @@ use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::verbs::list::{Query, number};
-use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 

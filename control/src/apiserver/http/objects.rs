@@ -5,21 +5,20 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
-use kontiki_kinds::catalog::{Context, Kind, metrics};
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_kinds::catalog::json_fields::meta;
+use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
+use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
-use kontiki_kinds::verbs::{DeleteOptions, Target, meta};
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
 use super::body::{self, FieldValidation};
-use super::negotiate;
 use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::{Call, HandlerResult, HttpServer, negotiate, respond};
 use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
-use crate::auth::authorization::{Attributes, ResourceRequest};
-use crate::clock;
-use crate::limits;
+use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
 type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);

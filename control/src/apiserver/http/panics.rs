@@ -1,5 +1,6 @@
 //! Reports the panic of a request as an Event on its object.
 
+use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::{Kind, User};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -7,8 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::HttpServer;
 use super::route::ResourcePath;
 use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
-use crate::auth::authentication::user::APISERVER;
-use crate::{clock, limits, tasks};
+use crate::{clock, limits};
 
 impl HttpServer {
     /// Only for authorized requests, or strangers could write Events.
@@ -19,12 +19,16 @@ impl HttpServer {
         let write = async {
             let key = ObjectKey { kind: &kind, namespace, name: path.name.as_deref().unwrap_or_default() };
             // Reading the object may be what panics.
-            let object = tasks::contained_async(api.get(key, false)).await.and_then(Result::ok).unwrap_or_default();
+            let object = kontiki_informers::panics::contained_async(api.get(key, false))
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_default();
             let event = event(&kind, path, &object["metadata"]["uid"], &clock::now());
             api.create(core_kind("events"), namespace.or(Some("default")), event, &options).await
         };
         // The client gets its 500 whatever becomes of the Event.
-        let _ = tokio::time::timeout(limits::PANIC_EVENT_TIMEOUT, tasks::contained_async(write)).await;
+        let _ =
+            tokio::time::timeout(limits::PANIC_EVENT_TIMEOUT, kontiki_informers::panics::contained_async(write)).await;
     }
 }
 
@@ -38,7 +42,7 @@ fn event(kind: &Kind, path: &ResourcePath, uid: &Value, now: &str) -> Value {
             "apiVersion": kind.api_version(), "kind": kind.kind, "namespace": path.namespace, "name": path.name, "uid": uid,
         },
         "type": "Warning",
-        "reason": tasks::PANIC_REASON,
+        "reason": kontiki_informers::panics::PANIC_REASON,
         "message": "the API server panicked in a request for this object; this is a bug, see the server's log",
         "source": {"component": "kube-apiserver"},
         "firstTimestamp": now,
@@ -61,7 +65,7 @@ mod tests {
             let ctx = clock::context(&User::default());
             let event = event(core_kind(resource), &path, &Value::Null, &ctx.now);
             let stored = verbs::create(core_kind("events"), namespace.or(Some("default")), event, &ctx).unwrap();
-            verbs::meta(&stored, "name").to_owned()
+            kontiki_kinds::catalog::json_fields::meta(&stored, "name").to_owned()
         };
         assert_eq!(name_of("pods", Some("team"), Some("a")), name_of("pods", Some("team"), Some("a")));
         assert_ne!(name_of("nodes", None, Some("a")), name_of("nodes", None, None));

@@ -2,9 +2,9 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::catalog::{Context, Kind};
+use kontiki_kinds::catalog::{Context, Kind, Target};
+use kontiki_kinds::verbs;
 use kontiki_kinds::verbs::list::Query;
-use kontiki_kinds::verbs::{self, Target};
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, patch, strict};

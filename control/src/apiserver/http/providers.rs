@@ -4,17 +4,16 @@
 
 use std::sync::Arc;
 
+use kontiki_auth::authentication::jwks::Keys;
+use kontiki_auth::authentication::provider::{Issuer, Provider};
+use kontiki_auth::authentication::{Credentials, jwks};
 use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::HttpServer;
-use crate::auth::authentication::Credentials;
-use crate::auth::authentication::jwks::{self, Keys};
-use crate::auth::authentication::provider::{Issuer, Provider};
-use crate::clock;
-use crate::limits;
+use crate::{clock, limits};
 
 #[derive(Debug)]
 pub(super) struct KnownProvider {

@@ -16,13 +16,13 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_connections::unverified_tls;
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::verbs::meta;
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
-use location::{Links, Target};
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use self::location::{Links, Target};
 use super::connect::is_upgrade;
 use super::pod_stream::unreachable;
 use super::{Call, HandlerResult, HttpServer, agents};

@@ -2,16 +2,16 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_auth::authentication::token_review;
+use kontiki_auth::authentication::webhook::Accepted;
+use kontiki_auth::authorization::review::AccessReview;
+use kontiki_auth::authorization::{Decision, review};
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::route::ResourcePath;
 use super::{Call, HandlerResult, HttpServer, body, negotiate, respond};
-use crate::auth::authentication::token_review;
-use crate::auth::authentication::webhook::Accepted;
-use crate::auth::authorization::Decision;
-use crate::auth::authorization::review::{self, AccessReview};
 use crate::clock;
 
 impl HttpServer {
@@ -44,7 +44,7 @@ impl HttpServer {
             }
             _ => return Err(ApiError::unknown_resource()),
         };
-        let api_version = kontiki_kinds::verbs::group_version(&path.group, &path.version);
+        let api_version = kontiki_kinds::catalog::group_version(&path.group, &path.version);
         let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
         if kind == "SelfSubjectRulesReview" {
             // Upstream answers with a new object.

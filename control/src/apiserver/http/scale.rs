@@ -3,9 +3,10 @@
 use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::{Kind, Target};
+use kontiki_kinds::verbs::check_type_of;
 use kontiki_kinds::verbs::list::flag;
-use kontiki_kinds::verbs::{Target, check_type_of, meta, set_meta};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
@@ -15,8 +16,7 @@ use super::objects::write_options;
 use super::patch::Patch;
 use super::{Call, HandlerResult, HttpServer, apply, body, respond};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
-use crate::clock;
-use crate::limits;
+use crate::{clock, limits};
 
 /// The body of a write.
 enum Change<'a> {

@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode};
+use kontiki_auth::pki;
+use kontiki_controllers;
 use kontiki_encodings::metrics::{Page, standard};
 use kontiki_kinds::catalog::json_fields::items;
+use kontiki_scheduler;
 
 use super::{HttpServer, aggregation, certificates, respond};
 use crate::apiserver::api::core_kind;
-use crate::{controllers, pki, scheduler};
 
 /// Adds the metrics of another part of the program.
 pub(crate) type MetricsSource = Arc<dyn Fn(&mut Page) + Send + Sync>;
@@ -32,8 +34,8 @@ impl HttpServer {
         certificates::write_metrics(&mut page);
         self.write_authority(&mut page);
         self.write_nodes(&mut page);
-        controllers::metrics::write(&mut page);
-        scheduler::metrics::write(&mut page);
+        kontiki_controllers::metrics::write(&mut page);
+        kontiki_scheduler::metrics::write(&mut page);
         crate::backup_metrics::write(&mut page);
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);

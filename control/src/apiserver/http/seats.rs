@@ -12,13 +12,13 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
+use kontiki_auth::authorization::Attributes;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::apiserver::fairness::{Outcome, Seats, Ticket, classify};
-use crate::auth::authorization::Attributes;
 use crate::limits;
 
 /// The seats, and the requests that wait for one.

@@ -8,10 +8,9 @@
 
 use std::net::IpAddr;
 
-use kontiki_kinds::catalog::json_fields::{integer, items, text};
+use kontiki_kinds::catalog::json_fields::{integer, items, meta, text};
 use kontiki_kinds::catalog::kind;
-use kontiki_kinds::verbs::meta;
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;

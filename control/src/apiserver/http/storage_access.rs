@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_auth::authorization::node::{BoundPods as _, Referent};
+use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_kinds::catalog::json_fields::{items, meta, text};
 use kontiki_kinds::catalog::{Claim, kind};
-use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::HttpServer;
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
-use crate::auth::authorization::node::{BoundPods as _, Referent};
-use crate::auth::authorization::{Attributes, ResourceRequest};
 
 impl HttpServer {
     pub(super) fn reads_own_storage(&self, node: &str, request: &Attributes<'_>) -> bool {

@@ -2,18 +2,18 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_auth::admission::node_restriction;
+use kontiki_auth::authentication::token_request;
 use kontiki_kinds::admission::{Operation, pod_topology_labels};
-use kontiki_kinds::catalog::Context;
 use kontiki_kinds::catalog::core::{namespace, pod};
-use kontiki_kinds::verbs::{Target, group_version, meta};
+use kontiki_kinds::catalog::json_fields::meta;
+use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::objects::{response_format, write_options};
 use super::{Call, HandlerResult, HttpServer, body, respond};
-use crate::apiserver::admission::node_restriction;
 use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
-use crate::auth::authentication::token_request;
 use crate::clock;
 
 impl HttpServer {

@@ -9,15 +9,15 @@ use axum::body::Body;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
+use kontiki_auth::authorization::Attributes;
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Kind, User};
-use kontiki_kinds::verbs::meta;
 use kontiki_schema::status::ApiError;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::history::{newest, unknown_kind};
 use super::{HandlerResult, HttpServer, Peer, respond};
-use crate::auth::authorization::Attributes;
 use crate::history::delta::{essence, mask};
 use crate::history::{Subject, Undo, UndoRequest, Verb, restore};
 

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
+use kontiki_auth::authentication::Credentials;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::WatchOptions;
 use kontiki_kinds::verbs::table;
@@ -23,9 +24,7 @@ use super::protobuf::IsWatch;
 use super::websocket::Handshake;
 use super::{Call, HandlerResult, HttpServer, respond};
 use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher, metadata_of};
-use crate::auth::authentication::Credentials;
-use crate::clock;
-use crate::limits;
+use crate::{clock, limits};
 
 /// What surrounds the object of an event, at most.
 const EVENT_FRAME: &str = "{\"type\":\"MODIFIED\",\"object\":}\n";

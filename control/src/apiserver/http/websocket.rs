@@ -16,6 +16,7 @@ use http::header::{
 use http::{Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use kontiki_auth::authentication::bearer_token;
 use kontiki_schema::status::ApiError;
 use tokio::time::timeout;
 use tokio_tungstenite::WebSocketStream;
@@ -27,7 +28,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::connect::is_upgrade;
 use super::protobuf::PROTOBUF;
-use crate::auth::authentication::bearer_token;
 use crate::limits;
 
 /// RFC 6455's.

@@ -1,11 +1,11 @@
 //! The store's records of issued kubeconfigs and of revocations, for API servers and `kontiki kubeconfig`.
 
 use bytes::Bytes;
+use kontiki_auth::authentication::certificate::{Certificate, Mark};
+use kontiki_auth::authentication::revoked::{Record, Revoked, Target, next_epoch};
 use serde::{Deserialize, Serialize};
 
-use crate::apiserver::etcd::{Precondition, Storage, StoreFailure, Stored, Written};
-use crate::auth::authentication::certificate::{Certificate, Mark};
-use crate::auth::authentication::revoked::{Record, Revoked, Target, next_epoch};
+use crate::storage::{Precondition, Storage, StoreFailure, Stored, Written};
 use crate::{clock, limits};
 
 pub(super) const REVOKED: &str = "/kontiki/revoked/";
@@ -85,7 +85,7 @@ pub(crate) async fn end_epoch(storage: &Storage, node_name: &str) -> Result<Prec
     let (stored, _) = storage.get(key.clone()).await?;
     let (previous, mod_revision) = stored.map_or((0, 0), |stored| (decode(&stored.value).epoch, stored.mod_revision));
     // Nobody knows the lifetimes of the node's certificates, but none outlives the CA.
-    let expires_s = clock::unix_s() + limits::CA_LIFETIME.as_secs();
+    let expires_s = clock::unix_s() + kontiki_auth::limits::CA_LIFETIME.as_secs();
     let value = encode(&Record { epoch: next_epoch(previous, clock::unix_ms()), expires_s });
     Ok(Precondition::Replace { key, mod_revision, value })
 }
@@ -103,7 +103,7 @@ pub(crate) async fn covering(storage: &Storage, certificate: &Certificate) -> Re
 
 /// Deletes the records of certificates that have expired for every server whose clock is roughly right.
 pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailure> {
-    let limit_s = now_s.saturating_sub(limits::CERTIFICATE_BACKDATING_MAX.as_secs());
+    let limit_s = now_s.saturating_sub(kontiki_auth::limits::CERTIFICATE_BACKDATING_MAX.as_secs());
     let mut count = 0;
     for prefix in [ISSUED, REVOKED] {
         for stored in all(storage, prefix).await?.0 {

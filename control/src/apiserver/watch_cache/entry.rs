@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kontiki_informers::panics::contained;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::verbs::{meta, set_meta};
+use kontiki_kinds::catalog::json_fields::{meta, set_meta};
 use kontiki_schema::stored::{Outline, check_types, outline};
 use kontiki_schema::types::TypeRef;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::apiserver::etcd::Stored;
 use crate::limits;
-use crate::tasks::contained;
+use crate::storage::Stored;
 
 /// An encoded object, and the values that selectors match.
 #[derive(Debug, PartialEq, Eq)]

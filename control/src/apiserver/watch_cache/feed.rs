@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Change, Entry, Unreadable, WatchCache};
-use crate::apiserver::etcd::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
-use crate::encryption::Keys;
 use crate::limits;
+use crate::storage::encryption::Keys;
+use crate::storage::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
 
 /// What to do after a watch has ended.
 #[derive(Clone, Copy)]

@@ -91,13 +91,13 @@ pub(crate) mod testing {
 
     use std::cell::Cell;
 
+    use kontiki_kinds::catalog::json_fields::meta;
     use kontiki_kinds::catalog::kind;
-    use kontiki_kinds::verbs::meta;
 
     use super::super::Change;
     use super::*;
     use crate::apiserver::conversion::Converter;
-    use crate::apiserver::etcd::Storage;
+    use crate::storage::Storage;
 
     thread_local!(pub(super) static PARSES: Cell<usize> = const { Cell::new(0) });
 

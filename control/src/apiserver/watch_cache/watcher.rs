@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
 
 use super::subscribers::{Cursor, Topic};

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use kontiki_auth::pki::ServerKeys;
+use kontiki_auth::pki::pem::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_settings::Flags;
-use crate::join::token::Fingerprint;
-use crate::pki::ServerKeys;
 
 /// Prefix of the API server's paths that are not Kubernetes'.
 pub(crate) const PATH_PREFIX: &str = "/kontiki/v1/";

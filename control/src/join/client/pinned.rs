@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+use kontiki_auth::pki::pem::{Fingerprint, fingerprint};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-
-use crate::join::token::{Fingerprint, fingerprint};
 
 /// Trusts only API servers whose CA certificate has this fingerprint.
 pub(super) fn tls(ca: Fingerprint) -> Result<ClientConfig, Error> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_control::apiserver::etcd::Storage;
-use kontiki_control::controllers::{self, ControllersConfig};
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_control::storage::Storage;
+use kontiki_controllers::{self, ControllersConfig};
 use kontiki_eventually::eventually;
 use kube::api::PostParams;
 use kube::runtime::watcher::{self, Event};
@@ -98,7 +98,8 @@ impl TestCluster {
     /// Starts a second set of controllers, like a deposed leader that is not yet aware of it.
     pub fn start_more_controllers(&self) -> Controllers {
         let shutdown = CancellationToken::new();
-        let task = tokio::spawn(controllers::run(self.running.clients(), self.config.clone(), shutdown.clone()));
+        let task =
+            tokio::spawn(kontiki_controllers::run(self.running.clients(), self.config.clone(), shutdown.clone()));
         Controllers { shutdown, task }
     }
 

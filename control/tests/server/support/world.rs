@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use http::Request;
 use http::header::CONTENT_TYPE;
-use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
+use kontiki_control::storage::Storage;
 use kontiki_eventually::eventually;
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};

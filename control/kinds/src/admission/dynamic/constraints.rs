@@ -8,7 +8,7 @@ use crate::admission::{Attributes, Operation, View};
 use crate::catalog::Kind;
 use crate::catalog::checks::strings;
 use crate::catalog::json_fields::{items, text};
-use crate::verbs::selector::LabelSelector;
+use crate::catalog::selector::LabelSelector;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 

@@ -11,9 +11,8 @@ use super::expressions::{Authorizer, Programs, Scope};
 use super::review::Review;
 use super::{denied, fails_closed};
 use crate::admission::{Attributes, View};
-use crate::catalog::json_fields::{items, text};
-use crate::verbs::meta;
-use crate::verbs::selector::LabelSelector;
+use crate::catalog::json_fields::{items, meta, text};
+use crate::catalog::selector::LabelSelector;
 
 /// Longer messages of expressions are ignored, as upstream does.
 const MESSAGE_SIZE_MAX: usize = 5 * 1024;

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::admission::{Attributes, Operation, View, Warnings};
+use crate::catalog::json_fields::meta;
 use crate::catalog::{User, kind, kinds};
-use crate::verbs::meta;
 
 #[derive(Default)]
 pub(crate) struct Cluster(Vec<Value>);

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::scopes::Scopes;
 use super::usage;
-use crate::admission::pod_resources::{Amounts, add};
 use crate::catalog::Kind;
+use crate::catalog::pod_resources::{Amounts, add};
 
 /// What one object uses, and the scopes that it is in.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::qualified_resource;
 use serde_json::Value;
 
-use crate::admission::pod_resources::{Amounts, amounts, of_running_pod};
 use crate::catalog::json_fields::{integer, is_set, items, text};
+use crate::catalog::pod_resources::{Amounts, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
 const COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];

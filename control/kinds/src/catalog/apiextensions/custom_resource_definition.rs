@@ -5,9 +5,8 @@ use kontiki_schema::structural::{default_definition, validate_definition};
 use serde_json::{Value, json};
 
 use crate::catalog::custom::{CLEANUP, conditions};
-use crate::catalog::json_fields::{items, keep_field};
-use crate::catalog::{Context, Strategy};
-use crate::verbs::{Target, set_meta};
+use crate::catalog::json_fields::{items, keep_field, set_meta};
+use crate::catalog::{Context, Strategy, Target};
 
 #[derive(Debug)]
 pub(crate) struct CustomResourceDefinition;

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use super::job_spec;
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::{immutable, not_negative_at};
-use crate::catalog::json_fields::{flag, integer, is_set, items, keep_field, same, text};
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
-use crate::catalog::{age, age_cell, json_fields, label_selector, name_cell};
-use crate::verbs::set_meta;
+use crate::catalog::json_fields::{flag, integer, is_set, items, keep_field, same, set_meta, text};
+use crate::catalog::{
+    AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector, name_cell,
+};
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const NAME_LABEL: &str = "batch.kubernetes.io/job-name";

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{items, text};
-use crate::verbs::{meta, metadata, set_meta};
+use crate::catalog::json_fields::{items, meta, set_meta, text};
+use crate::catalog::metadata;
 
 /// A definition's `spec.conversion.webhook`.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,8 +10,7 @@ use serde_json::Value;
 
 use super::ConversionWebhook;
 use crate::catalog::json_fields::{drop_status, flag, items, keep_field, text};
-use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, age, name_cell};
-use crate::verbs::{Target, group_version};
+use crate::catalog::{Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, name_cell};
 
 /// A version of a custom resource. The schema is compiled when it is first needed, because many are never used.
 #[derive(Debug)]
@@ -177,7 +176,7 @@ impl Strategy for CustomResource {
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         let managed_fields = new["metadata"].get("managedFields").cloned();
         let status = std::mem::replace(new, old.clone()).get_mut("status").map(Value::take);
-        crate::verbs::set_meta(new, "managedFields", managed_fields);
+        crate::catalog::json_fields::set_meta(new, "managedFields", managed_fields);
         match (status, new.as_object_mut()) {
             (Some(status), Some(new)) => new.insert("status".to_owned(), status),
             (None, Some(new)) => new.shift_remove("status"),

@@ -4,9 +4,8 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use crate::catalog::Context;
-use crate::catalog::json_fields::{integer, text};
-use crate::verbs::meta;
-use crate::verbs::selector::LabelSelector;
+use crate::catalog::json_fields::{integer, meta, text};
+use crate::catalog::selector::LabelSelector;
 
 /// Pending evictions of one budget; further ones are refused until the controller has confirmed some.
 const DISRUPTED_PODS_MAX: usize = 2000;

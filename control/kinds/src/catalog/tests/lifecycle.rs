@@ -4,8 +4,9 @@ use serde_json::Value;
 
 use crate::catalog::core::{namespace, pod};
 use crate::catalog::testing::{context, object, yaml};
-use crate::catalog::{Kind, kind};
-use crate::verbs::{self, DeleteOptions, Deletion, Target, Update};
+use crate::catalog::{Kind, Target, kind};
+use crate::verbs;
+use crate::verbs::{DeleteOptions, Deletion, Update};
 
 /// The object as stored.
 fn stored(kind: &Kind, manifest: &str) -> Value {

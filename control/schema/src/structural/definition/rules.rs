@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use serde_json::{Value, json};
 
 use super::errors;
-use crate::cel::occurrences_max;
 use crate::limits::{CEL_ESTIMATED_RULE_COST_MAX, CEL_ESTIMATED_SCHEMA_COST_MAX};
 use crate::status::FieldError;
+use crate::structural::cel::occurrences_max;
 use crate::structural::path::Path;
 use crate::structural::rules::CompiledRule;
 use crate::structural::schema::{Additional, ListType, Rule, Schema, Type};

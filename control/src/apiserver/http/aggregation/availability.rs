@@ -12,10 +12,11 @@ use std::time::Duration;
 use axum::body::Body;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
+use kontiki_auth::authentication::user::{APISERVER, MASTERS};
+use kontiki_informers::panics::contained_async;
 use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_kinds::catalog::{Context, Kind, User, kind};
-use kontiki_kinds::verbs::Target;
-use kontiki_kinds::verbs::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
+use kontiki_kinds::catalog::{Context, Kind, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
@@ -26,9 +27,7 @@ use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::HttpServer;
 use crate::apiserver::http::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
-use crate::auth::authentication::user::{APISERVER, MASTERS};
 use crate::limits;
-use crate::tasks::contained_async;
 
 fn api_service_kind() -> &'static Arc<Kind> {
     kind("apiregistration.k8s.io", "apiservices")

@@ -33,9 +33,9 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
 mod tests {
     use expect_test::expect;
 
-    use crate::catalog::kind;
     use crate::catalog::testing::{context, object};
-    use crate::verbs::{Target, Update, update};
+    use crate::catalog::{Target, kind};
+    use crate::verbs::{Update, update};
 
     fn change(containers: &str) -> String {
         let pods = kind("", "pods");

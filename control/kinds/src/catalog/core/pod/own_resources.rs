@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
-use crate::admission::pod_resources::{Amounts, amounts, of_containers};
 use crate::catalog::json_fields::{items, object_mut, set_default};
+use crate::catalog::pod_resources::{Amounts, amounts, of_containers};
 
 /// A missing request is that of the containers, or else the limit. A missing limit is that of the containers, if all have
 /// one, and at least the request.

@@ -143,9 +143,9 @@ fn fixed(container: &Value) -> Value {
 mod tests {
     use expect_test::expect;
 
-    use crate::catalog::kind;
     use crate::catalog::testing::{context, object};
-    use crate::verbs::{Target, Update, update};
+    use crate::catalog::{Target, kind};
+    use crate::verbs::{Update, update};
 
     const CONTAINER: &str =
         "name: a, image: i, resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]";

@@ -62,9 +62,8 @@ fn hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::catalog::kind;
     use crate::catalog::testing::{created_value, invalid};
-    use crate::verbs::Target;
+    use crate::catalog::{Target, kind};
 
     #[test]
     fn new_pods_are_refused_while_stored_ones_stay_writable_and_templates_warn() {

@@ -7,9 +7,9 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
 use serde_json::{Value, json};
 
-use crate::admission::pod_resources::{amounts, of_containers};
 use crate::catalog::core::resource_names;
 use crate::catalog::json_fields;
+use crate::catalog::pod_resources::{amounts, of_containers};
 
 /// Validates the `resources` of a container.
 pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {

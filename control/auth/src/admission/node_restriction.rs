@@ -1,0 +1,330 @@
+//! NodeRestriction: limits the objects that a node agent may write to its own.
+//!
+//! Every write passes the stored object and its replacement after defaulting, so the kind of request makes no
+//! difference. Other users always pass.
+
+use std::collections::BTreeSet;
+
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
+use kontiki_kinds::catalog::certificates::certificate_signing_request::subject;
+use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
+use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use kontiki_kinds::catalog::{Kind, User};
+use kontiki_rules::node_labels::is_agent_label;
+use kontiki_schema::status::ApiError;
+use serde_json::{Map, Value, json};
+
+use crate::authentication::token_request::{account_mismatch, uid_mismatch};
+use crate::authentication::user::{node_name, of_node};
+use crate::authorization::node::{LEASES, first_reference};
+
+const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
+const CLAIM_STATUSES: [&str; 3] =
+    ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"];
+
+/// The plugin for writes; token requests call [`check_token`].
+#[derive(Debug)]
+pub(crate) struct NodeRestriction;
+
+impl Plugin for NodeRestriction {
+    fn name(&self) -> &'static str {
+        "NodeRestriction"
+    }
+
+    fn validate(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> Result<(), ApiError> {
+        let Attributes { user, kind, operation, .. } = *write;
+        let Some(old) = write.old else {
+            if let Some(node) = node_name(user).filter(|_| write.is("certificates.k8s.io", "podcertificaterequests")) {
+                let get = |resource: &str, namespace: Option<&str>, name: &str| view.get("", resource, namespace, name);
+                return pod_certificate_error(node, object, get).map_or(Ok(()), |why| Err(write.forbidden(&why)));
+            }
+            let uid = |node: &str| view.get("", "nodes", None, node).map(|node| meta(&node, "uid").to_owned());
+            return check_new(user, kind, object, uid);
+        };
+        check_existing(user, kind, old, operation)?;
+        if operation == Operation::Update { check_change(user, kind, old, object) } else { Ok(()) }
+    }
+}
+
+/// Checks that the user may update or delete `old`.
+///
+/// # Errors
+/// 403 for an agent if the object belongs to another node.
+pub(crate) fn check_existing(user: &User, kind: &Kind, old: &Value, operation: Operation) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else { return Ok(()) };
+    let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
+        ("", "pods") => text(old, "/spec/nodeName") == node,
+        ("", "nodes") => meta(old, "name") == node,
+        ("coordination.k8s.io", "leases") => is_own_lease(node, old),
+        _ => true,
+    };
+    let why = || match (kind.resource.as_str(), operation) {
+        ("pods", Operation::Update) => {
+            format!("node \"{node}\" can only update pod status for pods with spec.nodeName set to itself")
+        }
+        ("pods", Operation::Delete) => {
+            format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
+        }
+        ("leases", _) => FOREIGN_LEASE.to_owned(),
+        _ => format!("node \"{node}\" is not allowed to modify {} \"{}\"", &kind.singular, meta(old, "name")),
+    };
+    if is_own { Ok(()) } else { Err(forbidden(kind, old, &why())) }
+}
+
+/// Checks an update, after [`check_existing`].
+///
+/// # Errors
+/// 403 for an agent that changes the taints, owners or restricted labels of its node, the labels or claims of a pod,
+/// or more of a PersistentVolumeClaim than its expansion does.
+pub(crate) fn check_change(user: &User, kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else { return Ok(()) };
+    match (kind.group.as_str(), kind.resource.as_str()) {
+        ("", "pods") if !changed_labels(old, new).is_empty() => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" cannot update labels through pod status")))
+        }
+        // With them, a node could read the claims of other pods.
+        ("", "pods") if CLAIM_STATUSES.iter().any(|field| old["status"][field] != new["status"][field]) => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" cannot update resource claim statuses")))
+        }
+        ("", "persistentvolumeclaims") if without_expansion(old) != without_expansion(new) => {
+            let why = "is not allowed to update fields other than status.quantity and status.conditions";
+            Err(forbidden(kind, old, &format!("node \"{node}\" {why}")))
+        }
+        // The garbage collector would delete the Node, which could then register without its taints (CVE-2025-5187).
+        ("", "nodes") if items(old, "/metadata/ownerReferences") != items(new, "/metadata/ownerReferences") => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify ownerReferences")))
+        }
+        ("", "nodes") if items(old, "/spec/taints") != items(new, "/spec/taints") => {
+            Err(forbidden(kind, old, &format!("node \"{node}\" is not allowed to modify taints")))
+        }
+        ("", "nodes") if pod_ranges(old) != pod_ranges(new) => Err(forbidden(kind, old, &chooses_pod_range(node))),
+        ("", "nodes") => match forbidden_labels(old, new) {
+            Some(labels) => Err(forbidden(kind, old, &format!("is not allowed to modify labels: {labels}"))),
+            None => Ok(()),
+        },
+        _ => Ok(()),
+    }
+}
+
+/// What a node must leave alone in a claim.
+fn without_expansion(claim: &Value) -> Value {
+    let mut claim = claim.clone();
+    let status =
+        json!({"capacity": null, "conditions": null, "allocatedResources": null, "allocatedResourceStatuses": null});
+
+    json_patch::merge(
+        &mut claim,
+        &json!({"metadata": {"resourceVersion": null, "managedFields": null}, "status": status}),
+    );
+    claim
+}
+
+/// Checks a new object. `node_uid` looks up the uid of a Node by name.
+///
+/// # Errors
+/// 403 for an agent, unless it is its own Node or lease, or a mirror pod without references to other objects.
+pub(crate) fn check_new(
+    user: &User,
+    kind: &Kind,
+    new: &Value,
+    node_uid: impl Fn(&str) -> Option<String>,
+) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else { return Ok(()) };
+    match (kind.group.as_str(), kind.resource.as_str()) {
+        ("", "pods") => match mirror_pod_error(node, new, node_uid(node).as_deref()) {
+            Some(why) => Err(forbidden(kind, new, &why)),
+            None => Ok(()),
+        },
+        ("", "nodes") | ("storage.k8s.io", "csinodes") if meta(new, "name") != node => {
+            let why = format!("node \"{node}\" is not allowed to modify node \"{}\"", meta(new, "name"));
+            Err(forbidden(kind, new, &why))
+        }
+        ("", "nodes") if pod_ranges(new) != pod_ranges(&Value::Null) => {
+            Err(forbidden(kind, new, &chooses_pod_range(node)))
+        }
+        // An owner would take the Node away later, with any taints that an administrator has added since.
+        ("", "nodes") if !items(new, "/metadata/ownerReferences").is_empty() => {
+            Err(forbidden(kind, new, &format!("node \"{node}\" is not allowed to set ownerReferences")))
+        }
+        ("", "nodes") => match forbidden_labels(&Value::Null, new) {
+            Some(labels) => {
+                let why = format!("node \"{node}\" is not allowed to set the following labels: {labels}");
+                Err(forbidden(kind, new, &why))
+            }
+            None => Ok(()),
+        },
+        ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => Err(forbidden(kind, new, FOREIGN_LEASE)),
+        ("certificates.k8s.io", "certificatesigningrequests") if !is_own_certificate(node, &new["spec"]) => {
+            let why = format!("can only create a node CSR with CN={}", of_node(node));
+            Err(forbidden(kind, new, &why))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The addresses of the node's pods. With those of another node, an agent would receive its traffic.
+fn pod_ranges(node: &Value) -> (&str, &[Value]) {
+    (text(node, "/spec/podCIDR"), items(node, "/spec/podCIDRs"))
+}
+
+fn chooses_pod_range(node: &str) -> String {
+    format!("node \"{node}\" is not allowed to choose spec.podCIDR")
+}
+
+/// Whether a request for a node's certificate names this node.
+fn is_own_certificate(node: &str, spec: &Value) -> bool {
+    let is_for_node = ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"]
+        .contains(&text(spec, "/signerName"));
+    !is_for_node || subject(spec).is_ok_and(|subject| subject.common_name == of_node(node))
+}
+
+/// Signers believe what a PodCertificateRequest says about its pod, so all of it must be true.
+fn pod_certificate_error(
+    node: &str,
+    request: &Value,
+    get: impl Fn(&str, Option<&str>, &str) -> Option<Value>,
+) -> Option<String> {
+    let (spec, namespace) = (&request["spec"], Some(meta(request, "namespace")));
+    let named = |resource: &str, namespace: Option<&str>, field: &str| {
+        let object = get(resource, namespace, text(spec, &format!("/{field}Name")))?;
+        (meta(&object, "uid") == text(spec, &format!("/{field}UID"))).then_some(object)
+    };
+    if spec["nodeName"] != node || named("nodes", None, "node").is_none() {
+        return Some(format!("spec.nodeName and spec.nodeUID must be those of node \"{node}\""));
+    }
+    let is_own = |pod: &Value| pod["spec"]["nodeName"] == node && !is_mirror(pod);
+    let Some(pod) = named("pods", namespace, "pod").filter(is_own) else {
+        return Some(format!("spec.podName and spec.podUID must be those of a pod that is bound to node \"{node}\""));
+    };
+    let account = named("serviceaccounts", namespace, "serviceAccount");
+    if account.is_none() || spec["serviceAccountName"] != pod["spec"]["serviceAccountName"] {
+        return Some("spec.serviceAccountName and spec.serviceAccountUID must be those of the pod".to_owned());
+    }
+    let mut sources = items(&pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]);
+    (!is_mounted).then(|| format!("the pod mounts no podCertificate of the signer {}", spec["signerName"]))
+}
+
+/// Checks a TokenRequest for the account `name`. `pod` is the stored object of `spec.boundObjectRef`.
+///
+/// # Errors
+/// 403 for an agent, unless a pod on its node uses the account and mounts a token for that audience, or one of the
+/// pod's CSI drivers asks for it.
+pub fn check_token(
+    user: &User,
+    name: &str,
+    request: &Value,
+    pod: Option<&Value>,
+    driver_audiences: &[String],
+) -> Result<(), ApiError> {
+    let Some(node) = node_name(user) else { return Ok(()) };
+    match token_error(node, name, request, pod, driver_audiences) {
+        Some(why) => Err(ApiError::forbidden("", "serviceaccounts", name, &why)),
+        None => Ok(()),
+    }
+}
+
+fn token_error(
+    node: &str,
+    account: &str,
+    request: &Value,
+    pod: Option<&Value>,
+    driver_audiences: &[String],
+) -> Option<String> {
+    let reference = &request["spec"]["boundObjectRef"];
+    let is_pod = text(reference, "/kind") == "Pod" && text(reference, "/apiVersion") == "v1";
+    let Some(pod) = pod.filter(|_| is_pod) else {
+        return Some("node requested token not bound to a pod".to_owned());
+    };
+    let uid = text(reference, "/uid");
+    if uid.is_empty() {
+        return Some("node requested token with a pod binding without a uid".to_owned());
+    }
+    if uid != meta(pod, "uid") {
+        return Some(uid_mismatch(uid));
+    }
+    if text(pod, "/spec/nodeName") != node {
+        return Some("node requested token bound to a pod scheduled on a different node".to_owned());
+    }
+    if text(pod, "/spec/serviceAccountName") != account {
+        return Some(account_mismatch(account));
+    }
+    let audience = match items(request, "/spec/audiences") {
+        [] => "",
+        [audience] => audience.as_str().unwrap_or_default(),
+        _ => return Some("node may only request 0 or 1 audiences".to_owned()),
+    };
+    (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
+        format!(
+            "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this \
+             audience",
+            of_node(node)
+        )
+    })
+}
+
+/// Whether the pod mounts a token for this audience; empty means the API server.
+fn mounts_token(pod: &Value, audience: &str) -> bool {
+    let sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
+    tokens.any(|token| text(token, "/audience") == audience)
+}
+
+/// Why an agent may not create this pod, if so.
+fn mirror_pod_error(node: &str, pod: &Value, node_uid: Option<&str>) -> Option<String> {
+    if !is_mirror(pod) {
+        return Some(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"));
+    }
+    let only = |what: &str| Some(format!("node {node:?} can only create pods with {what} set to itself"));
+    if text(pod, "/spec/nodeName") != node {
+        return only("spec.nodeName");
+    }
+    let owner = match items(pod, "/metadata/ownerReferences") {
+        [owner] => owner,
+        [] => return only("an owner reference"),
+        _ => return only("a single owner reference"),
+    };
+    if text(owner, "/apiVersion") != "v1" || text(owner, "/kind") != "Node" || text(owner, "/name") != node {
+        return only("an owner reference");
+    }
+    if owner["controller"] != true {
+        return only("a controller owner reference");
+    }
+    if owner["blockOwnerDeletion"] == true {
+        return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
+    }
+    let (expected, got) = (text(owner, "/uid"), node_uid.unwrap_or_default());
+    if expected != got || got.is_empty() {
+        return Some(format!("node {node} UID mismatch: expected {expected} got {got}"));
+    }
+    first_reference(pod).map(|what| format!("node {node:?} can not create pods that reference {what}"))
+}
+
+fn is_own_lease(node: &str, lease: &Value) -> bool {
+    meta(lease, "namespace") == LEASES && meta(lease, "name") == node
+}
+
+/// The changed labels that an agent must not change.
+fn forbidden_labels(old: &Value, new: &Value) -> Option<String> {
+    let labels: Vec<&str> = changed_labels(old, new).into_iter().filter(|key| !is_agent_label(key)).collect();
+    (!labels.is_empty()).then(|| labels.join(", "))
+}
+
+/// Keys of added, removed and changed labels.
+fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
+    let (old, new) = (labels(old), labels(new));
+    let value = |labels: Option<&'a Map<String, Value>>, key: &str| labels.and_then(|l| l.get(key)).cloned();
+    let keys = old.iter().chain(&new).flat_map(|labels| labels.keys()).map(String::as_str);
+    keys.filter(|key| value(old, key) != value(new, key)).collect()
+}
+
+fn labels(object: &Value) -> Option<&Map<String, Value>> {
+    object["metadata"]["labels"].as_object()
+}
+
+fn forbidden(kind: &Kind, object: &Value, why: &str) -> ApiError {
+    ApiError::forbidden(&kind.group, &kind.resource, meta(object, "name"), why)
+}
+
+#[cfg(test)]
+mod tests;

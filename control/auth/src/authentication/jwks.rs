@@ -1,0 +1,152 @@
+//! Public keys of token issuers, as JSON Web Key Sets.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kontiki_encodings::jwt;
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
+    RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
+    RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use serde_json::Value;
+
+use super::verified::Verified;
+
+#[derive(Default)]
+pub struct Keys(Vec<Key>, Verified);
+
+struct Key {
+    id: String,
+    material: Material,
+}
+
+enum Material {
+    Rsa {
+        modulus: Vec<u8>,
+        exponent: Vec<u8>,
+    },
+    /// An uncompressed point.
+    P256(Vec<u8>),
+    P384(Vec<u8>),
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.iter().map(|key| &key.id)).finish()
+    }
+}
+
+impl Keys {
+    /// Leaves out keys that do not verify signatures, or of an unknown kind.
+    #[must_use]
+    pub fn new(set: &Value) -> Self {
+        let keys = set["keys"].as_array().into_iter().flatten();
+        let keys = keys.filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig"));
+        Self(keys.filter_map(key).collect(), Verified::default())
+    }
+
+    /// The claims of a token that one of the keys has signed.
+    #[must_use]
+    pub fn verify(&self, token: &str) -> Option<Value> {
+        jwt::verify(token, |proof| {
+            let mut candidates = self.0.iter().filter(|key| proof.key_id.is_none_or(|id| key.id == id));
+            let verifies = |key: &Key| key.material.verifies(proof.algorithm, proof.message, proof.signature);
+            self.1.is_genuine(token, || candidates.any(verifies))
+        })
+    }
+}
+
+/// The issuer that a token claims to have. Nothing is verified.
+#[must_use]
+pub fn claimed_issuer(token: &str) -> Option<String> {
+    jwt::unverified_claims(token)?["iss"].as_str().map(str::to_owned)
+}
+
+fn key(key: &Value) -> Option<Key> {
+    let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?).ok();
+    let point = || Some([vec![4], number("x")?, number("y")?].concat());
+    let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
+        ("RSA", _) => Material::Rsa { modulus: number("n")?, exponent: number("e")? },
+        ("EC", Some("P-256")) => Material::P256(point()?),
+        ("EC", Some("P-384")) => Material::P384(point()?),
+        _ => return None,
+    };
+    Some(Key { id: key["kid"].as_str().unwrap_or_default().to_owned(), material })
+}
+
+impl Material {
+    fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
+        let verified = match (self, algorithm) {
+            (Self::P256(point), "ES256") => {
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, signature)
+            }
+            (Self::P384(point), "ES384") => {
+                UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
+            }
+            (Self::Rsa { modulus, exponent }, _) => match rsa(algorithm) {
+                Some(parameters) => {
+                    RsaPublicKeyComponents { n: modulus, e: exponent }.verify(parameters, message, signature)
+                }
+                None => return false,
+            },
+            _ => return false,
+        };
+        verified.is_ok()
+    }
+}
+
+fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
+    Some(match algorithm {
+        "RS256" => &RSA_PKCS1_2048_8192_SHA256,
+        "RS384" => &RSA_PKCS1_2048_8192_SHA384,
+        "RS512" => &RSA_PKCS1_2048_8192_SHA512,
+        "PS256" => &RSA_PSS_2048_8192_SHA256,
+        "PS384" => &RSA_PSS_2048_8192_SHA384,
+        "PS512" => &RSA_PSS_2048_8192_SHA512,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::authentication::token::{ISSUER, SigningKey, TokenRequest};
+
+    #[test]
+    fn tokens_are_verified_by_the_key_that_signed_them() {
+        let key = || SigningKey::from_pem(&rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        let (ours, theirs) = (key(), key());
+        let (token, _) = ours.mint(&TokenRequest::default(), 1_000, "id").unwrap();
+        assert_eq!(claimed_issuer(&token).as_deref(), Some(ISSUER));
+        assert_eq!(Keys::new(&ours.key_set()).verify(&token).unwrap()["iss"], ISSUER);
+        assert!(Keys::new(&theirs.key_set()).verify(&token).is_none());
+        let (signed, signature) = token.rsplit_once('.').unwrap();
+        let payload = URL_SAFE_NO_PAD.encode(json!({"iss": ISSUER}).to_string());
+        let header = signed.split('.').next().unwrap();
+        let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none"}).to_string());
+        for forged in [format!("{header}.{payload}.{signature}"), format!("{none}.{payload}."), String::new()] {
+            assert!(Keys::new(&ours.key_set()).verify(&forged).is_none(), "{forged}");
+        }
+    }
+
+    /// The example in RFC 7515, appendix A.2.
+    #[test]
+    fn rsa_signatures_are_verified() {
+        let modulus = "ofgWCuLjybRlzo0tZWJjNiuSfb4p4fAkd_wWJcyQoTbji9k0l8W26mPddxHmfHQp-Vaw-4qPCJrcS2mJPMEzP1Pt0Bm4d4QlL-yR\
+             T-SFd2lZS-pCgNMsD1W_YpRPEwOWvG6b32690r2jZ47soMZo9wGzjb_7OMg0LOL-bSf63kpaSHSXndS5z5rexMdbBYUsLA9e-KXB\
+             dQOS-UTo7WTBEMa2R2CapHg665xsmtdVMTBQY4uDZlxvb3qCo5ZwKh9kG4LT6_I5IhlJH7aGhyxXFvUK-DWNmoudF8NAco9_h9ia\
+             GNj8q2ethFkMLs91kzk2PAcDTW9gb54h4FRWyuXpoQ";
+        let token = "eyJhbGciOiJSUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19\
+             yb290Ijp0cnVlfQ.cC4hiUPoj9Eetdgtv3hF80EGrhuB__dzERat0XF9g2VtQgr9PJbu3XOiZj5RZmh7AAuHIm4Bh-0Qc_lF5YKt\
+             _O8W2Fp5jujGbds9uJdbF9CUAr7t1dnZcAcQjbKBYNX4BAynRFdiuB--f_nZLgrnbyTyWzO75vRK5h6xBArLIARNPvkSjtQBMHlb\
+             1L07Qe7K0GarZRmB_eSN9383LcOLn6_dO--xi12jzDwusC-eOkHWEsqtFZESc6BfI7noOPqvhJ1phCnvWh6IeYI2w9QOYEUipUTI\
+             8np6LbgGY9Fs98rqVt5AXLIhWkWywlVmtVrBp0igcN_IoypGlUPQGe77Rw";
+        let keys = Keys::new(&json!({"keys": [{"kty": "RSA", "n": modulus, "e": "AQAB"}]}));
+        assert_eq!(keys.verify(token).unwrap()["iss"], "joe");
+        assert!(keys.verify(&token.replacen("eyJ", "eyK", 2)).is_none());
+    }
+}

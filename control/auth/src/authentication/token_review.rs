@@ -1,0 +1,68 @@
+//! TokenReviews: the user and audiences of a token.
+
+use kontiki_kinds::catalog::User;
+use kontiki_kinds::catalog::json_fields::items;
+use serde_json::{Value, json};
+
+use super::Credentials;
+use super::token::ISSUER;
+
+/// The status of a TokenReview. `user` is `None` if the token is no longer valid.
+#[must_use]
+pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
+    let error = |why: &str| json!({"user": {}, "error": why});
+    let Some(user) = user else {
+        return error("the token's service account or bound object has been deleted");
+    };
+    // Tokens of other providers are for the API server.
+    let claims = credentials.token.as_ref();
+    let own = claims.map_or_else(|| vec![ISSUER.to_owned()], |claims| claims.audiences.clone());
+    let audiences: Vec<&str> = audiences(spec).into_iter().filter(|a| own.iter().any(|own| own == a)).collect();
+    if audiences.is_empty() {
+        return error("the token is not valid for the requested audiences");
+    }
+    json!({"authenticated": true, "user": user.info(), "audiences": audiences})
+}
+
+/// The audiences that a TokenReview asks about; by default the API server's.
+#[must_use]
+pub fn audiences(spec: &Value) -> Vec<&str> {
+    let requested: Vec<&str> = items(spec, "/audiences").iter().filter_map(Value::as_str).collect();
+    if requested.is_empty() { vec![ISSUER] } else { requested }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authentication::token::Claims;
+    use crate::authorization::testing::user;
+
+    #[test]
+    fn reviews_report_the_user_and_the_matching_audiences() {
+        let claims = Claims {
+            namespace: "team".to_owned(),
+            service_account: "robot".to_owned(),
+            service_account_uid: "sa-1".to_owned(),
+            audiences: vec![ISSUER.to_owned(), "vault".to_owned()],
+            expires_s: 0,
+            bound: None,
+            id: String::new(),
+            node_uid: String::new(),
+        };
+        let credentials = Credentials { name: "robot".to_owned(), groups: Vec::new(), token: Some(claims) };
+        let status = |spec: Value, objects_exist: bool| {
+            super::status(
+                &spec,
+                &credentials,
+                objects_exist.then(|| User { uid: "sa-1".to_owned(), ..user("robot", &[]) }),
+            )
+        };
+        let good = status(json!({}), true);
+        assert_eq!((&good["authenticated"], &good["audiences"]), (&json!(true), &json!([ISSUER])));
+        assert_eq!(good["user"], json!({"username": "robot", "uid": "sa-1"}));
+        assert_eq!(status(json!({"audiences": ["vault", "bank"]}), true)["audiences"], json!(["vault"]));
+        for refused in [status(json!({"audiences": ["bank"]}), true), status(json!({}), false)] {
+            assert!(refused["error"].is_string() && refused["authenticated"].is_null(), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The pods bound to each node, and the objects they refer to.
+//!
+//! A question looks only at the node's pods in one namespace, and parses only those that mention the name. So nothing is
+//! kept per pod, and the size of the cluster does not matter.
+
+use kontiki_kinds::catalog::core::pod::is_mirror;
+use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use serde_json::Value;
+
+/// Kinds of objects that a node may access because of its pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Referent {
+    /// The bound pod.
+    Pod,
+    Secret,
+    ConfigMap,
+    /// A PersistentVolumeClaim.
+    Claim,
+    ServiceAccount,
+}
+
+pub trait BoundPods {
+    /// Whether `test` holds for the name and the JSON of any pod of this node and namespace.
+    fn any(&self, node: &str, namespace: &str, test: &dyn Fn(&str, &[u8]) -> bool) -> bool;
+
+    /// Whether a pod bound to `node` is the object or refers to it.
+    fn refers_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
+        self.any(node, namespace, &|pod, json| {
+            let may_refer = match referent {
+                Referent::Pod => return pod == name,
+                // The claim of an ephemeral volume is named after its pod.
+                Referent::Claim => name.starts_with(pod) || mentions(json, name),
+                Referent::Secret | Referent::ConfigMap | Referent::ServiceAccount => mentions(json, name),
+            };
+            may_refer && references(json).iter().any(|(kind, referred)| *kind == referent && referred == name)
+        })
+    }
+}
+
+/// For users that are not nodes.
+pub struct NoPods;
+
+impl BoundPods for NoPods {
+    fn any(&self, _node: &str, _namespace: &str, _test: &dyn Fn(&str, &[u8]) -> bool) -> bool {
+        false
+    }
+}
+
+/// Whether an encoded object may refer to a name. JSON escapes none of the characters that names of objects have.
+#[must_use]
+pub fn mentions(json: &[u8], name: &str) -> bool {
+    str::from_utf8(json).is_ok_and(|json| json.contains(name))
+}
+
+/// References of a pod. Mirror pods have none, because the agent itself writes them.
+fn references(json: &[u8]) -> Vec<(Referent, String)> {
+    match serde_json::from_slice::<Value>(json) {
+        Ok(pod) if !is_mirror(&pod) => named_by(&pod),
+        _ => Vec::new(),
+    }
+}
+
+/// The first kind of object that the pod's spec refers to, in NodeRestriction's words. Issued tokens and certificates
+/// count.
+#[must_use]
+pub fn first_reference(pod: &Value) -> Option<&'static str> {
+    let named = named_by(pod);
+    let kinds = [
+        (Referent::ServiceAccount, "a service account"),
+        (Referent::Secret, "secrets"),
+        (Referent::ConfigMap, "configmaps"),
+        (Referent::Claim, "persistentvolumeclaims"),
+    ];
+    if let Some((_, what)) = kinds.iter().find(|(kind, _)| named.iter().any(|(referent, _)| referent == kind)) {
+        return Some(what);
+    }
+    let issued = [
+        ("clusterTrustBundle", "clustertrustbundles"),
+        ("serviceAccountToken", "service account tokens"),
+        ("podCertificate", "pod certificates"),
+    ];
+    let mut sources = items(pod, "/spec/volumes").iter().flat_map(|volume| items(volume, "/projected/sources"));
+    sources.find_map(|source| issued.iter().find(|(field, _)| source.get(field).is_some())).map(|(_, what)| *what)
+}
+
+/// All objects named in a pod's spec.
+fn named_by(pod: &Value) -> Vec<(Referent, String)> {
+    let mut found = Vec::new();
+    let spec = &pod["spec"];
+    let mut add = |referent, name: &str| {
+        if !name.is_empty() {
+            found.push((referent, name.to_owned()));
+        }
+    };
+    add(Referent::ServiceAccount, text(spec, "/serviceAccountName"));
+    items(spec, "/imagePullSecrets").iter().for_each(|secret| add(Referent::Secret, text(secret, "/name")));
+    for list in ["/initContainers", "/containers", "/ephemeralContainers"] {
+        for container in items(spec, list) {
+            for variable in items(container, "/env") {
+                add(Referent::Secret, text(variable, "/valueFrom/secretKeyRef/name"));
+                add(Referent::ConfigMap, text(variable, "/valueFrom/configMapKeyRef/name"));
+            }
+            for source in items(container, "/envFrom") {
+                add(Referent::Secret, text(source, "/secretRef/name"));
+                add(Referent::ConfigMap, text(source, "/configMapRef/name"));
+            }
+        }
+    }
+    for volume in items(spec, "/volumes") {
+        volume_references(volume, meta(pod, "name"), &mut add);
+    }
+    found
+}
+
+/// Paths of secret names in volumes.
+const SECRETS_OF_VOLUMES: [&str; 10] = [
+    "/secret/secretName",
+    "/azureFile/secretName",
+    "/cephfs/secretRef/name",
+    "/cinder/secretRef/name",
+    "/csi/nodePublishSecretRef/name",
+    "/flexVolume/secretRef/name",
+    "/iscsi/secretRef/name",
+    "/rbd/secretRef/name",
+    "/scaleIO/secretRef/name",
+    "/storageos/secretRef/name",
+];
+
+fn volume_references(volume: &Value, pod: &str, add: &mut impl FnMut(Referent, &str)) {
+    SECRETS_OF_VOLUMES.iter().for_each(|place| add(Referent::Secret, text(volume, place)));
+    add(Referent::ConfigMap, text(volume, "/configMap/name"));
+    for source in items(volume, "/projected/sources") {
+        add(Referent::Secret, text(source, "/secret/name"));
+        add(Referent::ConfigMap, text(source, "/configMap/name"));
+    }
+    add(Referent::Claim, text(volume, "/persistentVolumeClaim/claimName"));
+    if volume["ephemeral"].is_object() {
+        add(Referent::Claim, &format!("{pod}-{}", text(volume, "/name")));
+    }
+}

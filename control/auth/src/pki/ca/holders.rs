@@ -1,0 +1,98 @@
+//! Client certificates that can be revoked: those of users, of nodes, and of each server's `admin.kubeconfig`.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use rcgen::{CertificateSigningRequestParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
+use yasna::models::ObjectIdentifier;
+
+use super::{CertificateAuthority, Subject, leaf_params};
+use crate::authentication::certificate::Mark;
+use crate::authentication::user::MASTERS;
+use crate::pki::{ClusterPki, Identity, PkiError, as_agent, requested};
+
+const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
+const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+
+impl ClusterPki {
+    pub fn issue_user(&self, name: &str, groups: &[&str], lifetime: Duration) -> Result<Identity, PkiError> {
+        self.ca.issue_holder(&client(name, groups), None, Some(lifetime))
+    }
+
+    /// An administrator's certificate that is valid until this member is removed.
+    pub fn issue_member_admin(&self, member: u64) -> Result<Identity, PkiError> {
+        self.ca.issue_holder(&client("kubernetes-admin", &[MASTERS]), Some(Mark::Member(member)), None)
+    }
+
+    /// A node's certificate that is valid until a later `epoch` of its name begins. It passes for any server at the
+    /// `addresses`.
+    pub fn issue_node(
+        &self,
+        node_name: &str,
+        addresses: &[IpAddr],
+        epoch: u64,
+        lifetime: Option<Duration>,
+    ) -> Result<Identity, PkiError> {
+        as_agent(node_name, addresses, |subject| self.ca.issue_holder(subject, Some(Mark::Epoch(epoch)), lifetime))
+    }
+
+    /// Like [`Self::issue_node`], for the key of a signing request.
+    pub fn grant_node(
+        &self,
+        node_name: &str,
+        addresses: &[IpAddr],
+        epoch: u64,
+        request_pem: &str,
+    ) -> Result<String, PkiError> {
+        let key = CertificateSigningRequestParams::from_pem(request_pem)?.public_key;
+        as_agent(node_name, addresses, |subject| self.ca.sign_holder(subject, Some(Mark::Epoch(epoch)), None, &key))
+    }
+}
+
+fn client<'a>(name: &'a str, groups: &'a [&'a str]) -> Subject<'a> {
+    Subject { name, groups, usages: &[ExtendedKeyUsagePurpose::ClientAuth], ..Subject::default() }
+}
+
+impl CertificateAuthority {
+    fn issue_holder(
+        &self,
+        subject: &Subject<'_>,
+        mark: Option<Mark>,
+        lifetime: Option<Duration>,
+    ) -> Result<Identity, PkiError> {
+        let key = KeyPair::generate()?;
+        Ok(Identity { cert_pem: self.sign_holder(subject, mark, lifetime, &key)?, key_pem: key.serialize_pem() })
+    }
+
+    fn sign_holder(
+        &self,
+        subject: &Subject<'_>,
+        mark: Option<Mark>,
+        lifetime: Option<Duration>,
+        key: &impl PublicKeyData,
+    ) -> Result<String, PkiError> {
+        let mut params = leaf_params(subject, lifetime.unwrap_or(self.lifetime));
+        params.custom_extensions.extend(mark.map(Mark::extension));
+        let current = self.current.read().clone();
+        let signed = params.signed_by(key, &current.issuer)?;
+        let der = requested::with_subject(signed.der(), &name_of(subject), current.issuer.key())?;
+        Ok(requested::pem(&der) + &current.chain_pem + &current.cert_pem)
+    }
+}
+
+/// The distinguished name in DER, with all groups. `rcgen` would keep only the last.
+fn name_of(subject: &Subject<'_>) -> Vec<u8> {
+    let groups = subject.groups.iter().map(|group| (ORGANIZATION, *group));
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|name| {
+            for (oid, value) in groups.chain([(COMMON_NAME, subject.name)]) {
+                name.next().write_set(|set| {
+                    set.next().write_sequence(|attribute| {
+                        attribute.next().write_oid(&ObjectIdentifier::from_slice(&oid));
+                        attribute.next().write_utf8string(value);
+                    });
+                });
+            }
+        });
+    })
+}

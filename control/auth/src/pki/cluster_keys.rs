@@ -1,0 +1,167 @@
+//! The keys that all servers of a cluster share. Kept in the store and cached on disk.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::path::Path;
+use std::{fs, io};
+
+use kontiki_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
+};
+use rcgen::KeyPair;
+use serde::{Deserialize, Serialize};
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::codegen::{Body as HttpBody, Bytes, StdError};
+
+use super::ca::CaKeyPair;
+use super::keys::private_folder;
+use super::kubeconfig::write_private;
+use super::{CLUSTER_CA_NAME, PkiError};
+
+const CA_CERT: &str = "ca.crt";
+const CA_CHAIN: &str = "ca-chain.crt";
+const CA_KEY: &str = "ca.key";
+const SERVICE_ACCOUNT_KEY: &str = "sa.key";
+const PREFIX: &str = "/kontiki/pki/";
+
+/// A transport for a [`KvClient`].
+pub trait StoreTransport:
+    GrpcService<
+        Body,
+        Error: Into<StdError>,
+        ResponseBody: HttpBody<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+    >
+{
+}
+
+impl<T> StoreTransport for T where
+    T: GrpcService<
+            Body,
+            Error: Into<StdError>,
+            ResponseBody: HttpBody<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+        >
+{
+}
+
+/// All PEM.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterKeys {
+    pub(super) ca_cert: String,
+    pub(super) ca_key: String,
+    pub(super) service_account_key: String,
+    /// For each former CA, its certificate for its successor, and its own. Empty until the first rotation.
+    #[serde(default)]
+    pub(super) ca_chain: String,
+}
+
+impl ClusterKeys {
+    fn named(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let Self { ca_cert, ca_key, service_account_key, ca_chain } = self;
+        let all = [(CA_CERT, ca_cert), (CA_KEY, ca_key), (SERVICE_ACCOUNT_KEY, service_account_key)];
+        all.into_iter().chain((!ca_chain.is_empty()).then_some((CA_CHAIN, ca_chain)))
+    }
+
+    /// The keys and values in the store.
+    pub fn entries(&self) -> Vec<(String, Bytes)> {
+        self.named().map(|(name, pem)| (format!("{PREFIX}{name}"), pem.clone().into())).collect()
+    }
+
+    pub(super) fn authority(&self) -> CaKeyPair {
+        CaKeyPair { cert: self.ca_cert.clone(), key: self.ca_key.clone() }
+    }
+
+    pub(super) fn create() -> Result<Self, PkiError> {
+        let CaKeyPair { cert, key } = CaKeyPair::create(CLUSTER_CA_NAME)?;
+        let service_account_key = KeyPair::generate()?.serialize_pem();
+        Ok(Self { ca_cert: cert, ca_key: key, service_account_key, ca_chain: String::new() })
+    }
+
+    /// Reads the keys in a folder. `None` unless they are complete.
+    pub(super) fn cached(folder: &Path) -> Result<Option<Self>, PkiError> {
+        let read = |name| read(folder, name);
+        let keys = (read(CA_CERT)?, read(CA_KEY)?, read(SERVICE_ACCOUNT_KEY)?);
+        let (Some(ca_cert), Some(ca_key), Some(service_account_key)) = keys else { return Ok(None) };
+        Ok(Some(Self { ca_cert, ca_key, service_account_key, ca_chain: read(CA_CHAIN)?.unwrap_or_default() }))
+    }
+
+    pub(super) fn cache(&self, folder: &Path) -> Result<(), PkiError> {
+        private_folder(folder)?;
+        for (name, pem) in self.named() {
+            write_private(&folder.join(name), pem)?;
+        }
+        if self.ca_chain.is_empty() {
+            // There is one only if the folder was another cluster's.
+            let _ = fs::remove_file(folder.join(CA_CHAIN));
+        }
+        Ok(())
+    }
+
+    /// Reads the keys from the store.
+    pub async fn fetch<T: StoreTransport>(mut store: KvClient<T>) -> Result<Self, PkiError> {
+        let read = TxnRequest { success: reads(), ..TxnRequest::default() };
+        stored_keys(store.txn(read).await?.into_inner())
+    }
+
+    /// Stores these keys unless the store already has some, and returns the stored ones.
+    pub(super) async fn store_if_absent<T: StoreTransport>(self, mut store: KvClient<T>) -> Result<Self, PkiError> {
+        // Read first: a full store refuses every transaction that may write.
+        match stored_keys(store.txn(TxnRequest { success: reads(), ..TxnRequest::default() }).await?.into_inner()) {
+            Err(PkiError::Incomplete(CA_CERT)) => {}
+            stored => return stored,
+        }
+
+        let answer = store.txn(self.create_if_absent()).await?.into_inner();
+        if answer.succeeded { Ok(self) } else { stored_keys(answer) }
+    }
+
+    fn create_if_absent(&self) -> TxnRequest {
+        let absent = Compare {
+            key: path(CA_CERT),
+            target: CompareTarget::Create.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Compare::default()
+        };
+        let put = |(name, pem): (&str, &String)| {
+            let value = Bytes::from(pem.clone());
+            request_op::Request::RequestPut(PutRequest { key: path(name), value, ..PutRequest::default() })
+        };
+        let op = |request| RequestOp { request: Some(request) };
+        TxnRequest { compare: vec![absent], success: self.named().map(put).map(op).collect(), failure: reads() }
+    }
+}
+
+/// Reads a file, if it exists.
+pub(super) fn read(folder: &Path, name: &str) -> Result<Option<String>, PkiError> {
+    match fs::read_to_string(folder.join(name)) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(PkiError::File { path: folder.join(name), source }),
+    }
+}
+
+fn reads() -> Vec<RequestOp> {
+    let range =
+        |name: &str| request_op::Request::RequestRange(RangeRequest { key: path(name), ..RangeRequest::default() });
+    [CA_CERT, CA_KEY, SERVICE_ACCOUNT_KEY, CA_CHAIN].map(|name| RequestOp { request: Some(range(name)) }).to_vec()
+}
+
+fn path(name: &str) -> Bytes {
+    Bytes::from(format!("{PREFIX}{name}"))
+}
+
+fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
+    let mut values = answer.responses.into_iter().map(|op| match op.response {
+        Some(response_op::Response::ResponseRange(range)) => {
+            let kv = range.kvs.into_iter().next()?;
+            String::from_utf8(kv.value.to_vec()).ok()
+        }
+        _ => None,
+    });
+    let mut next = |name| values.next().flatten().ok_or(PkiError::Incomplete(name));
+    let (ca_cert, ca_key, service_account_key) = (next(CA_CERT)?, next(CA_KEY)?, next(SERVICE_ACCOUNT_KEY)?);
+    Ok(ClusterKeys { ca_cert, ca_key, service_account_key, ca_chain: next(CA_CHAIN).unwrap_or_default() })
+}

@@ -1,0 +1,189 @@
+//! kube-apiserver's `EncryptionConfiguration`: which providers protect which resources.
+
+use kontiki_encodings::{bytes, yaml};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::key::{Cipher, Key};
+
+pub(super) const API_VERSION: &str = "apiserver.config.k8s.io/v1";
+pub const KIND: &str = "EncryptionConfiguration";
+
+/// One key, or `None` for `identity`, which stores plain text.
+pub type Provider = Option<Key>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Configuration {
+    /// Where it was read, for error messages.
+    pub file: String,
+    pub rules: Vec<Rule>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// May be `*`, as may the group.
+    pub resource: String,
+    pub group: String,
+    /// The first one writes, and all read.
+    pub providers: Vec<Provider>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct File {
+    api_version: String,
+    kind: String,
+    #[serde(default)]
+    resources: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    #[serde(default)]
+    resources: Vec<String>,
+    #[serde(default)]
+    providers: Vec<Choice>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Choice {
+    identity: Option<Identity>,
+    aesgcm: Option<Keys>,
+    aescbc: Option<Keys>,
+    secretbox: Option<Keys>,
+    kms: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Identity {}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Keys {
+    #[serde(default)]
+    keys: Vec<NamedSecret>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NamedSecret {
+    name: String,
+    secret: String,
+}
+
+impl Configuration {
+    /// Parses the text of `file`.
+    ///
+    /// # Errors
+    /// Says what is wrong, without quoting a key.
+    pub fn parse(file: &str, text: &str) -> Result<Self, String> {
+        let parsed: File = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
+        if (parsed.api_version.as_str(), parsed.kind.as_str()) != (API_VERSION, KIND) {
+            return Err(format!("expected kind {KIND} of apiVersion {API_VERSION}"));
+        }
+        if parsed.resources.is_empty() {
+            return Err("resources: at least one entry is required".to_owned());
+        }
+        let mut configuration = Self { file: file.to_owned(), rules: Vec::new() };
+        for (index, entry) in parsed.resources.into_iter().enumerate() {
+            configuration.add(entry).map_err(|why| format!("resources[{index}]: {why}"))?;
+        }
+        Ok(configuration)
+    }
+
+    fn add(&mut self, entry: Entry) -> Result<(), String> {
+        if entry.resources.is_empty() || entry.providers.is_empty() {
+            return Err("at least one resource and one provider are required".to_owned());
+        }
+        let providers = entry.providers.into_iter().map(Choice::providers).collect::<Result<Vec<_>, _>>()?.concat();
+        for name in &entry.resources {
+            let (resource, group) = split(name)?;
+            if let Some(mask) = self.rules.iter().find(|rule| rule.resource == "*" && rule.covers(group, resource)) {
+                return Err(format!("{name:?} is masked by the earlier \"*.{}\"", mask.group));
+            }
+            match self.rules.iter_mut().find(|rule| rule.covers(group, resource)) {
+                Some(rule) => rule.providers.extend(providers.clone()),
+                None => {
+                    let (resource, group) = (resource.to_owned(), group.to_owned());
+                    self.rules.push(Rule { resource, group, providers: providers.clone() });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` for a resource that the file does not mention.
+    pub fn providers(&self, group: &str, resource: &str) -> Option<&[Provider]> {
+        self.rules.iter().find(|rule| rule.covers(group, resource)).map(|rule| &rule.providers[..])
+    }
+
+    pub fn has_keys(&self) -> bool {
+        self.rules.iter().flat_map(|rule| &rule.providers).any(Option::is_some)
+    }
+}
+
+/// Equal for configurations that encrypt and decrypt alike, however their files are laid out. Empty without one.
+#[must_use]
+pub fn digest(configuration: Option<&Configuration>) -> String {
+    let Some(configuration) = configuration else { return String::new() };
+
+    let describe = |key: &Key| format!("{key:?}{}", bytes::encode(key.secret()));
+    let mut rules = Vec::from_iter(configuration.rules.iter().map(|Rule { resource, group, providers }| {
+        (resource, group, Vec::from_iter(providers.iter().map(|provider| provider.as_ref().map(describe))))
+    }));
+    rules.sort();
+
+    let text = serde_json::to_vec(&rules).expect("strings serialize to JSON");
+    bytes::encode(ring::digest::digest(&ring::digest::SHA256, &text).as_ref())
+}
+
+impl Rule {
+    fn covers(&self, group: &str, resource: &str) -> bool {
+        (self.group == "*" || self.group == group) && (self.resource == "*" || self.resource == resource)
+    }
+}
+
+/// Splits `resource.group`, and refuses names that would silently match nothing.
+fn split(name: &str) -> Result<(&str, &str), String> {
+    let (resource, group) = name.split_once('.').unwrap_or((name, ""));
+    let why = match (resource, group) {
+        _ if name == "*" => "use \"*.\" for all resources of the core group, or \"*.*\" for all resources",
+        _ if name.contains(char::is_uppercase) => "names of resources are lower-case and plural",
+        ("", _) => "the name of the resource is missing",
+        (_, "events.k8s.io") => "these objects are stored as \"events\"",
+        (_, "extensions") => "the group \"extensions\" has been removed",
+        (resource, "*") if resource != "*" => "only \"*.*\" may span groups",
+        _ => return Ok((resource, group)),
+    };
+    Err(format!("{name:?}: {why}"))
+}
+
+impl Choice {
+    fn providers(self) -> Result<Vec<Provider>, String> {
+        let Self { identity, aesgcm, aescbc, secretbox, kms } = self;
+        if kms.is_some() {
+            return Err("the provider kms is not supported: use aesgcm, aescbc or secretbox".to_owned());
+        }
+        let ciphers = [(Cipher::AesGcm, aesgcm), (Cipher::AesCbc, aescbc), (Cipher::Secretbox, secretbox)];
+        let given = Vec::from_iter(ciphers.into_iter().filter_map(|(cipher, keys)| Some((cipher, keys?.keys))));
+        match (identity, &given[..]) {
+            (Some(Identity {}), []) => Ok(vec![None]),
+            (None, [(cipher, keys)]) if keys.is_empty() => Err(format!("{} has no keys", cipher.name())),
+            (None, [(cipher, keys)]) => keys.iter().map(|key| key.decode(*cipher).map(Some)).collect(),
+            _ => Err("each provider is exactly one of `identity: {}`, aesgcm, aescbc and secretbox".to_owned()),
+        }
+    }
+}
+
+impl NamedSecret {
+    fn decode(&self, cipher: Cipher) -> Result<Key, String> {
+        if self.name.is_empty() {
+            return Err(format!("a key of {} has no name", cipher.name()));
+        }
+        let secret = bytes::decode(&self.secret).map_err(|_| format!("the key {:?} is not base64", self.name))?;
+        Key::new(cipher, &self.name, secret)
+    }
+}

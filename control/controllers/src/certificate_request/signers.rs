@@ -1,0 +1,209 @@
+//! The cluster's own signers, and what they accept.
+
+use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
+use kontiki_auth::pki::signer::Usage;
+use kontiki_auth::pki::{API_SERVER_NAME, agent_server_name, node_of_server_name};
+use kontiki_kinds::catalog::certificates::certificate_signing_request::{AlternativeName, Subject};
+
+const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
+
+/// Common names of API servers' client certificates, which every node agent trusts.
+const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
+
+/// The usages to certify, or which rule the request breaks. `None` for other signers.
+pub(crate) fn check(
+    spec: &CertificateSigningRequestSpec,
+    subject: &Subject,
+    usages: &[String],
+) -> Option<Result<Vec<Usage>, String>> {
+    let checked = match spec.signer_name.as_str() {
+        CLIENT => client(subject, usages),
+        KUBELET_CLIENT => kubelet_client(subject, usages),
+        KUBELET_SERVING => kubelet_serving(subject, usages),
+        _ => return None,
+    };
+    Some(checked.map(|()| usages.iter().filter_map(|usage| known(usage)).collect()))
+}
+
+fn client(subject: &Subject, usages: &[String]) -> Result<(), String> {
+    let is_allowed = |usage: &&String| matches!(known(usage), Some(usage) if usage != Usage::ServerAuth);
+    if let Some(usage) = usages.iter().find(|usage| !is_allowed(usage)) {
+        return Err(format!("invalid usage for client certificate: {usage}"));
+    }
+    if !usages.iter().any(|usage| usage == "client auth") {
+        return Err("missing required usage for client certificate: client auth".to_owned());
+    }
+    if API_SERVERS.contains(&subject.common_name.as_str()) {
+        return Err(format!("subject common name {} is reserved for API servers", subject.common_name));
+    }
+    Ok(())
+}
+
+fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), String> {
+    in_nodes(subject)?;
+    for (is_kind, kind) in ALTERNATIVE_NAMES {
+        refuse(subject, is_kind, kind)?;
+    }
+    named_as_node(subject)?;
+    exactly(usages, "client auth")
+}
+
+fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
+    in_nodes(subject)?;
+    let names = &subject.alternative_names;
+    if !names.iter().any(|name| matches!(name, AlternativeName::Dns(_) | AlternativeName::Address)) {
+        return Err("DNS or IP subjectAltName is required".to_owned());
+    }
+    for (is_kind, kind) in ALTERNATIVE_NAMES.into_iter().filter(|(_, kind)| ["Email", "URI"].contains(kind)) {
+        refuse(subject, is_kind, kind)?;
+    }
+    exactly(usages, "server auth")?;
+    named_as_node(subject)?;
+    // By this name, agents recognize API servers at any address.
+    if names.contains(&AlternativeName::Dns(API_SERVER_NAME.to_owned())) {
+        return Err(format!("DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"));
+    }
+
+    // By these, API servers recognize agents.
+    let is_of_agent = |name: &AlternativeName| matches!(name, AlternativeName::Dns(name) if node_of_server_name(&name.to_ascii_lowercase()).is_some());
+    if names.iter().any(is_of_agent) {
+        return Err(format!("DNS subjectAltName {} is reserved for node agents", agent_server_name("*")));
+    }
+    Ok(())
+}
+
+type IsKind = fn(&AlternativeName) -> bool;
+
+/// In the order in which they are checked.
+const ALTERNATIVE_NAMES: [(IsKind, &str); 4] = [
+    (|name| matches!(name, AlternativeName::Dns(_)), "DNS"),
+    (|name| matches!(name, AlternativeName::Email), "Email"),
+    (|name| matches!(name, AlternativeName::Address), "IP"),
+    (|name| matches!(name, AlternativeName::Uri), "URI"),
+];
+
+fn refuse(subject: &Subject, is_kind: IsKind, kind: &str) -> Result<(), String> {
+    let found = subject.alternative_names.iter().any(is_kind);
+    if found { Err(format!("{kind} subjectAltNames are not allowed")) } else { Ok(()) }
+}
+
+fn in_nodes(subject: &Subject) -> Result<(), String> {
+    let is_node = subject.organizations == ["system:nodes"];
+    if is_node { Ok(()) } else { Err("subject organization is not system:nodes".to_owned()) }
+}
+
+fn named_as_node(subject: &Subject) -> Result<(), String> {
+    let is_node = subject.common_name.starts_with("system:node:");
+    if is_node { Ok(()) } else { Err("subject common name does not begin with system:node:".to_owned()) }
+}
+
+/// Requires a digital signature and `purpose`. RSA keys may also encipher keys.
+fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
+    let has = |usage: &str| usages.iter().any(|found| found == usage);
+    let is_allowed = |usage: &String| ["digital signature", "key encipherment", purpose].contains(&usage.as_str());
+    if has("digital signature") && has(purpose) && usages.iter().all(is_allowed) {
+        return Ok(());
+    }
+    let mut wanted = ["digital signature", "key encipherment", purpose];
+    wanted.sort_unstable();
+    Err(format!("usages did not match [{}]", wanted.join(" ")))
+}
+
+fn known(usage: &str) -> Option<Usage> {
+    Some(match usage {
+        "digital signature" => Usage::DigitalSignature,
+        "key encipherment" => Usage::KeyEncipherment,
+        "client auth" => Usage::ClientAuth,
+        "server auth" => Usage::ServerAuth,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+
+    use super::*;
+
+    fn result(signer: &str, common_name: &str, group: &str, names: &[&str], usages: &str) -> String {
+        let alternative = |name: &&str| match *name {
+            "address" => AlternativeName::Address,
+            "email" => AlternativeName::Email,
+            "uri" => AlternativeName::Uri,
+            name => AlternativeName::Dns(name.to_owned()),
+        };
+        let subject = Subject {
+            common_name: common_name.to_owned(),
+            organizations: vec![group.to_owned()],
+            alternative_names: names.iter().map(alternative).collect(),
+        };
+        let spec = CertificateSigningRequestSpec { signer_name: signer.to_owned(), ..Default::default() };
+        let usages: Vec<String> = usages.split(", ").map(str::to_owned).collect();
+        match check(&spec, &subject, &usages) {
+            None => "ignored".to_owned(),
+            Some(Ok(usages)) => format!("{usages:?}"),
+            Some(Err(why)) => why,
+        }
+    }
+
+    #[test]
+    fn client_certificates_are_only_for_clients() {
+        let check = |name, usages| result(CLIENT, name, "dev", &[], usages);
+        let results = [
+            check("ann", "client auth, key encipherment"),
+            check("ann", "client auth, server auth"),
+            check("ann", "digital signature"),
+            check("system:kube-apiserver", "client auth"),
+            result("example.com/own", "ann", "dev", &[], "any"),
+        ];
+        expect![[r#"
+            [ClientAuth, KeyEncipherment]
+            invalid usage for client certificate: server auth
+            missing required usage for client certificate: client auth
+            subject common name system:kube-apiserver is reserved for API servers
+            ignored"#]]
+        .assert_eq(&results.join("\n"));
+    }
+
+    #[test]
+    fn kubelets_get_client_certificates_for_their_node() {
+        let usages = "digital signature, client auth";
+        let check = |name, group, names: &[&str], usages| result(KUBELET_CLIENT, name, group, names, usages);
+        let results = [
+            check("system:node:a", "system:nodes", &[], usages),
+            check("system:node:a", "system:masters", &[], usages),
+            check("system:node:a", "system:nodes", &["uri", "a"], usages),
+            check("ann", "system:nodes", &[], usages),
+            check("system:node:a", "system:nodes", &[], "client auth"),
+        ];
+        expect![[r#"
+            [DigitalSignature, ClientAuth]
+            subject organization is not system:nodes
+            DNS subjectAltNames are not allowed
+            subject common name does not begin with system:node:
+            usages did not match [client auth digital signature key encipherment]"#]]
+        .assert_eq(&results.join("\n"));
+    }
+
+    #[test]
+    fn kubelets_get_server_certificates_for_their_addresses() {
+        let usages = "digital signature, key encipherment, server auth";
+        let check = |names: &[&str]| result(KUBELET_SERVING, "system:node:a", "system:nodes", names, usages);
+        let results = [
+            check(&["a", "address"]),
+            check(&[]),
+            check(&["a", "email"]),
+            check(&["kubernetes.default.svc"]),
+            check(&["b.Node.kontiki.internal"]),
+        ];
+        expect![[r#"
+            [DigitalSignature, KeyEncipherment, ServerAuth]
+            DNS or IP subjectAltName is required
+            Email subjectAltNames are not allowed
+            DNS subjectAltName kubernetes.default.svc is reserved for API servers
+            DNS subjectAltName *.node.kontiki.internal is reserved for node agents"#]]
+        .assert_eq(&results.join("\n"));
+    }
+}

@@ -1,0 +1,88 @@
+//! Rolling updates of a DaemonSet: delete old pods first, or with `maxSurge`, start new ones next to them.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::RollingUpdateDaemonSet;
+use k8s_openapi::api::core::v1::Pod;
+use kontiki_informers::object::Object;
+
+use super::{Changes, View};
+use crate::pods;
+
+/// `None` for `OnDelete`.
+fn rolling<'a>(view: &View<'a>) -> Option<Option<&'a RollingUpdateDaemonSet>> {
+    let strategy = view.set.spec.update_strategy.as_ref();
+    let is_manual = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete");
+    (!is_manual).then(|| strategy.and_then(|strategy| strategy.rolling_update.as_ref()))
+}
+
+fn desired(view: &View<'_>) -> i64 {
+    i64::try_from(view.nodes.iter().filter(|(_, fit)| fit.starts).count()).unwrap_or(i64::MAX)
+}
+
+/// How many nodes may run an old and a new pod at once.
+#[must_use]
+pub(crate) fn surge(view: &View<'_>) -> usize {
+    let surge = rolling(view).flatten().and_then(|rolling| rolling.max_surge.as_ref());
+    usize::try_from(pods::part_of(surge, desired(view), true)).unwrap_or(0)
+}
+
+/// The next pods to replace. All nodes have their pod already, if only an old one.
+pub(crate) fn next(view: &View<'_>) -> Changes {
+    let Some(rolling) = rolling(view) else { return Changes::default() };
+    match surge(view) {
+        0 => {
+            let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
+            let limit = if limit.is_some() { pods::part_of(limit, desired(view), true) } else { 1 };
+            delete_first(view, usize::try_from(limit.max(1)).unwrap_or(1))
+        }
+        surge => create_first(view, surge),
+    }
+}
+
+/// The old and the new pod of a node that still run.
+fn pair<'a>(view: &'a View<'_>, pods: &'a [Arc<Pod>]) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
+    let find = |updated| pods.iter().find(|pod| !pod.is_terminating() && view.is_updated(pod) == updated);
+    (find(false), find(true))
+}
+
+fn delete_first(view: &View<'_>, limit: usize) -> Changes {
+    let mut unavailable = 0;
+    let (mut down, mut candidates) = (Vec::new(), Vec::new());
+    for pods in view.pods.values() {
+        match pair(view, pods) {
+            (Some(old), None) if view.is_available(old) => candidates.push(Arc::clone(old)),
+            (Some(old), None) => {
+                unavailable += 1;
+                down.push(Arc::clone(old));
+            }
+            (None, Some(new)) if view.is_available(new) => {}
+            _ => unavailable += 1,
+        }
+    }
+    candidates.truncate(limit.saturating_sub(unavailable));
+    down.extend(candidates);
+    Changes { delete: down, ..Changes::default() }
+}
+
+fn create_first(view: &View<'_>, limit: usize) -> Changes {
+    let mut surging = 0;
+    let (mut down, mut candidates) = (Vec::new(), Vec::new());
+    let mut changes = Changes::default();
+    for (node, fit) in &view.nodes {
+        match pair(view, view.pods_on(node.name())) {
+            (Some(old), None) if !fit.starts => {
+                changes.delete.extend((!view.is_available(old)).then(|| Arc::clone(old)));
+            }
+            (Some(old), None) if view.is_available(old) => candidates.push(node.name().to_owned()),
+            (Some(_), None) => down.push(node.name().to_owned()),
+            (Some(old), Some(new)) if view.is_available(new) => changes.delete.push(Arc::clone(old)),
+            (Some(_), Some(_)) => surging += 1,
+            (None, _) => {}
+        }
+    }
+    candidates.truncate(limit.saturating_sub(surging));
+    down.extend(candidates);
+    changes.create_on = down;
+    changes
+}

@@ -1,0 +1,134 @@
+//! The ReplicaSets of a Deployment: one for each revision of its pod template.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kontiki_informers::object;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::Resource;
+use serde_json::{Value, json};
+
+use super::rollout::Goal;
+use crate::pods;
+
+pub(crate) const HASH_LABEL: &str = "pod-template-hash";
+pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
+const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
+const MAX: &str = "deployment.kubernetes.io/max-replicas";
+/// Annotations that describe the Deployment itself.
+const NOT_COPIED: [&str; 6] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "deprecated.deployment.rollback.to",
+    REVISION,
+    REVISION_HISTORY,
+    DESIRED,
+    MAX,
+];
+const NAME_LENGTH_MAX: usize = 253;
+
+/// The ReplicaSets of a Deployment.
+#[derive(Debug, Default)]
+pub(crate) struct Revisions {
+    /// That of the current template.
+    pub new: Option<Arc<ReplicaSet>>,
+    /// All others, oldest first.
+    pub old: Vec<Arc<ReplicaSet>>,
+}
+
+impl Revisions {
+    #[must_use]
+    pub(crate) fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
+        sets.sort_by_key(|set| (set.created_at(), set.name().to_owned()));
+        let template = without_hash(&deployment.spec.template);
+        let templates = || sets.iter().map(|set| set.spec.template.as_ref().map(without_hash));
+        // The exact comparison is cheap, and nearly always finds the set.
+        let at = templates().position(|own| own.as_ref() == Some(&template)).or_else(|| {
+            let template = json!(template);
+            templates().position(|own| pods::is_same_template(&json!(own), &template))
+        });
+        let new = at.map(|at| sets.remove(at));
+        Self { new, old: sets }
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<ReplicaSet>> {
+        self.old.iter().chain(&self.new)
+    }
+
+    /// The revision that the new ReplicaSet has or gets. It moves to the end after a rollback.
+    #[must_use]
+    pub(crate) fn number(&self) -> i64 {
+        let latest = self.old.iter().map(|set| revision(set.as_ref())).max().unwrap_or(0);
+        self.new.as_ref().map_or(0, |set| revision(set.as_ref())).max(latest + 1)
+    }
+}
+
+#[must_use]
+pub(crate) fn revision(object: &impl Object) -> i64 {
+    number(object, REVISION).unwrap_or(0)
+}
+
+fn number(object: &impl Object, annotation: &str) -> Option<i64> {
+    object.annotation(annotation)?.parse().ok()
+}
+
+/// The Deployment's replicas and largest total size when the set was last scaled.
+#[must_use]
+pub(crate) fn scaled_for(set: &ReplicaSet) -> (Option<i64>, Option<i64>) {
+    (number(set, DESIRED), number(set, MAX))
+}
+
+fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
+    let mut template = template.clone();
+    if let Some(labels) = template.metadata.as_mut().and_then(|metadata| metadata.labels.as_mut()) {
+        labels.remove(HASH_LABEL);
+    }
+    template
+}
+
+/// Annotations that the new ReplicaSet should have.
+#[must_use]
+pub(crate) fn annotations(deployment: &Deployment, revision: i64, goal: &Goal) -> BTreeMap<String, String> {
+    let own = deployment.metadata.annotations.iter().flatten();
+    let mut annotations: BTreeMap<String, String> =
+        own.filter(|(name, _)| !NOT_COPIED.contains(&name.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect();
+    annotations.insert(REVISION.to_owned(), revision.to_string());
+    annotations.extend(scale_annotations(goal));
+    annotations
+}
+
+#[must_use]
+pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
+    [(DESIRED, goal.replicas), (MAX, goal.allowed())].map(|(name, value)| (name.to_owned(), value.to_string())).into()
+}
+
+/// The ReplicaSet for the current template.
+#[must_use]
+pub(crate) fn new_set(deployment: &Deployment, hash: &str, size: i64, annotations: &BTreeMap<String, String>) -> Value {
+    let spec = json!(deployment.spec);
+    let mut template = spec["template"].clone();
+    template["metadata"]["labels"][HASH_LABEL] = hash.into();
+    let mut selector = spec["selector"].clone();
+    selector["matchLabels"][HASH_LABEL] = hash.into();
+    let name = deployment.name();
+    let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "ReplicaSet",
+        "metadata": {
+            "name": format!("{prefix}-{hash}"),
+            "namespace": deployment.namespace(),
+            "labels": template["metadata"]["labels"],
+            "annotations": annotations,
+            "ownerReferences": [object::controller_reference(&Resource::DEPLOYMENT, deployment)],
+        },
+        "spec": {
+            "replicas": size,
+            "minReadySeconds": spec["minReadySeconds"].as_i64().unwrap_or(0),
+            "selector": selector,
+            "template": template,
+        },
+    })
+}

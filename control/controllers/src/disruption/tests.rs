@@ -1,0 +1,70 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::cluster::fixture::{at, stamp};
+use crate::simulation::{Simulation, ready};
+
+fn objects(spec: &Value) -> Vec<Value> {
+    let mut spec = spec.clone();
+    spec["selector"] = json!({"matchLabels": {"app": "db"}});
+    let template = json!({"metadata": {"labels": {"app": "db"}}, "spec": {"containers": []}});
+    let set = json!({"replicas": 5, "selector": {}, "template": template});
+    let mut objects = vec![
+        json!({"kind": "PodDisruptionBudget", "metadata": {"name": "db", "namespace": "a", "generation": 1}, "spec": spec}),
+        json!({"kind": "StatefulSet", "metadata": {"name": "db", "namespace": "a"}, "spec": set}),
+    ];
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "uid-db", "controller": true});
+    objects.extend((0..4).map(|number| {
+        let metadata = json!({
+            "name": format!("db-{number}"), "namespace": "a", "labels": {"app": "db"}, "ownerReferences": [owner],
+        });
+        let mut pod = json!({"kind": "Pod", "metadata": metadata, "spec": {"containers": []}});
+        ready(&mut pod);
+        pod
+    }));
+    objects
+}
+
+/// `healthy/desired/expected allowed`.
+fn status(simulation: &mut Simulation) -> String {
+    let key = Key::new("a", "db");
+    simulation.settle(&Budgets, &key);
+    let status = simulation.get(&KIND, &key).unwrap()["status"].clone();
+    let number = |field: &str| status[field].as_i64().unwrap_or_default();
+    let (healthy, desired) = (number("currentHealthy"), number("desiredHealthy"));
+    format!("{healthy}/{desired}/{} {}", number("expectedPods"), number("disruptionsAllowed"))
+}
+
+#[test]
+fn the_status_counts_healthy_pods_and_those_that_the_owner_wants() {
+    for (spec, expected) in [
+        (json!({"minAvailable": 2}), "4/2/4 2"),
+        (json!({"minAvailable": "50%"}), "4/3/5 1"),
+        (json!({"maxUnavailable": 1}), "4/4/5 0"),
+        (json!({"maxUnavailable": "40%"}), "4/3/5 1"),
+    ] {
+        assert_eq!(status(&mut Simulation::new(objects(&spec))), expected, "{spec}");
+    }
+}
+
+#[test]
+fn an_evicted_pod_does_not_count_until_its_deletion_is_overdue() {
+    let mut simulation = Simulation::new(objects(&json!({"minAvailable": 2})));
+    status(&mut simulation);
+    let evicted = json!({"status": {"disruptionsAllowed": 1, "disruptedPods": {"db-0": stamp(0)}}});
+    simulation.edit(&KIND, &Key::new("a", "db"), &evicted);
+    assert_eq!(status(&mut simulation), "3/2/4 1");
+    simulation.now = at(121);
+    assert_eq!(status(&mut simulation), "4/2/4 2");
+}
+
+#[test]
+fn nothing_is_allowed_if_the_owner_is_unknown() {
+    let mut all = objects(&json!({"maxUnavailable": 1}));
+    all.retain(|object| object["kind"] != "StatefulSet");
+    let mut simulation = Simulation::new(all);
+    assert_eq!(status(&mut simulation), "0/0/0 0");
+    let budget = simulation.get(&KIND, &Key::new("a", "db")).unwrap();
+    assert_eq!(budget["status"]["conditions"][0]["reason"], "SyncFailed");
+}

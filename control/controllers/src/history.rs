@@ -1,0 +1,138 @@
+//! ControllerRevisions: the pod templates that a StatefulSet or DaemonSet has had, for `kubectl rollout`.
+//!
+//! A revision holds a patch that restores the template. The latest one describes the current template; a template that
+//! was used before gets its old revision back, with the highest number.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::ControllerRevision;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::object;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::Resource;
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use super::plan::{Attempt, Step};
+use super::pods::{is_same_template, names};
+
+/// The label of pods with the name or hash of their revision.
+pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
+const NAME_LENGTH_MAX: usize = 253;
+
+/// Revisions of one owner, oldest first.
+#[derive(Debug)]
+pub(crate) struct History(pub Vec<Arc<ControllerRevision>>);
+
+impl History {
+    pub(crate) fn of(cluster: &Cluster, owner: &impl Object) -> Self {
+        let mut revisions: Vec<_> = cluster.revisions.owned_by(owner).cloned().collect();
+        revisions.sort_by_key(|revision| (revision.revision, revision.created_at(), revision.name().to_owned()));
+        Self(revisions)
+    }
+
+    /// The revision of the template, or the write that makes it the latest one.
+    ///
+    /// # Errors
+    /// The write; the caller continues when the cache shows its result.
+    pub(crate) fn latest<O: Object>(
+        &self,
+        (kind, owner): (&Resource, &O),
+        template: &PodTemplateSpec,
+        hash_label: &str,
+        attempt: &Attempt,
+    ) -> Result<Arc<ControllerRevision>, Box<Step>> {
+        let data = restoring(template);
+        let next = self.0.last().and_then(|revision| revision.revision).unwrap_or(0) + 1;
+        let is_same =
+            |own: &Value| *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"]);
+        match self.0.iter().rposition(|revision| is_same(&revision.data.0)) {
+            Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
+            Some(at) => {
+                let old = self.0[at].as_ref();
+                let target = object::target(&Resource::CONTROLLER_REVISION, old);
+                let patch = object::guarded(old, json!({"revision": next}));
+                return Err(Box::new(Action::Patch { target, subresource: None, patch }.into()));
+            }
+            None => {}
+        }
+        let collisions = match &attempt.last {
+            Some(Failure::AlreadyExists(_)) => i32::try_from(attempt.failures).unwrap_or(i32::MAX),
+            _ => 0,
+        };
+        let hash = names::template_hash(template, collisions);
+        let mut labels = template.metadata.as_ref().and_then(|meta| meta.labels.clone()).unwrap_or_default();
+        labels.insert(hash_label.to_owned(), hash.clone());
+        let name = owner.name();
+        let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
+        let object = json!({
+            "apiVersion": "apps/v1",
+            "kind": "ControllerRevision",
+            "metadata": {
+                "name": format!("{prefix}-{hash}"),
+                "namespace": owner.namespace(),
+                "labels": labels,
+                "annotations": owner.metadata().annotations,
+                "ownerReferences": [object::controller_reference(kind, owner)],
+            },
+            "data": data,
+            "revision": next,
+        });
+        let (resource, namespace) = (Resource::CONTROLLER_REVISION, owner.namespace().to_owned());
+        Err(Box::new(Action::Create { resource, namespace, object }.into()))
+    }
+
+    /// Deletes the oldest revisions beyond the limit. Those in use do not count.
+    #[must_use]
+    pub(crate) fn truncate(&self, limit: Option<i32>, is_used: impl Fn(&ControllerRevision) -> bool) -> Vec<Step> {
+        let limit = usize::try_from(limit.unwrap_or(10)).unwrap_or(usize::MAX);
+        let unused: Vec<_> = self.0.iter().filter(|revision| !is_used(revision)).collect();
+        let surplus = unused.len().saturating_sub(limit);
+        unused.into_iter().take(surplus).map(|revision| delete(revision)).collect()
+    }
+}
+
+fn delete(revision: &ControllerRevision) -> Step {
+    let target = object::target(&Resource::CONTROLLER_REVISION, revision);
+    let uid = revision.uid().to_owned();
+    Action::Delete { target, uid, resource_version: None, grace_period_s: None, propagation: None }.into()
+}
+
+/// The strategic merge patch that restores the template.
+fn restoring(template: &PodTemplateSpec) -> Value {
+    let mut template = json!(template);
+    template["$patch"] = "replace".into();
+    // kubectl and other Go clients compare the bytes with their own, whose keys are sorted.
+    template.sort_all_objects();
+    json!({"spec": {"template": template}})
+}
+
+/// The template that a revision restores.
+#[must_use]
+pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
+    let mut template = revision.data.0["spec"]["template"].clone();
+    template.as_object_mut()?.remove("$patch");
+    serde_json::from_value(template).ok()
+}
+
+/// Values of [`HASH_LABEL`] among the pods.
+#[must_use]
+pub(crate) fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
+    pods.iter().filter_map(|pod| pod.label(HASH_LABEL)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_of_a_revision_are_sorted() {
+        let template = json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});
+        assert_eq!(
+            restoring(&serde_json::from_value(template).unwrap()).to_string(),
+            r#"{"spec":{"template":{"$patch":"replace","metadata":{},"spec":{"containers":[{"image":"i","name":"c"}]}}}}"#
+        );
+    }
+}

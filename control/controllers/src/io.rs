@@ -1,0 +1,10 @@
+//! The controllers' I/O: watches, requests, events and the clock. No decisions are made here.
+
+#![allow(clippy::disallowed_methods, reason = "I/O edge of the controllers")]
+
+mod discovery;
+pub(crate) mod execute;
+pub(crate) mod kinds;
+pub(crate) mod measure;
+mod type_check;
+pub(crate) mod watch;

@@ -1,0 +1,327 @@
+//! The Job controller: runs pods until enough of them have succeeded or too many have failed.
+//!
+//! Each pod must be counted exactly once, although pod and status cannot be updated atomically. All pods therefore have
+//! a finalizer. The uid of a finished pod is first added to `status.uncountedTerminatedPods`, then the finalizer is
+//! removed, and only then the uid moves to the counters ([`tracking`]). Succeeded indexes of an Indexed Job are a set,
+//! which needs no such protocol ([`indexes`]). [`verdict`] decides when a Job is over, [`workers`] which pods it runs.
+//! [`failure_policy`] and [`retries`] decide what a failed pod costs.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::action::Action;
+use kontiki_informers::cache::Index;
+use kontiki_informers::object;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Key, Target};
+use kontiki_rules::backoff::Backoff;
+use kontiki_rules::events::EventRecord;
+use serde_json::json;
+
+use self::failure_policy::Consequence;
+use self::tracking::Tally;
+use super::cluster::{Changed, Cluster};
+use super::controller::Controller;
+use super::plan::{Attempt, OutcomeEvents, Plan, Step};
+use super::{ControllersConfig, pods};
+use crate::cluster::jobs::{FINALIZER, KIND, NO_JOB, condition, finished, spec};
+
+mod failure_policy;
+mod indexes;
+pub(super) mod ownership;
+mod retired;
+mod retries;
+mod tracking;
+mod ttl;
+mod verdict;
+mod workers;
+
+pub(crate) use self::ttl::FinishedJobs;
+
+const COMPONENT: &str = "job-controller";
+
+#[derive(Debug)]
+pub(crate) struct Jobs {
+    backoff: Backoff,
+}
+
+impl Jobs {
+    #[must_use]
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
+        Self { backoff: Backoff::new(config.job_backoff, config.job_backoff_max) }
+    }
+}
+
+impl Controller for Jobs {
+    fn name(&self) -> &'static str {
+        "job-controller"
+    }
+
+    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+        match changed {
+            Changed::Job(change) => keys.push(change.object().key()),
+            Changed::Pod(change) => {
+                for pod in change.old.iter().chain(&change.new) {
+                    let owner = pod.controller().filter(|o| o.kind == KIND.kind);
+                    if owner.is_some() || pod.has_finalizer(FINALIZER) {
+                        keys.push(Key::new(pod.namespace(), owner.map_or(NO_JOB, |o| &o.name)));
+                    }
+                    if pod.controller().is_none() {
+                        keys.extend(ownership::adopters(cluster, pod));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+        let job = cluster.jobs.get(key);
+        let mut plan = match job {
+            // Another controller manages this Job.
+            Some(job) if spec(job).managed_by.as_deref().is_some_and(|m| m != "kubernetes.io/job-controller") => {
+                Plan::nothing()
+            }
+            Some(job) => self.sync(cluster, job, now),
+            None => Plan::nothing(),
+        };
+        plan.batches.extend(release_orphans(cluster, key, job.map(|j| j.uid())).batches);
+        plan
+    }
+}
+
+/// Input of a reconcile.
+struct View<'a> {
+    cluster: &'a Cluster,
+    job: &'a Job,
+    spec: &'a JobSpec,
+    /// All pods that the Job controls, including finished and terminating ones.
+    pods: Vec<Arc<Pod>>,
+    now: Timestamp,
+}
+
+impl View<'_> {
+    fn active(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.iter().filter(|p| pods::is_active(p))
+    }
+
+    fn terminating(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.iter().filter(|p| p.is_terminating() && !pods::is_finished(p))
+    }
+
+    /// Pods that are yet to be counted. Surplus pods that the Job has deleted itself are not among them.
+    fn tracked(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.pods.iter().filter(|p| p.has_finalizer(FINALIZER))
+    }
+
+    fn is_indexed(&self) -> bool {
+        self.spec.completion_mode.as_deref() == Some("Indexed")
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.spec.suspend == Some(true)
+    }
+
+    fn parallelism(&self) -> i64 {
+        i64::from(self.spec.parallelism.unwrap_or(1))
+    }
+
+    fn completions(&self) -> i64 {
+        self.spec.completions.unwrap_or(0).into()
+    }
+
+    /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only replaces pods that have
+    /// ended.
+    fn failure(&self, pod: &Pod) -> Option<Consequence> {
+        let has_failed = match pods::phase(pod) {
+            "Failed" => true,
+            "Succeeded" => false,
+            _ => pod.is_terminating() && !self.only_replaces_failed(),
+        };
+        has_failed.then(|| failure_policy::consequence(self.spec, pod))
+    }
+
+    fn only_replaces_failed(&self) -> bool {
+        self.spec.pod_replacement_policy.as_deref() == Some("Failed") || self.spec.pod_failure_policy.is_some()
+    }
+}
+
+fn outcome_events(job: &Job) -> OutcomeEvents {
+    OutcomeEvents { about: object::reference(&KIND, job), component: COMPONENT, success: None, failure: None }
+}
+
+fn event(job: &Job, warning: bool, reason: &'static str, message: impl Into<String>) -> Step {
+    let about = object::reference(&KIND, job);
+    EventRecord { about, component: COMPONENT, warning, reason, message: message.into() }.into()
+}
+
+fn count<T>(items: impl Iterator<Item = T>) -> i32 {
+    i32::try_from(items.count()).unwrap_or(i32::MAX)
+}
+
+impl Jobs {
+    fn sync(&self, cluster: &Cluster, job: &Arc<Job>, now: Timestamp) -> Plan {
+        let claims = ownership::claim(cluster, job);
+        if !claims.is_empty() {
+            // Count only once the cache shows which pods the Job has.
+            let mut plan = Plan::nothing();
+            plan.then(claims);
+            return plan;
+        }
+        let pods: Vec<Arc<Pod>> = cluster.pods.by(&Index::Controller(job.uid().to_owned())).cloned().collect();
+        let view = View { cluster, job, spec: spec(job), pods, now };
+        let old = job.status.clone().unwrap_or_default();
+        if finished(&old).is_some() {
+            return clean_up(&view);
+        }
+        let mut plan = Plan::nothing();
+        let mut status = old.clone();
+        let mut events = Vec::new();
+        start_or_suspend(&view, &mut status, &mut events);
+        let tally = tracking::count(&view, &mut status);
+        let verdict = verdict::decide(&view, &mut status, &tally);
+        let work = self.work(&view, &status, &tally, verdict);
+        set_counts(&view, &mut status);
+        verdict::finish(&view, &mut status, &mut events);
+
+        let retired = retired::update(&view, &work);
+        if status != old || retired.is_some() {
+            plan.then([status_write(job, &status, retired)]);
+        }
+        plan.then(events);
+        plan.then(tracking::release(&view, &status, &tally));
+        plan.batches.extend(work.batches);
+        let wake_ups = [verdict::deadline(&view, &status), work.wake_at].into_iter().flatten();
+        // An expired deadline would requeue the Job immediately until its last pod has ended.
+        wake_ups.filter(|at| *at > now).for_each(|at| plan.wake(at));
+        plan
+    }
+
+    fn work(&self, view: &View<'_>, status: &JobStatus, tally: &Tally, verdict: Option<&str>) -> Plan {
+        if view.job.is_terminating() {
+            Plan::nothing()
+        } else if verdict == Some("FailureTarget") {
+            workers::stop(view)
+        } else if verdict.is_some() || view.is_suspended() {
+            workers::suspend(view)
+        } else {
+            workers::run(view, status, tally, &self.backoff)
+        }
+    }
+}
+
+/// Sets the start time and the condition Suspended.
+fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
+    let was_suspended = condition(status, "Suspended").is_some();
+    if view.is_suspended() {
+        if !was_suspended {
+            set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", view.now);
+            events.push(event(view.job, false, "Suspended", "Job suspended"));
+        }
+        status.start_time = None;
+        return;
+    }
+    if was_suspended {
+        set_condition(status, "Suspended", "False", "JobResumed", "Job resumed", view.now);
+        events.push(event(view.job, false, "Resumed", "Job resumed"));
+    }
+    if status.start_time.is_none() {
+        status.start_time = Some(object::time(view.now));
+    }
+}
+
+fn set_condition(status: &mut JobStatus, kind: &str, value: &str, reason: &str, message: &str, now: Timestamp) {
+    let conditions = status.conditions.get_or_insert_with(Vec::new);
+    conditions.retain(|c| c.type_ != kind);
+    conditions.push(JobCondition {
+        type_: kind.into(),
+        status: value.into(),
+        reason: (!reason.is_empty()).then(|| reason.into()),
+        message: (!message.is_empty()).then(|| message.into()),
+        last_probe_time: Some(object::time(now)),
+        last_transition_time: Some(object::time(now)),
+    });
+}
+
+/// Sets the numbers that depend only on the current pods.
+fn set_counts(view: &View<'_>, status: &mut JobStatus) {
+    let active = count(view.active());
+    status.active = (active != 0).then_some(active);
+    status.ready = Some(count(view.active().filter(|p| pods::is_ready(p))));
+    status.terminating = Some(count(view.terminating()));
+}
+
+/// Cleans up after a finished Job.
+fn clean_up(view: &View<'_>) -> Plan {
+    let mut plan = Plan::nothing();
+    plan.then(tracking::release_all(view));
+    plan.batches.extend(workers::stop(view).batches);
+    plan
+}
+
+fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step {
+    let JobStatus {
+        active,
+        completed_indexes,
+        completion_time,
+        conditions,
+        failed,
+        failed_indexes,
+        ready,
+        start_time,
+        succeeded,
+        terminating,
+        uncounted_terminated_pods,
+    } = status;
+    let uncounted = uncounted_terminated_pods.as_ref();
+    // A merge patch only removes a field that is explicitly null.
+    let uncounted = json!({
+        "succeeded": uncounted.and_then(|u| u.succeeded.as_ref()),
+        "failed": uncounted.and_then(|u| u.failed.as_ref()),
+    });
+    let mut patch = json!({"status": {
+        "active": active,
+        "completedIndexes": completed_indexes,
+        "completionTime": completion_time,
+        "conditions": conditions,
+        "failed": failed,
+        "failedIndexes": failed_indexes,
+        "ready": ready,
+        "startTime": start_time,
+        "succeeded": succeeded,
+        "terminating": terminating,
+        "uncountedTerminatedPods": uncounted,
+    }});
+    if let Some(names) = retired {
+        patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
+    }
+    let patch = object::guarded(job, patch);
+    Action::Patch { target: object::target(&KIND, job), subresource: Some("status"), patch }.into()
+}
+
+/// Removes the finalizer from pods without a Job, since nobody would count them.
+fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> Plan {
+    let mut plan = Plan::nothing();
+    let mut checks = Vec::new();
+    let mut writes = Vec::new();
+    for pod in cluster.pods.by(&Index::Tracked(key.clone())) {
+        let owner = pod.controller().filter(|o| o.kind == KIND.kind);
+        if owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
+            continue;
+        }
+        if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {
+            let target = Target { resource: KIND, key: key.clone() };
+            checks.push(Action::RequireAbsent { target, uid: owner.uid.clone() });
+        }
+        writes.push(pods::remove_finalizer(pod, FINALIZER).into());
+    }
+    checks.dedup();
+    plan.then(checks.into_iter().map(Step::from));
+    plan.then(writes);
+    plan
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,182 @@
+//! Evicts pods from nodes with NoExecute taints.
+//!
+//! A pod of a failed node is first marked as not ready, and deleted when its toleration expires, or when
+//! [`super::replicas`] has found a place for its replacement. A pod whose volume is on the node is never deleted for the
+//! node's failure: it could only wait for the same node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, Taint, Toleration};
+use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::cache::Index;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Key, Resource};
+use kontiki_informers::{object, volumes};
+use kontiki_rules::events::EventRecord;
+use kontiki_rules::fencing;
+use kontiki_rules::taints::{self, DEFAULT_TOLERATION_S};
+
+use super::removal::{fenced_at, removal_at};
+use super::{COMPONENT, OUT_OF_SERVICE, failed_at};
+use crate::cluster::nodes::{is_failure, ready_status, taints_of};
+use crate::cluster::{Changed, Cluster};
+use crate::controller::Controller;
+use crate::plan::{Attempt, Plan, Step};
+use crate::{ControllersConfig, pods};
+
+const DISRUPTION_TARGET: &str = "DisruptionTarget";
+const BY_TAINT: &str = "DeletionByTaintManager";
+
+#[derive(Debug)]
+pub(crate) struct Evictions {
+    force_remove_after: Option<Duration>,
+}
+
+impl Evictions {
+    #[must_use]
+    pub(crate) fn new(config: &ControllersConfig) -> Self {
+        Self { force_remove_after: config.force_remove_after }
+    }
+}
+
+impl Controller for Evictions {
+    fn name(&self) -> &'static str {
+        COMPONENT
+    }
+
+    fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
+        match changed {
+            Changed::Pod(change) => {
+                keys.extend(change.new.iter().filter(|pod| is_at_risk(cluster, pod)).map(|pod| pod.key()))
+            }
+            Changed::Node(change) => {
+                let old = change.old.as_deref().map(|node| (ready_status(node), taints_of(node)));
+                if old != change.new.as_deref().map(|node| (ready_status(node), taints_of(node))) {
+                    let here = cluster.pods.by(&Index::Node(change.object().name().to_owned()));
+                    keys.extend(here.map(|p| p.key()));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+        let Some(pod) = cluster.pods.get(key) else { return Plan::nothing() };
+        let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
+        let Some(node) = node else { return Plan::nothing() };
+        if pod.is_terminating() {
+            return match removal_at(cluster, pod, node, self.force_remove_after, now) {
+                Some(at) if at <= now => Plan::one(pods::force_delete(pod)),
+                wake_at => Plan { wake_at, ..Plan::nothing() },
+            };
+        }
+        if pods::is_finished(pod) {
+            return Plan::nothing();
+        }
+        let unready_at = match ready_status(node) {
+            _ if !pods::is_ready(pod) => None,
+            "False" => Some(now),
+            // A node that is back may report its pods before itself.
+            "Unknown" => cluster.heartbeats.silent_at(node.name(), now),
+            _ => None,
+        };
+        if unready_at.is_some_and(|at| at <= now) {
+            return mark_not_ready(pod, now);
+        }
+        let taints = taints_of(node).iter().filter(|taint| taint.effect == "NoExecute");
+        match taints.filter_map(|taint| eviction_at(cluster, pod, node, taint, now)).min() {
+            Some(at) if at <= now => evict(cluster, pod, node, now),
+            // The node has returned in the last moment.
+            None if is_marked(pod) => Plan::one(pods::set_condition(pod, DISRUPTION_TARGET, "False", "", "", now)),
+            evict_at => Plan { wake_at: evict_at.into_iter().chain(unready_at).min(), ..Plan::nothing() },
+        }
+    }
+}
+
+/// Whether a reconcile could find anything to do. For a pod on a healthy node it cannot.
+fn is_at_risk(cluster: &Cluster, pod: &Pod) -> bool {
+    let node = pods::node_name(pod).and_then(|name| cluster.nodes.get(&Key::cluster(name)));
+    node.is_some_and(|node| ready_status(node) != "True" || !taints_of(node).is_empty() || is_marked(pod))
+}
+
+/// When the taint evicts the pod, if ever.
+fn eviction_at(cluster: &Cluster, pod: &Pod, node: &Node, taint: &Taint, now: Timestamp) -> Option<Timestamp> {
+    let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+    let after = |seconds| if seconds > 0 { object::seconds_after(since, seconds) } else { now };
+    if !is_failure(taint) {
+        return taints::toleration_s(pod, taint).map(after);
+    }
+    let seconds = match cluster.unreachable_toleration_s {
+        _ if is_tied_to(cluster, pod, node) => return None,
+        _ if is_marked(pod) => 0,
+        Some(seconds) if has_default_toleration(pod, taint) => seconds,
+        _ => taints::toleration_s(pod, taint)?,
+    };
+    Some(after(seconds).max(failed_at(cluster, node, now)?))
+}
+
+/// Whether the pod tolerates the taint only as admission makes every pod do.
+pub(super) fn has_default_toleration(pod: &Pod, taint: &Taint) -> bool {
+    let is_default = |toleration: &Toleration| {
+        toleration.key.as_ref() == Some(&taint.key)
+            && toleration.operator.as_deref() == Some("Exists")
+            && toleration.toleration_seconds == Some(DEFAULT_TOLERATION_S)
+    };
+    let mut matching = taints::matching(pod, taint).peekable();
+    matching.peek().is_some() && matching.all(is_default)
+}
+
+/// Whether the pod has a volume that no other node can mount.
+fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
+    let is_only_here = |volume: &Arc<PersistentVolume>| {
+        let Some(spec) = &volume.spec else { return false };
+        let mut others = cluster.nodes.iter().filter(|other| other.name() != node.name());
+        spec.local.is_some()
+            || (spec.node_affinity.is_some() && !others.any(|other| volumes::is_reachable(volume, other)))
+    };
+    // A replacement gets new ephemeral volumes.
+    let lasting = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
+    lasting.filter_map(|(_, claim)| crate::cluster::bound_to(cluster, &claim)).any(is_only_here)
+}
+
+fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
+    let (reason, message) = ("NodeNotReady", "Node is not ready");
+    let mut plan = Plan::one(pods::set_condition(pod, "Ready", "False", reason, message, now));
+    plan.then([event(pod, true, reason, message.into())]);
+    plan
+}
+
+/// Records the decision to evict the pod.
+pub(super) fn mark(pod: &Pod, now: Timestamp) -> Step {
+    let message = "Taint manager: deleting due to NoExecute taint";
+    pods::set_condition(pod, DISRUPTION_TARGET, "True", BY_TAINT, message, now).into()
+}
+
+pub(super) fn is_marked(pod: &Pod) -> bool {
+    pods::condition(pod, DISRUPTION_TARGET).is_some_and(|c| c.status == "True" && c.reason.as_deref() == Some(BY_TAINT))
+}
+
+fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
+    let mut plan =
+        Plan::one(event(pod, false, "TaintManagerEviction", format!("Marking for deletion Pod {}", pod.key())));
+    if pods::condition(pod, DISRUPTION_TARGET).is_none_or(|c| c.status != "True") {
+        plan.then([mark(pod, now)]);
+    }
+    plan.then([pods::delete_action(pod, None).into()]);
+    let is_silent = ready_status(node) == "Unknown" && taints_of(node).iter().all(|taint| taint.key != OUT_OF_SERVICE);
+    if is_silent && fencing::is_exclusive(pod) && fenced_at(cluster, pod, node).is_none() {
+        let message = format!(
+            "The pod may still run on {}. It is replaced when the node returns, is deleted or gets the taint \
+             {OUT_OF_SERVICE}",
+            node.name()
+        );
+        plan.then([event(pod, true, "NotFenced", message)]);
+    }
+    plan
+}
+
+fn event(pod: &Pod, warning: bool, reason: &'static str, message: String) -> Step {
+    let component = if reason == "TaintManagerEviction" { "taint-eviction-controller" } else { COMPONENT };
+    EventRecord { about: object::reference(&Resource::POD, pod), component, warning, reason, message }.into()
+}

@@ -1,0 +1,178 @@
+//! What to do about a volume: follow its claim, and reclaim the volume when the claim is gone.
+
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::cache::Index;
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Key, Target};
+use kontiki_informers::{object, volumes};
+use kontiki_rules::annotations::VOLUME_USED;
+use kontiki_rules::volumes::has_run;
+use serde_json::{Value, json};
+
+use super::{CLAIM, VOLUME, claim_event, volume_event};
+use crate::cluster::Cluster;
+use crate::plan::{Attempt, OutcomeEvents, Plan, Step};
+
+/// Keeps a volume until its data is deleted.
+pub(crate) const DELETION_FINALIZER: &str = "kubernetes.io/pv-controller";
+
+pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
+    // The reclaim policy may have changed.
+    let is_kept = is_local(volume) && policy(volume) == "Delete";
+    // The API adds no finalizers to a deleted object.
+    if is_kept != volume.has_finalizer(DELETION_FINALIZER) && !(is_kept && volume.is_terminating()) {
+        return Plan::one(set_finalizer(volume, is_kept));
+    }
+    let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
+    let Some(key) = volumes::claimant(volume).filter(|_| !claim_uid.is_empty()) else {
+        return set_phase(volume, "Available", "").map_or_else(Plan::nothing, Plan::one);
+    };
+    let Some(claim) = cluster.claims.get(&key).filter(|claim| claim.uid() == claim_uid) else {
+        // The claim may only be missing in the cache.
+        let absent = Action::RequireAbsent { target: Target { resource: CLAIM, key }, uid: claim_uid.to_owned() };
+        return release(cluster, volume, attempt, Some(absent));
+    };
+    match volumes::volume_name(claim) {
+        Some(name) if name == volume.name() => {
+            let step = set_phase(volume, "Bound", "").or_else(|| note_use(cluster, volume, key));
+            step.map_or_else(Plan::nothing, Plan::one)
+        }
+        // The claim got another volume, so nobody needs this one.
+        Some(_) if volume.annotation(volumes::PROVISIONED_BY).is_some() && policy(volume) == "Delete" => {
+            release(cluster, volume, attempt, None)
+        }
+        Some(_) => Plan::one(unbind(volume)),
+        None if volumes::has_volume_mode(volume, claim) => Plan::nothing(),
+        None => report_mode(volume, claim),
+    }
+}
+
+/// Whether the node's agent may still create the volume's directory.
+pub(super) fn is_unused(volume: &PersistentVolume) -> bool {
+    is_local(volume) && volume.annotation(VOLUME_USED).is_none()
+}
+
+/// Records that the volume may have data. Its node cannot: it would lose the record together with the data.
+fn note_use(cluster: &Cluster, volume: &PersistentVolume, claim: Key) -> Option<Step> {
+    let is_news = is_unused(volume) && cluster.pods.by(&Index::Claim(claim)).any(|pod| has_run(pod));
+    is_news.then(|| patch(volume, None, json!({"metadata": {"annotations": {VOLUME_USED: "true"}}})))
+}
+
+fn policy(volume: &PersistentVolume) -> &str {
+    let policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
+    policy.unwrap_or("Retain")
+}
+
+fn phase(volume: &PersistentVolume) -> &str {
+    volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
+}
+
+fn is_local(volume: &PersistentVolume) -> bool {
+    volume.annotation(volumes::PROVISIONED_BY) == Some(volumes::LOCAL_PROVISIONER)
+}
+
+fn patch(volume: &PersistentVolume, subresource: Option<&'static str>, change: Value) -> Step {
+    let target = object::target(&VOLUME, volume);
+    Action::Patch { target, subresource, patch: object::guarded(volume, change) }.into()
+}
+
+fn set_phase(volume: &PersistentVolume, wanted: &str, message: &str) -> Option<Step> {
+    let status = json!({"status": {"phase": wanted, "message": if message.is_empty() { None } else { Some(message) }}});
+    (phase(volume) != wanted).then(|| patch(volume, Some("status"), status))
+}
+
+fn set_finalizer(volume: &PersistentVolume, is_kept: bool) -> Step {
+    let others = volume.metadata.finalizers.iter().flatten().map(String::as_str);
+    let finalizers = others.filter(|name| *name != DELETION_FINALIZER).chain(is_kept.then_some(DELETION_FINALIZER));
+    patch(volume, None, json!({"metadata": {"finalizers": finalizers.collect::<Vec<_>>()}}))
+}
+
+/// Makes the volume available again. If a user reserved it for the claim, it stays reserved.
+fn unbind(volume: &PersistentVolume) -> Step {
+    let change = if volume.annotation(volumes::BOUND_BY_CONTROLLER).is_some() {
+        json!({"metadata": {"annotations": {volumes::BOUND_BY_CONTROLLER: null}}, "spec": {"claimRef": null}})
+    } else {
+        json!({"spec": {"claimRef": {"uid": null}}})
+    };
+    patch(volume, None, change)
+}
+
+fn report_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
+    let (volume_name, claim_name) = (volume.name(), claim.name());
+    let about_volume = format!(
+        "Cannot bind PersistentVolume to requested PersistentVolumeClaim {claim_name:?} due to incompatible volumeMode."
+    );
+    let about_claim = format!(
+        "Cannot bind PersistentVolume {volume_name:?} to requested PersistentVolumeClaim due to incompatible volumeMode."
+    );
+    let mut plan = Plan::one(volume_event(volume, "VolumeMismatch", about_volume));
+    plan.then([claim_event(claim, true, "VolumeMismatch", about_claim).into()]);
+    plan
+}
+
+/// Marks the volume as released, if `condition` holds, and then follows its reclaim policy.
+fn release(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt, condition: Option<Action>) -> Plan {
+    if !matches!(phase(volume), "Released" | "Failed") {
+        let mut plan = Plan::nothing();
+        plan.then(condition.map(Step::from));
+        plan.then(set_phase(volume, "Released", ""));
+        return plan;
+    }
+    let provisioner = volume.annotation(volumes::PROVISIONED_BY);
+    match (policy(volume), provisioner) {
+        ("Recycle", _) => fail(volume, "VolumeFailedRecycle", "No recycler plugin found for the volume!".to_owned()),
+        ("Delete", Some(volumes::LOCAL_PROVISIONER)) => delete(cluster, volume, attempt),
+        ("Delete", None) if volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
+            let name = volume.name();
+            let why =
+                format!("error getting deleter volume plugin for volume {name:?}: no deletable volume plugin matched");
+            fail(volume, "VolumeFailedDelete", why)
+        }
+        // The provisioner in the cluster deletes its own volumes.
+        _ => Plan::nothing(),
+    }
+}
+
+fn fail(volume: &PersistentVolume, reason: &'static str, message: String) -> Plan {
+    let mut plan = Plan::nothing();
+    if let Some(status) = set_phase(volume, "Failed", &message) {
+        plan.then([status]);
+        plan.then([volume_event(volume, reason, message).into()]);
+    }
+    plan
+}
+
+/// Deletes the data, and then the volume.
+fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Plan {
+    let mut plan = Plan::nothing();
+    if let Some(Failure::Rejected { message, .. } | Failure::NoResponse(message)) = &attempt.last {
+        plan.then(set_phase(volume, "Failed", message));
+        if !plan.batches.is_empty() {
+            return plan;
+        }
+    }
+    let path = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()).map_or("", |local| &local.path);
+    let directory = path.rsplit('/').next().unwrap_or_default();
+    // Without the node, there is no data either.
+    if let Some(node) = cluster.nodes.iter().find(|node| volumes::is_reachable(volume, node)) {
+        let action = Action::RemoveDirectory { node: node.name().to_owned(), name: directory.to_owned() };
+        let outcome_events = OutcomeEvents {
+            about: object::reference(&VOLUME, volume),
+            component: super::COMPONENT,
+            success: None,
+            failure: Some(("VolumeFailedDelete", "".into())),
+        };
+        plan.then([Step { action, outcome_events: Some(outcome_events) }]);
+    }
+    if volume.has_finalizer(DELETION_FINALIZER) {
+        plan.then([set_finalizer(volume, false)]);
+    }
+    if !volume.is_terminating() {
+        let target = object::target(&VOLUME, volume);
+        let uid = volume.uid().to_owned();
+        let (resource_version, grace_period_s, propagation) = (None, None, None);
+        plan.then([Action::Delete { target, uid, resource_version, grace_period_s, propagation }.into()]);
+    }
+    plan
+}

@@ -1,0 +1,89 @@
+//! Plans: the API writes that a reconcile returns, as data.
+//!
+//! A plan is a list of batches. The steps of a batch run concurrently; a batch starts once the previous one has
+//! succeeded, and the first failure ends the plan. This covers both slow-start creation and writing a status before
+//! removing a finalizer. Every write is conditional on the uid or resourceVersion that the decision was based on, so a
+//! plan from a stale cache fails without side effects.
+
+use std::borrow::Cow;
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::action::{Action, Failure};
+use kontiki_rules::events::EventRecord;
+
+/// Kubernetes events that report the outcome of an action.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct OutcomeEvents {
+    pub about: ObjectReference,
+    pub component: &'static str,
+    /// Reason, and the message up to the name of the written object.
+    pub success: Option<(&'static str, &'static str)>,
+    /// Reason, and the message up to the error.
+    pub failure: Option<(&'static str, Cow<'static, str>)>,
+}
+
+/// An action, and the events that report its outcome.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Step {
+    pub action: Action,
+    pub outcome_events: Option<OutcomeEvents>,
+}
+
+impl From<Action> for Step {
+    fn from(action: Action) -> Self {
+        Self { action, outcome_events: None }
+    }
+}
+
+impl From<EventRecord> for Step {
+    fn from(event: EventRecord) -> Self {
+        Action::Event(event).into()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Plan {
+    pub(crate) batches: Vec<Vec<Step>>,
+    /// When to reconcile again, even without a change.
+    pub wake_at: Option<Timestamp>,
+}
+
+impl Plan {
+    #[must_use]
+    pub(crate) fn nothing() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn one(step: impl Into<Step>) -> Self {
+        let mut plan = Self::default();
+        plan.then([step.into()]);
+        plan
+    }
+
+    /// Appends a batch, unless it is empty.
+    pub(crate) fn then(&mut self, steps: impl IntoIterator<Item = Step>) {
+        let batch: Vec<Step> = steps.into_iter().collect();
+        if !batch.is_empty() {
+            self.batches.push(batch);
+        }
+    }
+
+    /// Schedules another reconcile, unless an earlier one is scheduled.
+    pub(crate) fn wake(&mut self, at: Timestamp) {
+        self.wake_at = Some(self.wake_at.map_or(at, |old| old.min(at)));
+    }
+
+    /// All actions in order.
+    pub fn actions(&self) -> impl Iterator<Item = &Action> {
+        self.batches.iter().flatten().map(|step| &step.action)
+    }
+}
+
+/// Previous attempts of the same key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attempt {
+    /// Consecutive failures.
+    pub failures: u32,
+    pub last: Option<Failure>,
+}

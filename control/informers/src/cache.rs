@@ -1,0 +1,267 @@
+//! The local cache of one kind, updated by a watch and by the responses to our own writes.
+//!
+//! Because writes are applied at once, controllers need no "expectations": a reconcile that has created three pods sees
+//! them next time, even if the watch lags behind. A lagging watch must not undo newer state, nor a late response. The
+//! cache therefore remembers for a while which uids we removed, which uids the watch reported as deleted, and which
+//! written objects the watch has yet to confirm.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
+
+pub use super::index::Index;
+use super::index::{Entries, Indexes};
+use super::limits;
+use super::object::Object;
+use super::recent::RecentUids;
+use super::resource::Key;
+
+mod queries;
+
+/// A watch event, shared between subscribers.
+#[derive(Clone, Debug)]
+pub enum WatchEvent<K> {
+    Apply(Arc<K>),
+    Delete(Arc<K>),
+    /// A list begins; objects that it does not contain are gone.
+    Init,
+    InitApply(Arc<K>),
+    InitDone,
+}
+
+/// An object before and after a change; `None` where it does not exist.
+#[derive(Clone, Debug)]
+pub struct Change<K> {
+    pub old: Option<Arc<K>>,
+    pub new: Option<Arc<K>>,
+}
+
+impl<K> Change<K> {
+    /// The new object, or the old one after a deletion.
+    #[must_use]
+    pub fn object(&self) -> &Arc<K> {
+        self.new.as_ref().or(self.old.as_ref()).expect("a change has an old or a new object")
+    }
+
+    /// Whether the object is new or gone, or has another value of `part`.
+    pub fn alters<'a, T: PartialEq>(&'a self, part: impl Fn(&'a K) -> T) -> bool {
+        self.old.as_deref().map(&part) != self.new.as_deref().map(&part)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct ObjectCache<K> {
+    objects: Entries<K>,
+    indexes: Indexes<K>,
+    listing: Option<BTreeMap<Key, Arc<K>>>,
+    listed: bool,
+    /// Uids that we removed, but the watch has not yet reported as deleted.
+    removed_locally: HashSet<String>,
+    /// Uids that the watch recently reported as deleted.
+    deleted: RecentUids<{ limits::REMEMBERED_DELETIONS_MAX }>,
+    /// Keys of the objects that were removed last.
+    departed: VecDeque<Arc<Key>>,
+    /// Uids and deadlines of written objects that the watch has yet to report.
+    unconfirmed: BTreeMap<Key, (String, Timestamp)>,
+    deadlines: BTreeSet<(Timestamp, Key)>,
+}
+
+impl<K: Object> Default for ObjectCache<K> {
+    fn default() -> Self {
+        Self::new(|_| Vec::new())
+    }
+}
+
+impl<K: Object> ObjectCache<K> {
+    #[must_use]
+    pub fn new(index_of: fn(&K) -> Vec<Index>) -> Self {
+        Self {
+            objects: BTreeMap::new(),
+            indexes: Indexes::new(index_of),
+            listing: None,
+            listed: false,
+            removed_locally: HashSet::new(),
+            deleted: RecentUids::default(),
+            departed: VecDeque::new(),
+            unconfirmed: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+        }
+    }
+
+    /// Whether an initial list is complete.
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.listed
+    }
+
+    #[must_use]
+    pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
+        self.objects.get(key)
+    }
+
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty()
+    }
+
+    /// Applies a watch event.
+    pub fn feed(&mut self, event: WatchEvent<K>) -> Vec<Change<K>> {
+        match event {
+            WatchEvent::Apply(object) => self.upsert(object),
+            WatchEvent::Delete(object) => self.delete(&object).into_iter().collect(),
+            WatchEvent::Init => {
+                self.listing = Some(BTreeMap::new());
+                Vec::new()
+            }
+            WatchEvent::InitApply(object) => {
+                if let Some(listing) = &mut self.listing {
+                    listing.insert(object.key(), object);
+                }
+                Vec::new()
+            }
+            WatchEvent::InitDone => self.list_done(),
+        }
+    }
+
+    fn list_done(&mut self) -> Vec<Change<K>> {
+        let listing = self.listing.take().unwrap_or_default();
+        self.listed = true;
+        let lost: Vec<Arc<K>> = self
+            .objects
+            .iter()
+            .filter(|(key, object)| {
+                let listed = listing.get(key.as_ref()).is_some_and(|l| l.uid() == object.uid());
+                let unconfirmed = self.unconfirmed.get(key.as_ref()).is_some_and(|(uid, _)| uid == object.uid());
+                !listed && !unconfirmed
+            })
+            .map(|(_, object)| Arc::clone(object))
+            .collect();
+        let mut changes: Vec<Change<K>> = lost.iter().filter_map(|object| self.delete(object)).collect();
+        changes.extend(listing.into_values().flat_map(|object| self.upsert(object)));
+        changes
+    }
+
+    fn upsert(&mut self, object: Arc<K>) -> Vec<Change<K>> {
+        if self.removed_locally.contains(object.uid()) {
+            return Vec::new();
+        }
+        let key = object.key();
+        self.confirm(&key, object.uid());
+        // After a reconnect, the watch may deliver older versions than our writes returned.
+        let is_old = self.objects.get(&key).is_some_and(|old| {
+            old.uid() == object.uid() && old.resource_version_number() >= object.resource_version_number()
+        });
+        if is_old { Vec::new() } else { self.replace(key, object) }
+    }
+
+    /// An object with the name of another, but a different uid, is reported as a deletion and a creation.
+    fn replace(&mut self, key: Key, object: Arc<K>) -> Vec<Change<K>> {
+        let predecessor = self.objects.get(&key).filter(|old| old.uid() != object.uid()).cloned();
+        let mut changes: Vec<Change<K>> =
+            predecessor.and_then(|old| self.remove(&key, old.uid())).into_iter().collect();
+        changes.push(self.insert(key, object));
+        changes
+    }
+
+    fn delete(&mut self, object: &Arc<K>) -> Option<Change<K>> {
+        let (key, uid) = (object.key(), object.uid());
+        self.removed_locally.remove(uid);
+        self.confirm(&key, uid);
+        self.deleted.insert(uid.into());
+        self.remove(&key, uid)
+    }
+
+    fn confirm(&mut self, key: &Key, uid: &str) {
+        if self.unconfirmed.get(key).is_some_and(|(written, _)| written == uid)
+            && let Some((key, (_, deadline))) = self.unconfirmed.remove_entry(key)
+        {
+            self.deadlines.remove(&(deadline, key));
+        }
+    }
+
+    /// Whether the response to a write would change the cache. The watch is often faster.
+    #[must_use]
+    pub fn is_news(&self, written: &ObjectMeta) -> bool {
+        let uid = written.uid();
+        let known = self.objects.get(&written.key()).filter(|old| old.uid() == uid);
+        !self.removed_locally.contains(uid)
+            && !self.deleted.contains(uid)
+            && known.is_none_or(|old| old.resource_version_number() < written.resource_version_number())
+    }
+
+    /// Applies the response to our own write.
+    pub fn record_write(&mut self, object: Arc<K>, now: Timestamp) -> Vec<Change<K>> {
+        if !self.is_news(object.metadata()) {
+            return Vec::new();
+        }
+        let (key, uid) = (object.key(), object.uid());
+        if self.objects.get(&key).is_none_or(|old| old.uid() != uid) {
+            let deadline = now + limits::UNCONFIRMED_WRITE_KEPT;
+            if let Some((_, former)) = self.unconfirmed.insert(key.clone(), (uid.to_owned(), deadline)) {
+                self.deadlines.remove(&(former, key.clone()));
+            }
+            self.deadlines.insert((deadline, key.clone()));
+        }
+        self.replace(key, object)
+    }
+
+    /// Applies a deletion of ours that removed the object.
+    pub fn record_removal(&mut self, key: &Key, uid: &str) -> Option<Change<K>> {
+        let change = self.remove(key, uid);
+        // Only an object that the watch knows can reappear in an event.
+        if change.is_some() {
+            self.removed_locally.insert(uid.to_owned());
+        }
+        change
+    }
+
+    /// Drops written objects that the watch never confirmed because they were deleted immediately.
+    pub fn expire_unconfirmed(&mut self, now: Timestamp) -> Vec<Change<K>> {
+        let mut changes = Vec::new();
+        while self.next_expiry().is_some_and(|deadline| deadline <= now)
+            && let Some((_, key)) = self.deadlines.pop_first()
+        {
+            let (uid, _) = self.unconfirmed.remove(&key).expect("a deadline belongs to an unconfirmed write");
+            changes.extend(self.remove(&key, &uid));
+        }
+        changes
+    }
+
+    /// When the first unconfirmed write expires.
+    #[must_use]
+    pub fn next_expiry(&self) -> Option<Timestamp> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    fn insert(&mut self, key: Key, object: Arc<K>) -> Change<K> {
+        // All indexes share one copy of the key.
+        let known = self.objects.get_key_value(&key).map(|(known, _)| Arc::clone(known));
+        let key = known.unwrap_or_else(|| Arc::new(key));
+        let old = self.objects.insert(Arc::clone(&key), Arc::clone(&object));
+        self.indexes.update(&key, old.as_deref(), Some(&object));
+        Change { old, new: Some(object) }
+    }
+
+    fn remove(&mut self, key: &Key, uid: &str) -> Option<Change<K>> {
+        if self.objects.get(key)?.uid() != uid {
+            return None;
+        }
+        let (key, old) = self.objects.remove_entry(key)?;
+        self.indexes.update(&key, Some(old.as_ref()), None);
+        if self.departed.len() == limits::REMEMBERED_DELETIONS_MAX {
+            self.departed.pop_front();
+        }
+        self.departed.push_back(key);
+        Some(Change { old: Some(old), new: None })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,425 @@
+//! The scheduler's event loop: reads pods, nodes and volumes, and writes bindings.
+//!
+//! A pod is assumed to run on its node while its volumes are being bound and its own binding is in flight. If one of them
+//! fails, the assumption is dropped and the pod retried. Concurrent schedulers are safe, because the API binds a pod only
+//! once.
+
+#![allow(clippy::disallowed_methods, reason = "the driver supplies randomness")]
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+
+use http::Method;
+use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
+use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::cache::ObjectCache;
+use kontiki_informers::clock::Clock;
+use kontiki_informers::events::EventRecorder;
+use kontiki_informers::object::Object;
+use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
+use kontiki_informers::resource::{Key, Resource, Target};
+use kontiki_informers::watched::Watched;
+use kontiki_informers::{object, pods};
+use kontiki_rules::annotations::TIMELINE;
+use kontiki_rules::events::EventRecord;
+use kube::Client;
+use rand::Rng;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::decide::{Decision, schedule};
+use super::metrics::{self, Outcome};
+use super::preempt::{Preemption, preempt};
+use super::profile::Profiles;
+use super::queue::PendingQueue;
+use super::view::ClusterView;
+use super::{NAME, limits};
+use crate::view::volumes::Progress;
+
+mod changes;
+mod panics;
+mod preemption;
+
+/// A completed request.
+enum Done {
+    Bound {
+        pod: Arc<Pod>,
+        node: String,
+        result: Result<(), Failure>,
+    },
+    StatusWritten,
+    Evicted(preemption::Evicted),
+    /// The pod's volumes are being bound by the controllers. The responses are objects as written.
+    VolumesRequested {
+        pod: Arc<Pod>,
+        node: String,
+        result: Result<Vec<(Resource, Value)>, Failure>,
+    },
+    /// `claim` is `None` if it does not exist.
+    ClaimRead {
+        pod: Arc<Pod>,
+        claim: Option<Value>,
+        message: String,
+        cycle: u64,
+    },
+}
+
+pub(super) struct Driver {
+    client: Client,
+    events: EventRecorder,
+    clock: Clock,
+    pods: ObjectCache<Pod>,
+    nodes: ObjectCache<Node>,
+    view: ClusterView,
+    queue: PendingQueue,
+    running: JoinSet<Done>,
+    binding: usize,
+    /// Pods whose volumes are being bound, with their nodes.
+    waiting: BTreeMap<Key, (Arc<Pod>, String)>,
+}
+
+impl Driver {
+    pub(super) fn new(client: Client, events: EventRecorder, clock: Clock, profiles: Profiles) -> Self {
+        let mut view = ClusterView::default();
+        view.profiles = profiles;
+        Self {
+            client,
+            events,
+            clock,
+            pods: ObjectCache::default(),
+            nodes: ObjectCache::default(),
+            view,
+            queue: PendingQueue::default(),
+            running: JoinSet::new(),
+            binding: 0,
+            waiting: BTreeMap::new(),
+        }
+    }
+
+    /// Runs until `shutdown` or the end of the watches.
+    pub(super) async fn run(mut self, mut watched: mpsc::Receiver<Watched>, shutdown: CancellationToken) {
+        loop {
+            let more = self.decide();
+            metrics::set_pending(self.queue.pending());
+            // While nothing can be decided, a timer that is due would fire again and again.
+            let timer = self.queue.next_timer().filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
+            let timer = timer.map(|at| self.clock.instant(at));
+            let timer = pin!(async {
+                match timer {
+                    // Handle pending events before the next decisions.
+                    _ if more => tokio::task::yield_now().await,
+                    Some(at) => tokio::time::sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            });
+            tokio::select! {
+                            biased;
+                            () = shutdown.cancelled() => break,
+                            event = watched.recv() => match event {
+                                Some(event) => self.receive(event, &mut watched),
+                                None => break,
+                            },
+                            Some(done) = self.running.join_next() => match done {
+                                Ok(Done::Bound { pod, node, result }) => self.bound(&pod, &node, result),
+                                Ok(Done::StatusWritten) => {}
+                                Ok(Done::Evicted(evicted)) => self.evicted(evicted),
+                                Ok(Done::VolumesRequested { pod, node, result }) => self.volumes_requested(pod, node, result),
+                                Ok(Done::ClaimRead { pod, claim, message, cycle }) => {
+             self.contain(&pod, |driver| driver.claim_read(&pod, claim, message, cycle));
+            }
+                                Err(error) => panic!("a request panicked: {error}"),
+                            },
+                            () = timer => {}
+                        }
+        }
+        metrics::PENDING.clear();
+        self.running.shutdown().await;
+    }
+
+    fn receive(&mut self, event: Watched, more: &mut mpsc::Receiver<Watched>) {
+        self.feed(event);
+        while let Ok(event) = more.try_recv() {
+            self.feed(event);
+        }
+    }
+
+    /// Schedules queued pods. Returns whether more may be left.
+    fn decide(&mut self) -> bool {
+        let is_listed = self.pods.is_listed() && self.nodes.is_listed() && self.view.is_listed();
+        if !is_listed {
+            return false;
+        }
+        for _ in 0..limits::DECISIONS_IN_A_ROW_MAX {
+            if self.binding >= limits::BINDINGS_AT_ONCE_MAX {
+                return false;
+            }
+            let Some(key) = self.queue.pop(self.clock.now()) else { return false };
+            let Some(pod) = self.pods.get(&key).cloned() else {
+                self.queue.remove(&key);
+                continue;
+            };
+            self.contain(&pod, |driver| driver.decide_on(Arc::clone(&pod)));
+        }
+        true
+    }
+
+    fn decide_on(&mut self, pod: Arc<Pod>) {
+        let started = self.clock.now();
+        let decision = schedule(&self.view, &pod, &mut tie);
+        metrics::ALGORITHM.observe([], self.clock.now().duration_since(started).as_secs_f64());
+        match decision {
+            Decision::Bind { node } => self.request_volumes(pod, node),
+            Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
+                Some(claim) => self.read_claim(pod, &claim, message),
+                None => self.mark_unschedulable(&pod, message, self.queue.cycle()),
+            },
+        }
+    }
+
+    /// Reads a claim that the view lacks. It may have been created just before the pod.
+    fn read_claim(&mut self, pod: Arc<Pod>, claim: &Key, message: String) {
+        let (client, cycle) = (self.client.clone(), self.queue.cycle());
+        let path = Target::new(Resource::PERSISTENT_VOLUME_CLAIM, &claim.namespace, &claim.name).path();
+        self.running.spawn(async move {
+            let claim = request(&client, Method::GET, &path, None, JSON).await.ok();
+            Done::ClaimRead { pod, claim, message, cycle }
+        });
+    }
+
+    fn claim_read(&mut self, pod: &Arc<Pod>, claim: Option<Value>, message: String, cycle: u64) {
+        if self.pods.get(&pod.key()).is_none_or(|current| current.uid() != pod.uid()) {
+            return;
+        }
+        match claim {
+            Some(claim) => {
+                self.record_volume(&Resource::PERSISTENT_VOLUME_CLAIM, claim);
+                self.queue.again(&pod.key());
+            }
+            // It may have been created since.
+            None if self.view.storage.missing_claim(pod).is_none() => self.queue.again(&pod.key()),
+            None => self.mark_unschedulable(pod, message, cycle),
+        }
+    }
+
+    /// Applies a response to the view, because its watch event may arrive later.
+    fn record_volume(&mut self, resource: &Resource, object: Value) {
+        let now = self.clock.now();
+        if *resource == Resource::PERSISTENT_VOLUME_CLAIM {
+            if let Ok(claim) = serde_json::from_value(object) {
+                // The watch event will change nothing, so other pods are notified now.
+                for change in self.view.storage.claims.record_write(Arc::new(claim), now) {
+                    self.claim_changed(&change);
+                }
+            }
+        } else if let Ok(volume) = serde_json::from_value(object) {
+            self.view.storage.volumes.record_write(Arc::new(volume), now);
+        }
+    }
+
+    /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
+    fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
+        if self.view.nomination(&pod.key()).is_some_and(|nominated| nominated != node) {
+            // The room that was kept for the pod is free.
+            self.queue.cluster_changed(self.clock.now());
+        }
+        self.view.place(&pod, &node);
+        let writes = self.view.node(&node).map(|found| self.view.storage.binding(&pod, found)).unwrap_or_default();
+        if writes.is_empty() {
+            return self.bind_when_complete(pod, node);
+        }
+        self.view.storage.assume(&pod, &node);
+        let client = self.client.clone();
+        self.running.spawn(async move {
+            let result = execute_in_order(&client, writes).await;
+            Done::VolumesRequested { pod, node, result }
+        });
+    }
+
+    fn volumes_requested(&mut self, pod: Arc<Pod>, node: String, result: Result<Vec<(Resource, Value)>, Failure>) {
+        let is_current = |current: &Arc<Pod>| current.uid() == pod.uid() && is_ours(current, &self.view.profiles);
+        let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
+        self.view.storage.forget(&pod);
+        match result {
+            Ok(written) => {
+                written.into_iter().for_each(|(resource, object)| self.record_volume(&resource, object));
+                if is_wanted {
+                    self.bind_when_complete(pod, node);
+                }
+            }
+            Err(failure) => {
+                tracing::debug!(pod = %pod.key(), node, %failure, "cannot request the pod's volumes");
+                // Otherwise the name may belong to another pod by now.
+                if is_wanted {
+                    self.retry(&pod);
+                }
+            }
+        }
+    }
+
+    /// Binds the pods whose volumes are complete.
+    fn bind_waiting(&mut self) {
+        for (pod, node) in std::mem::take(&mut self.waiting).into_values() {
+            self.bind_when_complete(pod, node);
+        }
+    }
+
+    fn bind_when_complete(&mut self, pod: Arc<Pod>, node: String) {
+        let found = self.view.node(&node);
+        match found.map_or(Progress::Undone, |found| self.view.storage.progress(&pod, found)) {
+            Progress::Bound => self.bind(pod, node),
+            Progress::Pending => drop(self.waiting.insert(pod.key(), (pod, node))),
+            Progress::Undone => self.retry(&pod),
+        }
+    }
+
+    /// Drops the assumption that the pod has a node.
+    fn retry(&mut self, pod: &Pod) {
+        let (key, now) = (pod.key(), self.clock.now());
+        self.view.displace(&key);
+        self.queue.cluster_changed(now);
+        self.queue.failed(&key, now);
+    }
+
+    fn bind(&mut self, pod: Arc<Pod>, node: String) {
+        self.binding += 1;
+        self.queue.binding_started(pod.namespace());
+        let now = self.clock.now();
+        let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
+        let (client, clock, attempt) = (self.client.clone(), self.clock, self.queue.attempt(&pod.key()));
+        self.running.spawn(async move {
+            let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
+            let body = json!({
+                "apiVersion": "v1",
+                "kind": "Binding",
+                "metadata": {"name": pod.name(), "namespace": pod.namespace(), "uid": pod.uid(), "annotations": annotations},
+                "target": {"apiVersion": "v1", "kind": "Node", "name": node},
+            });
+            let result = send(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
+            let outcome = if result.is_ok() { Outcome::Scheduled } else { Outcome::Error };
+            metrics::attempted(&pod, attempt, outcome, clock.now());
+            Done::Bound { pod, node, result }
+        });
+    }
+
+    fn bound(&mut self, pod: &Pod, node: &str, result: Result<(), Failure>) {
+        self.binding -= 1;
+        self.queue.binding_ended(pod.namespace());
+        let key = pod.key();
+        match result {
+            Ok(()) => {
+                self.record_event(pod, false, "Scheduled", format!("Successfully assigned {key} to {node}"));
+            }
+            Err(failure) => {
+                tracing::debug!(pod = %key, node, %failure, "binding failed, retrying");
+                let current = self.pods.get(&key).filter(|p| p.uid() == pod.uid());
+                // Another scheduler may have bound the pod, as shown by the watch.
+                if current.is_none_or(|p| pods::node_name(p).is_none()) {
+                    self.view.displace(&key);
+                    self.queue.cluster_changed(self.clock.now());
+                }
+                self.queue.failed(&key, self.clock.now());
+            }
+        }
+    }
+
+    /// Makes room for the pod by preemption, or puts it aside until the cluster changes. Reports why it is pending.
+    fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
+        let now = self.clock.now();
+        let preemption = preempt(&self.view, pod, &mut tie);
+        metrics::PREEMPTIONS.add([], 1.0);
+        metrics::attempted(pod, self.queue.attempt(&pod.key()), Outcome::Unschedulable, self.clock.now());
+        if self.view.node_count() > 0 {
+            message = format!("{message} {}", preemption.message());
+        }
+        let mut nominated = nominated_node(pod).map(str::to_owned);
+        match preemption {
+            Preemption::Victims { node, victims } => {
+                nominated = Some(node.clone());
+                self.evict(pod, node, victims, cycle);
+            }
+            Preemption::Ineligible { .. } => self.queue.unschedulable(&pod.key(), cycle, now),
+            Preemption::Futile { .. } => {
+                nominated = None;
+                if self.view.forget_nomination(&pod.key()) {
+                    self.queue.cluster_changed(now);
+                }
+                if self.view.storage.of_pod(pod, |_| false).is_err() {
+                    self.queue.incomplete(&pod.key(), now);
+                } else {
+                    self.queue.unschedulable(&pod.key(), cycle, now);
+                }
+            }
+        }
+        self.record_event(pod, true, "FailedScheduling", message.clone());
+        let known = pods::condition(pod, "PodScheduled");
+        let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
+            && known.is_some_and(|c| c.observed_generation == pod.metadata.generation);
+        if is_known && nominated.as_deref() == nominated_node(pod) {
+            return;
+        }
+        let condition = PodCondition {
+            type_: "PodScheduled".into(),
+            status: "False".into(),
+            reason: Some("Unschedulable".into()),
+            message: Some(message),
+            observed_generation: pod.metadata.generation,
+            ..PodCondition::default()
+        };
+        let conditions = pods::with_condition(pod, condition, now);
+        let status = json!({"conditions": conditions, "nominatedNodeName": nominated});
+        self.patch_status(pod, object::guarded(pod.as_ref(), json!({"status": status})));
+    }
+
+    fn patch_status(&mut self, pod: &Pod, patch: Value) {
+        let target: Target = object::target(&Resource::POD, pod);
+        let client = self.client.clone();
+        self.running.spawn(async move {
+            // If the pod has changed, the next attempt writes the status.
+            let path = format!("{}/status", target.path());
+            if let Err(failure) = send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await {
+                tracing::debug!(pod = %target.key, %failure, "cannot write the status");
+            }
+            Done::StatusWritten
+        });
+    }
+
+    fn record_event(&self, pod: &Pod, warning: bool, reason: &'static str, message: String) {
+        let about = object::reference(&Resource::POD, pod);
+        self.events.record(EventRecord { about, component: NAME, warning, reason, message });
+    }
+}
+
+/// A pod that loses its first claim to another pod must not go on to win the second.
+async fn execute_in_order(client: &Client, writes: Vec<Action>) -> Result<Vec<(Resource, Value)>, Failure> {
+    let mut written = Vec::new();
+    for write in writes {
+        written.push(execute(client, write).await?);
+    }
+    Ok(written)
+}
+
+async fn execute(client: &Client, write: Action) -> Result<(Resource, Value), Failure> {
+    let Action::Patch { target, subresource: None, patch } = write else { panic!("volumes are requested by patches") };
+    let written = request(client, Method::PATCH, &target.path(), Some(&patch), MERGE_PATCH).await?;
+    Ok((target.resource, written))
+}
+
+fn tie(count: usize) -> usize {
+    if count > 1 { rand::rng().random_range(0..count) } else { 0 }
+}
+
+fn nominated_node(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.nominated_node_name.as_deref().filter(|node| !node.is_empty())
+}
+
+/// Whether the pod is pending, has no scheduling gates and requests this scheduler.
+fn is_ours(pod: &Pod, profiles: &Profiles) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    pods::node_name(pod).is_none()
+        && pods::is_active(pod)
+        && spec.scheduling_gates.iter().flatten().next().is_none()
+        && profiles.serves(pod)
+}

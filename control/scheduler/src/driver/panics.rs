@@ -1,0 +1,71 @@
+//! Keeps a panic with the pod or node that caused it. Otherwise it would end this leader, and every later one.
+
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use kontiki_informers::object::Object;
+use kontiki_informers::panics::{PANIC_REASON, contained};
+use kontiki_informers::resource::Resource;
+use kontiki_informers::{object, pods};
+use kontiki_rules::events::EventRecord;
+
+use super::{Driver, NAME};
+
+impl Driver {
+    /// After a panic, a pending pod is put aside like an unschedulable one.
+    pub(super) fn contain(&mut self, pod: &Pod, work: impl FnOnce(&mut Self)) {
+        if contained(|| work(self)).is_some() {
+            return;
+        }
+        self.report_panic(object::reference(&Resource::POD, pod));
+        if pods::node_name(pod).is_none() {
+            self.view.displace(&pod.key());
+            self.queue.unschedulable(&pod.key(), self.queue.cycle(), self.clock.now());
+        }
+    }
+
+    /// After a panic, the node gets no pods until it changes.
+    pub(super) fn contain_node(&mut self, node: &Node, work: impl FnOnce(&mut Self)) {
+        if contained(|| work(self)).is_none() {
+            self.report_panic(object::reference(&Resource::NODE, node));
+            self.view.remove_node(node.name());
+        }
+    }
+
+    fn report_panic(&self, about: ObjectReference) {
+        let ObjectReference { kind, namespace, name, .. } = &about;
+        tracing::error!(kind, namespace, name, "the scheduler panicked, skipping the object");
+        let message =
+            "the scheduler panicked on this object and skipped it; this is a bug, see the server's log".into();
+        self.events.record(EventRecord { about, component: NAME, warning: true, reason: PANIC_REASON, message });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::sync::Arc;
+
+    use kontiki_informers::clock::Clock;
+    use kontiki_informers::events;
+    use kontiki_informers::events::EventRecorder;
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+    use crate::profile::Profiles;
+
+    #[tokio::test]
+    async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
+        let api = tower::service_fn(|_| std::future::pending::<Result<http::Response<Body>, Infallible>>());
+        let (client, (queue, mut recorded)) = (kube::Client::new(api, "default"), events::queue());
+        let recorder = EventRecorder::new(client.clone(), &queue);
+        let mut driver = Driver::new(client, recorder, Clock::start(), Profiles::default());
+        let pod: Arc<Pod> = serde_json::from_value(json!({"metadata": {"namespace": "a", "name": "odd"}})).unwrap();
+        driver.contain(&pod, |driver| {
+            driver.view.place(&pod, "node");
+            panic!("a bug");
+        });
+        let event = recorded.try_recv().unwrap().1;
+        assert_eq!((event.about.name.as_deref(), event.reason), (Some("odd"), PANIC_REASON));
+        assert!(!driver.view.displace(&pod.key()));
+    }
+}

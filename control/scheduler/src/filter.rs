@@ -1,0 +1,87 @@
+//! The scheduler's filters, with upstream's order and messages.
+
+use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use kontiki_informers::object::Object;
+use kontiki_rules::taints::tolerates;
+
+use super::resources::Request;
+use super::selection::Selection;
+use super::view::node::{HostPort, NodeView, host_ports};
+use super::view::{Candidate, ClusterView};
+use crate::refusal::Refusal;
+
+/// A pod with precomputed input of the filters and scores.
+#[derive(Debug)]
+pub(crate) struct PodInfo<'a> {
+    pub pod: &'a Pod,
+    pub request: Request,
+    pub selection: Selection<'a>,
+    ports: Vec<HostPort>,
+}
+
+impl<'a> PodInfo<'a> {
+    #[must_use]
+    pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+        Self { pod, request: Request::of(pod), selection: Selection::of(pod, view), ports: host_ports(pod) }
+    }
+}
+
+/// Why the pod cannot run on the node, apart from its volumes and other pods.
+#[must_use]
+pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
+    let (Candidate { node, view, .. }, spec) = (found, info.pod.spec.as_ref()?);
+    if view.is_restricted {
+        if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true) && !tolerates_unschedulable(info) {
+            return Some(Refusal::always("node(s) were unschedulable"));
+        }
+        if untolerated(info.pod, node, &["NoSchedule", "NoExecute"]).next().is_some() {
+            return Some(Refusal::always("node(s) had untolerated taint(s)"));
+        }
+    }
+    if spec.node_name.as_deref().is_some_and(|name| !name.is_empty() && name != node.name()) {
+        return Some(Refusal::always("node(s) didn't match the requested node name"));
+    }
+    if !info.selection.accepts(found) {
+        return Some(Refusal::always("node(s) didn't match Pod's node affinity/selector"));
+    }
+    if info.ports.iter().any(|port| view.ports().any(|taken| taken.conflicts(port))) {
+        return Some(Refusal::for_now("node(s) didn't have free ports for the requested pod ports"));
+    }
+    shortages(info, view)
+}
+
+fn tolerations(pod: &Pod) -> impl Iterator<Item = &Toleration> {
+    pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten())
+}
+
+fn tolerates_unschedulable(info: &PodInfo<'_>) -> bool {
+    let taint =
+        Taint { key: "node.kubernetes.io/unschedulable".into(), effect: "NoSchedule".into(), ..Taint::default() };
+    tolerations(info.pod).any(|t| tolerates(t, &taint))
+}
+
+/// Taints with these effects that the pod does not tolerate.
+pub fn untolerated<'a>(pod: &'a Pod, node: &'a Node, effects: &'a [&str]) -> impl Iterator<Item = &'a Taint> {
+    let taints = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
+    taints
+        .iter()
+        .filter(|taint| effects.contains(&taint.effect.as_str()))
+        .filter(|taint| !tolerations(pod).any(|t| tolerates(t, taint)))
+}
+
+/// One message for each resource that the node lacks.
+fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
+    let mut refusal = Refusal { reasons: Vec::new(), is_final: false };
+    let pods = i64::try_from(view.pod_count()).unwrap_or(i64::MAX);
+    if pods + 1 > view.allocatable.get("pods") {
+        refusal.reasons.push("Too many pods".into());
+    }
+    for (name, amount) in info.request.amounts.iter().filter(|(_, amount)| *amount > 0) {
+        let has = view.allocatable.get(name);
+        if amount > has - view.requested.get(name) {
+            refusal.reasons.push(format!("Insufficient {name}").into());
+            refusal.is_final |= amount > has;
+        }
+    }
+    (!refusal.reasons.is_empty()).then_some(refusal)
+}

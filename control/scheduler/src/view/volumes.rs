@@ -1,0 +1,279 @@
+//! The volumes of pods: on which nodes they can be used, and what is left to do before a pod can run there.
+//!
+//! A claim that waits for its first consumer gets a volume once its pod has a node. The pod is only bound to the node
+//! when all its claims are bound.
+
+mod limits;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use kontiki_informers::action::Action;
+use kontiki_informers::cache::{Change, Index, ObjectCache};
+use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Key, Resource};
+use kontiki_informers::{object, volumes};
+use kontiki_rules::kubelet::is_kubelet;
+use serde_json::json;
+
+use crate::refusal::Refusal;
+
+/// Why a node cannot run a pod, in upstream's words.
+const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity";
+const NOTHING_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
+const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
+                     another pod";
+const VOLUME_MISSING: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+
+/// What volumes are made of.
+#[derive(Clone, Debug)]
+pub struct Storage {
+    pub claims: ObjectCache<PersistentVolumeClaim>,
+    pub volumes: ObjectCache<PersistentVolume>,
+    pub classes: ObjectCache<StorageClass>,
+    pub csi_nodes: ObjectCache<CSINode>,
+    /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
+    assumed: BTreeMap<(Key, String), String>,
+}
+
+impl Default for Storage {
+    fn default() -> Self {
+        Self {
+            claims: ObjectCache::default(),
+            volumes: ObjectCache::new(volumes::index),
+            classes: ObjectCache::default(),
+            csi_nodes: ObjectCache::default(),
+            assumed: BTreeMap::new(),
+        }
+    }
+}
+
+/// The claims of a pod, by what they need.
+#[derive(Debug, Default)]
+pub struct PodVolumes<'a> {
+    /// The volumes of bound claims; `None` for one that does not exist.
+    bound: Vec<Option<&'a Arc<PersistentVolume>>>,
+    /// Claims that get a volume on the pod's node, the smallest first.
+    waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
+    /// Whether another pod uses a claim that only one may use.
+    is_taken: bool,
+}
+
+/// How a waiting claim gets its volume.
+#[derive(Debug)]
+enum Source<'a> {
+    Existing(&'a Arc<PersistentVolume>),
+    Provisioner,
+}
+
+/// The state of a pod's claims after a node has been chosen for them.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress {
+    Bound,
+    Pending,
+    /// The pod needs another node, or another attempt.
+    Undone,
+}
+
+impl Storage {
+    #[must_use]
+    pub fn is_listed(&self) -> bool {
+        self.claims.is_listed() && self.volumes.is_listed() && self.classes.is_listed() && self.csi_nodes.is_listed()
+    }
+
+    /// The first claim that the pod refers to and that is unknown. It may exist, because the pod can arrive before it.
+    #[must_use]
+    pub fn missing_claim(&self, pod: &Pod) -> Option<Key> {
+        let mut named = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
+        named.find(|(_, key)| self.claims.get(key).is_none()).map(|(_, key)| key)
+    }
+
+    /// The pod's volumes. `is_in_use` tells whether another pod uses a claim.
+    ///
+    /// # Errors
+    /// Why the pod cannot run anywhere yet.
+    pub fn of_pod(&self, pod: &Pod, is_in_use: impl Fn(&Key) -> bool) -> Result<PodVolumes<'_>, String> {
+        let mut found = PodVolumes::default();
+        let mut has_unbound = false;
+        for (volume, key) in volumes::claims_of(pod) {
+            let name = &key.name;
+            let claim = self.claims.get(&key).ok_or_else(|| match volume.ephemeral {
+                Some(_) => {
+                    format!("waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}")
+                }
+                None => format!("persistentvolumeclaim {name:?} not found"),
+            })?;
+            if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
+                let volume = volumes::volume_name(claim).unwrap_or_default();
+                return Err(format!(
+                    "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
+                ));
+            }
+            if claim.is_terminating() {
+                return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+            }
+            if let Some(why) = volumes::foreign_claim(pod, volume, claim) {
+                return Err(why);
+            }
+            let is_exclusive = volumes::access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod");
+            found.is_taken |= is_exclusive && is_in_use(&key);
+            let class = volumes::class_of(claim, &self.classes);
+            match volumes::volume_name(claim) {
+                Some(volume) if volumes::is_bound(claim) => found.bound.push(self.volumes.get(&Key::cluster(volume))),
+                None if class.is_some_and(|class| volumes::waits_for_consumer(class)) => found.waiting.push(claim),
+                _ => has_unbound = true,
+            }
+        }
+        if has_unbound {
+            return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
+        }
+        found.waiting.sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
+        Ok(found)
+    }
+
+    /// Why the pod's volumes cannot be used on the node.
+    #[must_use]
+    pub fn refusal(&self, found: &PodVolumes<'_>, node: &Node) -> Option<Refusal> {
+        if found.is_taken {
+            return Some(Refusal::always(TAKEN));
+        }
+        if found.bound.is_empty() && found.waiting.is_empty() {
+            return None;
+        }
+        let is_elsewhere = |volume: &&Arc<PersistentVolume>| !volumes::is_reachable(volume, node);
+        let reasons = [
+            (found.bound.iter().flatten().any(is_elsewhere), WRONG_NODE),
+            (self.sources(&found.waiting, node).is_none(), NOTHING_TO_BIND),
+            (found.bound.iter().any(Option::is_none), VOLUME_MISSING),
+        ];
+        let reasons: Vec<_> =
+            reasons.into_iter().filter(|(applies, _)| *applies).map(|(_, reason)| reason.into()).collect();
+        (!reasons.is_empty()).then_some(Refusal { reasons, is_final: true })
+    }
+
+    /// The writes that have the waiting claims bound to volumes on the node.
+    #[must_use]
+    pub fn binding(&self, pod: &Pod, node: &Node) -> Vec<Action> {
+        let waiting = self.of_pod(pod, |_| false).map(|found| found.waiting).unwrap_or_default();
+        let sources = self.sources(&waiting, node).unwrap_or_default();
+        let write = |(claim, source): (&Arc<PersistentVolumeClaim>, Source<'_>)| match source {
+            Source::Existing(volume) => volumes::reserve(volume, claim),
+            Source::Provisioner if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => None,
+            Source::Provisioner => {
+                let change = json!({"metadata": {"annotations": {volumes::SELECTED_NODE: node.name()}}});
+                let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
+                Some(Action::Patch { target, subresource: None, patch: object::guarded(claim.as_ref(), change) })
+            }
+        };
+        waiting.into_iter().zip(sources).filter_map(write).collect()
+    }
+
+    /// Sends other pods with the same claims to this pod's node, until [`Self::forget`]. Otherwise pods that share
+    /// several claims could each win one for another node, and none would ever run.
+    pub(crate) fn assume(&mut self, pod: &Pod, node: &str) {
+        self.assumed.extend(volumes::claims_of(pod).map(|(_, key)| ((key, pod.uid().to_owned()), node.to_owned())));
+    }
+
+    pub(crate) fn forget(&mut self, pod: &Pod) {
+        for (_, key) in volumes::claims_of(pod) {
+            self.assumed.remove(&(key, pod.uid().to_owned()));
+        }
+    }
+
+    fn assumed_node(&self, claim: &Key) -> Option<&str> {
+        let ((key, _), node) = self.assumed.range((claim.clone(), String::new())..).next()?;
+        (key == claim).then_some(node.as_str())
+    }
+
+    /// Whether the pod's claims have been bound to volumes on the node.
+    #[must_use]
+    pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
+        let state = |(_, key): (_, Key)| {
+            let Some(claim) = self.claims.get(&key).filter(|claim| !claim.is_terminating()) else {
+                return Progress::Undone;
+            };
+            let named = volumes::volume_name(claim).and_then(|name| self.volumes.get(&Key::cluster(name)));
+            let volume = named.or_else(|| volumes::reserved(claim, self.volumes.by(&Index::Claim(key))));
+            match volume {
+                Some(volume) if !volumes::is_reachable(volume, node) => Progress::Undone,
+                Some(_) if volumes::is_bound(claim) => Progress::Bound,
+                Some(_) => Progress::Pending,
+                None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => Progress::Pending,
+                None => Progress::Undone,
+            }
+        };
+        let states: Vec<Progress> = volumes::claims_of(pod).map(state).collect();
+        let has = |wanted| states.contains(&wanted);
+        if has(Progress::Undone) {
+            Progress::Undone
+        } else if has(Progress::Pending) {
+            Progress::Pending
+        } else {
+            Progress::Bound
+        }
+    }
+
+    /// A volume for each claim, or a provisioner that can make one on the node. `None` unless all can have one.
+    fn sources<'a>(&'a self, claims: &[&Arc<PersistentVolumeClaim>], node: &Node) -> Option<Vec<Source<'a>>> {
+        let mut taken = BTreeSet::new();
+        let mut sources = Vec::new();
+        for claim in claims {
+            let selected = claim.annotation(volumes::SELECTED_NODE);
+            if selected.or_else(|| self.assumed_node(&claim.key())).is_some_and(|selected| selected != node.name()) {
+                return None;
+            }
+            let reserved = volumes::reserved(claim, self.volumes.by(&Index::Claim(claim.key())));
+            if reserved.is_some_and(|volume| !volumes::is_reachable(volume, node)) {
+                return None;
+            }
+            let on_node = || {
+                let is_free = |volume: &&Arc<PersistentVolume>| {
+                    !taken.contains(volume.name()) && volumes::is_reachable(volume, node)
+                };
+                volumes::best_match(claim, self.volumes.by(&Index::Unbound).filter(is_free))
+            };
+            let found = reserved.or_else(|| if selected.is_none() { on_node() } else { None });
+            sources.push(match found {
+                Some(volume) => {
+                    taken.insert(volume.name());
+                    Source::Existing(volume)
+                }
+                None if self.can_provision(claim, node) => Source::Provisioner,
+                None => return None,
+            });
+        }
+        Some(sources)
+    }
+
+    fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
+        let Some(class) = volumes::class_of(claim, &self.classes) else { return false };
+        if class.provisioner == volumes::LOCAL_PROVISIONER && is_kubelet(node) {
+            return false;
+        }
+
+        let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
+        let is_allowed = topologies.is_empty()
+            || topologies.iter().any(|term| {
+                let mut labels = term.match_label_expressions.iter().flatten().peekable();
+                labels.peek().is_some()
+                    && labels.all(|label| {
+                        node.label(&label.key).is_some_and(|value| label.values.iter().any(|v| v == value))
+                    })
+            });
+        class.provisioner != volumes::NO_PROVISIONER && volumes::local_obstacle(claim, class).is_none() && is_allowed
+    }
+}
+
+/// Whether the change may make a pod schedulable.
+#[must_use]
+pub(crate) fn may_help(change: &Change<PersistentVolumeClaim>) -> bool {
+    let state = |claim: &Arc<PersistentVolumeClaim>| {
+        (volumes::is_bound(claim), claim.annotation(volumes::SELECTED_NODE).map(str::to_owned))
+    };
+    change.new.is_some() && change.old.as_ref().map(state) != change.new.as_ref().map(state)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,204 @@
+//! Quantities, semantic versions and named formats.
+
+use std::cmp::Ordering;
+use std::rc::Rc;
+
+use kontiki_rules::names;
+use kontiki_rules::quantity::Quantity;
+
+use super::super::budget::{Budget, Error};
+use super::super::value::Value;
+use super::Called;
+use crate::structural::formats;
+
+const NANO: i128 = 1_000_000_000;
+
+/// Functions that return a named format.
+pub(in crate::structural::cel) const FORMATS: [&str; 14] = [
+    "format.dns1123Label",
+    "format.dns1123Subdomain",
+    "format.dns1035Label",
+    "format.qualifiedName",
+    "format.dns1123LabelPrefix",
+    "format.dns1123SubdomainPrefix",
+    "format.dns1035LabelPrefix",
+    "format.labelValue",
+    "format.uri",
+    "format.uuid",
+    "format.byte",
+    "format.date",
+    "format.datetime",
+    "format.named",
+];
+
+pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
+    match (function, args) {
+        ("quantity", [Value::String(text)]) => {
+            let quantity = Quantity::parse(text).map_err(|error| Error::failed(error.to_string()));
+            Some(quantity.map(|quantity| Value::Quantity(quantity.nanos)))
+        }
+        ("isQuantity", [Value::String(text)]) => Some(Ok(Value::Bool(Quantity::parse(text).is_ok()))),
+        (_, [Value::Quantity(a), rest @ ..]) => quantity(function, *a, rest),
+        ("semver" | "isSemver", [Value::String(text), rest @ ..]) => {
+            let version = match rest {
+                [] | [Value::Bool(false)] => Semver::parse(text),
+                [Value::Bool(true)] => Semver::parse(&normalized(text)),
+                _ => return None,
+            };
+            Some(match function {
+                "isSemver" => Ok(Value::Bool(version.is_ok())),
+                _ => version.map(|version| Value::Semver(Rc::new(version))).map_err(Error::failed),
+            })
+        }
+        (_, [Value::Semver(version), rest @ ..]) => semver(function, version, rest),
+        ("format.named", [Value::String(name)]) => {
+            let known =
+                FORMATS.iter().find(|format| format.strip_prefix("format.") == Some(&**name) && &**name != "named");
+            Some(Ok(Value::Optional(known.map(|format| Rc::new(Value::Format(format))))))
+        }
+        (_, []) => FORMATS.iter().find(|format| **format == function).map(|format| Ok(Value::Format(format))),
+        ("validate", [Value::Format(format), Value::String(text)]) => {
+            let charged = budget.charge_text(text.len());
+            Some(charged.map(|()| {
+                let why = violation(format, text).map(|why| Rc::new([Value::from(why)].into_iter().collect()));
+                Value::Optional(why)
+            }))
+        }
+        _ => None,
+    }
+}
+
+fn quantity<'v>(function: &str, a: i128, rest: &[Value<'v>]) -> Called<'v> {
+    let integer = (a % NANO == 0).then(|| i64::try_from(a / NANO).ok()).flatten();
+    let other = match rest {
+        [Value::Quantity(other)] => Some(*other),
+        [Value::Int(other)] if matches!(function, "add" | "sub") => Some(i128::from(*other) * NANO),
+        _ => None,
+    };
+    Some(Ok(match (function, other) {
+        ("sign", None) => Value::Int(a.signum() as i64),
+        ("isInteger", None) => Value::Bool(integer.is_some()),
+        ("asInteger", None) => match integer {
+            Some(integer) => Value::Int(integer),
+            None => return Some(Err(Error::failed("cannot convert value to integer"))),
+        },
+        ("asApproximateFloat", None) => Value::Double(a as f64 / NANO as f64),
+        ("isGreaterThan", Some(b)) => Value::Bool(a > b),
+        ("isLessThan", Some(b)) => Value::Bool(a < b),
+        ("compareTo", Some(b)) => Value::Int(a.cmp(&b) as i64),
+        ("add", Some(b)) => Value::Quantity(a.saturating_add(b)),
+        ("sub", Some(b)) => Value::Quantity(a.saturating_sub(b)),
+        _ => return None,
+    }))
+}
+
+/// Why a text does not have a format.
+fn violation(format: &str, text: &str) -> Option<String> {
+    // A prefix may end with a hyphen, because more follows.
+    let prefix = text.strip_suffix('-').filter(|text| !text.is_empty()).unwrap_or(text);
+    let name = format.strip_prefix("format.").unwrap_or(format);
+    let known = |shown: &str| (formats::matches(name, text) == Some(false)).then(|| shown.to_owned());
+    match name {
+        "dns1123Label" => names::dns1123_label(text),
+        "dns1123LabelPrefix" => names::dns1123_label(prefix),
+        "dns1123Subdomain" => names::dns1123_subdomain(text),
+        "dns1123SubdomainPrefix" => names::dns1123_subdomain(prefix),
+        "dns1035Label" => names::dns1035_label(text),
+        "dns1035LabelPrefix" => names::dns1035_label(prefix),
+        "qualifiedName" => names::qualified_name(text),
+        "labelValue" => names::label_value(text),
+        "uri" => known("invalid URI for request"),
+        "uuid" => known("does not match the UUID format"),
+        "byte" => known("invalid base64"),
+        "date" => known("invalid date"),
+        _ => known("invalid datetime"),
+    }
+}
+
+/// A semantic version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Semver {
+    numbers: [u64; 3],
+    /// Identifiers after `-`.
+    pre_release: Vec<String>,
+}
+
+/// Whether the text is a version in the form of semver.org.
+#[must_use]
+pub fn is_semver(text: &str) -> bool {
+    Semver::parse(text).is_ok()
+}
+
+impl Semver {
+    fn parse(text: &str) -> Result<Self, String> {
+        let (text, _build) = text.split_once('+').unwrap_or((text, ""));
+        let (version, pre_release) = text.split_once('-').unwrap_or((text, ""));
+        let mut numbers = [0; 3];
+        let parts: Vec<&str> = version.split('.').collect();
+        if parts.len() != 3 {
+            return Err("No Major.Minor.Patch elements found".to_owned());
+        }
+        for ((part, number), name) in parts.iter().zip(&mut numbers).zip(["major", "minor", "patch"]) {
+            if part.is_empty() || !part.bytes().all(|b| b.is_ascii_digit()) {
+                return Err(format!("Invalid character(s) found in {name} number {part:?}"));
+            }
+            if part.len() > 1 && part.starts_with('0') {
+                return Err(format!("{name} number must not contain leading zeroes {part:?}"));
+            }
+            *number = part.parse().map_err(|_| format!("{name} number {part:?} is too large"))?;
+        }
+        let pre_release =
+            if pre_release.is_empty() { vec![] } else { pre_release.split('.').map(str::to_owned).collect() };
+        Ok(Self { numbers, pre_release })
+    }
+
+    /// A pre-release comes before its release.
+    fn compare(&self, other: &Self) -> Ordering {
+        let by_numbers = self.numbers.cmp(&other.numbers);
+        by_numbers.then_with(|| match (self.pre_release.is_empty(), other.pre_release.is_empty()) {
+            (true, true) => Ordering::Equal,
+            (true, false) => Ordering::Greater,
+            (false, true) => Ordering::Less,
+            (false, false) => {
+                let mut pairs = self.pre_release.iter().zip(&other.pre_release).map(|(a, b)| {
+                    match (a.parse::<u64>(), b.parse::<u64>()) {
+                        (Ok(a), Ok(b)) => a.cmp(&b),
+                        (Ok(_), Err(_)) => Ordering::Less,
+                        (Err(_), Ok(_)) => Ordering::Greater,
+                        (Err(_), Err(_)) => a.cmp(b),
+                    }
+                });
+                let different = pairs.find(|order| *order != Ordering::Equal);
+                different.unwrap_or_else(|| self.pre_release.len().cmp(&other.pre_release.len()))
+            }
+        })
+    }
+}
+
+/// `v1.02` as `1.2.0`.
+fn normalized(text: &str) -> String {
+    let text = text.strip_prefix('v').unwrap_or(text);
+    let mut parts: Vec<String> = text
+        .splitn(3, '.')
+        .map(|part| {
+            let trimmed = part.trim_start_matches('0');
+            if trimmed.starts_with(|c: char| c.is_ascii_digit()) { trimmed.to_owned() } else { format!("0{trimmed}") }
+        })
+        .collect();
+    if !text.contains(['+', '-']) {
+        parts.resize(3, "0".to_owned());
+    }
+    parts.join(".")
+}
+
+fn semver<'v>(function: &str, version: &Semver, rest: &[Value<'v>]) -> Called<'v> {
+    Some(Ok(match (function, rest) {
+        ("major", []) => Value::Int(version.numbers[0] as i64),
+        ("minor", []) => Value::Int(version.numbers[1] as i64),
+        ("patch", []) => Value::Int(version.numbers[2] as i64),
+        ("isGreaterThan", [Value::Semver(other)]) => Value::Bool(version.compare(other) == Ordering::Greater),
+        ("isLessThan", [Value::Semver(other)]) => Value::Bool(version.compare(other) == Ordering::Less),
+        ("compareTo", [Value::Semver(other)]) => Value::Int(version.compare(other) as i64),
+        _ => return None,
+    }))
+}

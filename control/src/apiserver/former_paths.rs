@@ -1,0 +1,3 @@
+//! What earlier releases exported here, and has moved.
+
+pub use crate::storage as etcd;
