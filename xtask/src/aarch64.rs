@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, cargo_at, on_path, output, run, step, target_dir, workspace};
-use crate::runner::report::{Report, Verdict};
+use crate::runner::report::Report;
+use crate::verdict::Verdict;
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
 const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
 use crate::test::Everything;
-use crate::{setup, suites, web_view};
+use crate::{layers, setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -18,6 +18,7 @@ const SHELL_SCRIPTS: [&str; 2] = ["xtask/src/vm/systemd.sh", "tests/compatibilit
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
+    layers::check()?;
     lint_scripts()?;
     web_view::check_script()?;
     timed("lints", cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]))?;

@@ -7,12 +7,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use self::libraries::SymbolVersions;
 use crate::process::{
     Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace, write,
 };
-use crate::runner::report::{Report, Verdict};
+use crate::runner::report::Report;
+use crate::verdict::Verdict;
 use crate::{programs, rootfs, setup};
-use libraries::SymbolVersions;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAINTAINER: &str = "Kontiki maintainers";

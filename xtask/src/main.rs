@@ -19,6 +19,7 @@ mod etcd;
 #[cfg(test)]
 mod first_build;
 mod fixtures;
+mod layers;
 mod oracle;
 mod passed;
 mod pinned;
@@ -33,15 +34,17 @@ mod setup;
 mod simulate;
 mod soak;
 mod suites;
+pub mod systemd;
 mod test;
 mod tiers;
 mod upgrade;
+mod verdict;
 mod vm;
 mod web_view;
 
 use std::process::ExitCode;
 
-use process::{Failure, cargo, run};
+use self::process::{Failure, cargo, run};
 
 const USAGE: &str = "\
 cargo xtask <command>
@@ -71,6 +74,7 @@ cargo xtask <command>
   screenshot       take README's picture of the web view
   view-speed       measure the web view in Chromium, with 100 and 10,000 pods; takes a program other than this tree's
   aarch64  check that the node agent compiles for aarch64
+  layers   check that the modules of no crate form a cycle
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
            the changes since the last run on this machine; with --compare, --program FILE or --etcd-bin FILE only
@@ -94,7 +98,7 @@ fn main() -> ExitCode {
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "vm-test" => vm::test(&rest),
-        "systemd-test" => vm::systemd::test(&rest),
+        "systemd-test" => crate::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
@@ -105,6 +109,7 @@ fn main() -> ExitCode {
         "screenshot" => web_view::screenshot(),
         "view-speed" => web_view::speed(&rest),
         "aarch64" => aarch64::command(),
+        "layers" => layers::check(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
         "fixtures" => fixtures::record(&rest),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, output, path_with_tools, workspace, write};
-use crate::runner::report::Verdict;
+use crate::verdict::Verdict;
 
 /// Git pathspecs of what the node agent and its suites are built from and run by.
 pub const NODE_AGENT: &[&str] = &["node-agent", "common", "xtask", ".cargo", "Cargo.toml", "Cargo.lock"];

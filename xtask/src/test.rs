@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use crate::clients::{self, Clients};
 use crate::passed::{self, Check};
 use crate::process::{Failure, on_path, step};
-use crate::runner::report::{Report, Verdict};
+use crate::runner::report::Report;
 use crate::runner::{self, Test};
+use crate::verdict::Verdict;
 use crate::{aarch64, dist, etcd, pinned, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
@@ -58,7 +59,9 @@ impl Everything {
 
         report.run("packages", || Check::new("packages", passed::PROGRAM).run(dist::test));
         report.run("aarch64", || Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check));
-        report.run(vm::TITLE, || Check::new(vm::TITLE, passed::NODE_AGENT).run(vm::test_where_possible));
+        report.run(crate::tiers::VM_TEST, || {
+            Check::new(crate::tiers::VM_TEST, passed::NODE_AGENT).run(vm::test_where_possible)
+        });
         report
     }
 }

@@ -63,7 +63,7 @@ const SLOW: &[&str] = &[
     "e2e operations::",
     // Floods, large amounts of data, and long runs under load.
     "control/kinds/kontiki_kinds catalog::tests::malformed::",
-    "control/kontiki_control controllers::extremes::",
+    "control/controllers/kontiki_controllers extremes::",
     "e2e program::bench::",
     "e2e program::hostile_clients::",
     "e2e program::memory::",
@@ -135,6 +135,9 @@ pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let stale = Vec::from_iter(SLOW.iter().chain(ALONE).chain(ON_REQUEST).filter(is_stale));
     if stale.is_empty() { Ok(()) } else { Err(Failure::new(format!("xtask/src/tiers.rs: no test matches {stale:?}"))) }
 }
+
+/// What the whole run is called in the report of the tests.
+pub const VM_TEST: &str = "vm-test";
 
 #[cfg(test)]
 mod tests {

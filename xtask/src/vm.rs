@@ -3,25 +3,22 @@
 //! The agent supports Linux 6.1 with cgroups v2, while developers have newer kernels and may have cgroups v1. The guest
 //! contains busybox, the test programs with their libraries and a few kernel modules. Neither root nor KVM is needed.
 
-mod guest;
+pub mod guest;
 mod kernel;
-mod machine;
-pub mod systemd;
+pub mod machine;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use self::kernel::Kernel;
+use self::machine::Machine;
 use crate::process::{Failure, cache, output, step};
 use crate::programs::{self, Program};
-use crate::runner::report::Verdict;
 use crate::setup;
-use kernel::Kernel;
-use machine::Machine;
+use crate::verdict::Verdict;
 
-/// What the whole run is called in the report of the tests.
-pub const TITLE: &str = "vm-test";
 const SHIM: &str = "kontiki-shim";
 
 /// `cargo xtask vm-test [--kernel DIR] [arguments of the test programs]`
@@ -96,11 +93,11 @@ fn build() -> Result<Vec<Program>, Failure> {
 }
 
 /// A directory that is removed on drop.
-pub(super) struct Scratch(PathBuf);
+pub(super) struct Scratch(pub PathBuf);
 
 impl Scratch {
     /// Creates it below `parent`, and removes those of processes that were killed.
-    fn new(parent: &Path) -> Result<Self, Failure> {
+    pub fn new(parent: &Path) -> Result<Self, Failure> {
         let own = std::process::id();
         for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
             let process = entry.file_name().to_string_lossy().parse::<u32>();

@@ -8,10 +8,11 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::report::{Outcome, Verdict};
+use super::report::Outcome;
 use super::transcript::Transcript;
 use super::{Test, Variables};
 use crate::process::{entries, path_with_tools, workspace};
+use crate::verdict::Verdict;
 
 /// A test that takes longer is killed and fails.
 pub const TIMEOUT: Duration = Duration::from_secs(10 * 60);

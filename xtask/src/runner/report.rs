@@ -3,23 +3,13 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
+use crate::passed;
 use crate::process::Failure;
-use crate::{passed, vm};
+use crate::verdict::Verdict;
 
 const SLOWEST_SHOWN: usize = 10;
 /// Faster tests that pass are only counted.
 const WORTH_A_LINE: Duration = Duration::from_millis(500);
-
-#[derive(Debug, PartialEq)]
-pub enum Verdict {
-    Passed,
-    /// Not run, because it has passed with the same inputs; see [`passed`].
-    Unchanged,
-    /// With the reason.
-    Skipped(String),
-    /// With the test's output.
-    Failed(String),
-}
 
 pub struct Outcome {
     pub title: String,
@@ -78,9 +68,9 @@ impl Report {
             text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
         }
         // No single kernel runs every test of the node agent. Those that name the virtual machine cannot skip there.
-        let vm = self.0.iter().find(|outcome| outcome.title == vm::TITLE);
+        let vm = self.0.iter().find(|outcome| outcome.title == crate::tiers::VM_TEST);
         let vm_has_passed = vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
-        let may_skip = |reason: &str| !is_ci || (vm_has_passed && reason.contains(vm::TITLE));
+        let may_skip = |reason: &str| !is_ci || (vm_has_passed && reason.contains(crate::tiers::VM_TEST));
         let (mut left_out, mut skipped, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for Outcome { title, verdict, .. } in &self.0 {
             match verdict {
@@ -118,10 +108,13 @@ mod tests {
         let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
         assert_eq!(last_line(false, ("a", Verdict::Passed), "no Go"), "1 passed, 0 failed, 1 skipped");
         assert_eq!(last_line(true, ("a", Verdict::Passed), in_vm), "1 passed, 1 failed, 0 skipped");
-        assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), "no Go"), "1 passed, 1 failed, 0 skipped");
-        assert_eq!(last_line(true, (vm::TITLE, Verdict::Passed), in_vm), "1 passed, 0 failed, 1 skipped");
-        assert_eq!(last_line(true, (vm::TITLE, Verdict::Unchanged), in_vm), "0 passed, 0 failed, 1 skipped");
-        let no_vm = (vm::TITLE, Verdict::Skipped("no kernel".to_owned()));
+        assert_eq!(last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), "no Go"), "1 passed, 1 failed, 0 skipped");
+        assert_eq!(last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), in_vm), "1 passed, 0 failed, 1 skipped");
+        assert_eq!(
+            last_line(true, (crate::tiers::VM_TEST, Verdict::Unchanged), in_vm),
+            "0 passed, 0 failed, 1 skipped"
+        );
+        let no_vm = (crate::tiers::VM_TEST, Verdict::Skipped("no kernel".to_owned()));
         assert_eq!(last_line(true, no_vm, in_vm), "0 passed, 2 failed, 0 skipped");
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::report::Verdict;
+use crate::verdict::Verdict;
 
 pub struct Transcript<'a> {
     /// In the order of the harness, which is that of its listing.

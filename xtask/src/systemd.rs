@@ -6,10 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::guest::{self, install, write};
-use super::machine::{self, Machine};
-use super::{Scratch, quietly};
 use crate::process::{Failure, cache, create_dir, step, tools};
+use crate::vm::guest::{install, write};
+use crate::vm::machine::Machine;
+use crate::vm::{Scratch, guest, machine, quietly};
 use crate::{dist, programs, rootfs, setup};
 
 /// Beside the base system. The network is managed as in Debian's cloud images.
