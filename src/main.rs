@@ -1,63 +1,32 @@
 //! `kontiki`: an etcd, a Kubernetes API and the machine that runs your commands, in one program.
 //!
-//! One file per subcommand: it parses its arguments, builds a configuration, runs, and drains on SIGTERM. Started as
+//! Each of the [`commands`] parses its arguments, builds a configuration, runs, and drains on SIGTERM. Started as
 //! `etcd`, the program is `kontiki store`. `kontiki shim` is the single-threaded process that holds a pod's containers;
 //! nothing else may run before it.
 
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
-mod allocator;
-mod api;
-mod backup;
-mod check;
-mod completion;
-mod config_file;
-mod confirm;
-mod control;
-mod dev;
-mod diff;
-mod etcd;
-mod history;
-mod image;
-mod joining;
-mod kubeconfig;
-mod local;
-mod logging;
-mod machine;
-mod man_pages;
-mod manifest;
-mod member;
-mod net;
-mod node_agent;
-mod notify;
-mod plan;
-mod proxy;
-mod recover;
-#[cfg(test)]
-mod reference;
-mod reset;
-mod rotate;
-mod server;
-mod signals;
-mod snapshot;
-mod status;
-mod store;
-mod token;
-mod trace;
-mod ui;
-mod undo;
-mod up;
-mod why;
+mod commands;
+mod help;
+mod process;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use kontiki_admin::{local, net};
+
+use crate::commands::inspect::{check, history, plan, status, why};
+use crate::commands::operate::{image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo};
+use crate::commands::run::{control, dev, node_agent, proxy, server, store, up};
+use crate::commands::{completion, man_pages};
+use crate::process::{allocator, config_file, logging, signals};
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
 #[derive(Parser)]
 #[command(name = "kontiki", version, about, arg_required_else_help = true, propagate_version = true)]
+#[command(help_template = help::template())]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -92,7 +61,7 @@ enum Command {
     /// Give kubectl one local address that fails over between the API servers.
     Proxy(proxy::Arguments),
     /// Serve a web view of the cluster on this machine, with the rights of a kubeconfig.
-    Ui(ui::Arguments),
+    Ui(crate::commands::run::ui::Arguments),
     /// Show who changed what, with diffs; by default, a cluster keeps 24 hours.
     History(history::Arguments),
     /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and asks.
@@ -103,7 +72,7 @@ enum Command {
     Why(why::Arguments),
     /// Show where the time of a pod's start went.
     #[command(subcommand)]
-    Trace(trace::Arguments),
+    Trace(crate::commands::inspect::trace::Arguments),
     /// Create, list and delete the tokens that machines use to join the cluster.
     Token(token::Arguments),
     /// Create, list or revoke kubeconfigs of administrators, users and node agents.
@@ -113,7 +82,7 @@ enum Command {
     /// Benchmark an etcd v3 server or a Kubernetes cluster, alone or against another one.
     Bench(kontiki_bench::Arguments),
     /// Save, list and restore backups of a cluster: its store and its keys.
-    Backup(backup::Arguments),
+    Backup(kontiki_backup::Arguments),
     /// Make this stopped server the only one of its cluster, after the quorum is lost for good.
     Recover(recover::Arguments),
     /// Replace the cluster's CAs, token key and encryption key without downtime. Also turns encryption of Secrets on.
@@ -171,11 +140,11 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::NodeAgent(arguments) => node_agent::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Proxy(arguments) => proxy::run(&arguments),
-        Command::Ui(arguments) => ui::run(&arguments),
+        Command::Ui(arguments) => crate::commands::run::ui::run(&arguments),
         Command::History(arguments) => history::run(&arguments),
         Command::Undo(arguments) => undo::run(&arguments),
         Command::Plan(arguments) => return plan::run(&arguments),
-        Command::Trace(arguments) => trace::run(&arguments),
+        Command::Trace(arguments) => crate::commands::inspect::trace::run(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
@@ -183,7 +152,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Bench(arguments) => {
             kontiki_bench::run_beside(&arguments, &|access| local::Server::here().store_access(access))
         }
-        Command::Backup(arguments) => backup::run(&arguments),
+        Command::Backup(arguments) => kontiki_backup::run(&arguments, node_agent::has_foreign_credentials),
         Command::Recover(arguments) => recover::run(&arguments),
         Command::Rotate(arguments) => rotate::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
@@ -200,11 +169,6 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Like `print!`, but goes on if the reader has left, as `head` does.
-fn print(text: impl std::fmt::Display) {
-    let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{text}"));
 }
 
 fn print_error(error: &anyhow::Error) {

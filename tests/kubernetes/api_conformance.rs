@@ -14,14 +14,15 @@ mod transcript;
 
 use std::path::{Path, PathBuf};
 
-use crate::support::store::StoreCluster;
-use differences::{Difference, Known};
 use futures::StreamExt;
-use kontiki_control::apiserver::etcd::Storage;
 use kontiki_control::server::{ControlConfig, ControlPlane};
+use kontiki_control::storage::Storage;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use session::Session;
-use transcript::Transcript;
+
+use self::differences::{Difference, Known};
+use self::session::Session;
+use self::transcript::Transcript;
+use crate::support::store::StoreCluster;
 
 const DIRECTORY: &str = "tests/kubernetes/api_conformance";
 /// Files are independent of each other.

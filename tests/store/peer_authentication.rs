@@ -6,20 +6,21 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::store::StoreCluster;
-use crate::support::text;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
-use kontiki_store::consensus::types::Address;
+use kontiki_store::cluster::Address;
+use kontiki_store::consensus::fetch::fetch;
 use kontiki_store::ids::{ClusterId, MemberId};
 use kontiki_store::io::checkpoint::Checkpoints;
 use kontiki_store::io::network::Tcp;
-use kontiki_store::io::peer::client::{Clients, call_url};
-use kontiki_store::io::peer::dial::Dialer;
-use kontiki_store::io::peer::fetch::fetch;
-use kontiki_store::io::peer::keys::Keyring;
-use kontiki_store::io::peer::{Identity, JOINER, Kind, Lane};
 use kontiki_store::metrics::SnapshotMetrics;
+use kontiki_store::transport::client::{Clients, call_url};
+use kontiki_store::transport::dial::Dialer;
+use kontiki_store::transport::keys::Keyring;
+use kontiki_store::transport::{Identity, JOINER, Kind, Lane};
+
+use crate::support::store::StoreCluster;
+use crate::support::text;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

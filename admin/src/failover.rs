@@ -1,0 +1,249 @@
+//! Forwards TCP connections to the first healthy API server.
+//!
+//! TLS passes through, so clients keep their own credentials and the proxy grants nothing. It follows that a request in
+//! flight fails with its server; clients retry reads and watches by themselves. The servers are those of the kubeconfig,
+//! plus those that the cluster lists in `endpoints/kubernetes`.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use futures::StreamExt as _;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use http::{Request, Uri};
+use kontiki_auth::pki::API_SERVER_NAME;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::net;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a health check, and of connecting to a server.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Connections to a server are closed once it has been unhealthy for this long, if another one is healthy.
+const UNHEALTHY_MAX: Duration = Duration::from_secs(8);
+/// A client's further data waits until a server has answered.
+const HELLO_BYTES_MAX: usize = 64 << 10;
+
+pub struct Failover {
+    listener: TcpListener,
+    address: SocketAddr,
+    config: kube::Config,
+    /// `host:port` of the servers in the kubeconfig, which are never forgotten.
+    configured: Vec<String>,
+    servers: RefCell<Vec<Rc<Server>>>,
+}
+
+struct Server {
+    address: String,
+    client: kube::Client,
+    unhealthy_since: Cell<Option<Instant>>,
+    disconnect: Notify,
+}
+
+impl Failover {
+    pub async fn bind(listen: SocketAddr, file: Kubeconfig) -> Result<Self> {
+        let listener = TcpListener::bind(listen).await.map_err(|error| net::cannot_listen(listen, error))?;
+        let address = listener.local_addr()?;
+        let mut configured = servers_of(&file).context("the kubeconfig has no current cluster")?;
+        configured.retain(|server| ![address.to_string(), format!("localhost:{}", address.port())].contains(server));
+        ensure!(!configured.is_empty(), "the kubeconfig names no server other than this proxy");
+        let config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await;
+        let mut config = config.context("invalid kubeconfig")?;
+        config.tls_server_name = Some(API_SERVER_NAME.to_owned());
+        let servers = configured.iter().map(|address| Server::new(address, &config)).collect::<Result<_>>()?;
+        Ok(Self { listener, address, config, configured, servers: RefCell::new(servers) })
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Never returns.
+    pub async fn serve(self) {
+        tokio::join!(self.accept(), self.check_servers());
+    }
+
+    async fn accept(&self) {
+        let mut connections = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                accepted = self.listener.accept() => match accepted {
+                    Ok((client, _)) => connections.push(self.forward(client)),
+                    Err(error) => {
+                        // Probably out of file descriptors. Retry when a connection has ended.
+                        tracing::warn!(%error, "cannot accept a connection");
+                        connections.next().await;
+                    }
+                },
+                Some(()) = connections.next() => {}
+            }
+        }
+    }
+
+    async fn forward(&self, mut client: TcpStream) {
+        let mut servers = self.servers.borrow().clone();
+        servers.sort_by_key(|server| !server.is_healthy());
+        let mut hello = Vec::new();
+        for server in servers {
+            let Ok(Ok(mut upstream)) = timeout(TIMEOUT, TcpStream::connect(&server.address)).await else { continue };
+            let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
+            tokio::select! {
+                relayed = relay(&mut client, &mut upstream, &mut hello) => if relayed.is_ok() { return },
+                () = server.disconnect.notified() => return,
+            }
+        }
+        tracing::warn!("no API server accepts connections");
+    }
+
+    async fn check_servers(&self) {
+        loop {
+            let servers = self.servers.borrow().clone();
+            join_all(servers.iter().map(|server| server.check())).await;
+            if let Some(healthy) = servers.iter().find(|server| server.is_healthy()) {
+                servers.iter().filter(|server| server.is_lost()).for_each(|server| server.disconnect.notify_waiters());
+                // Credentials that may not read the list leave only the configured servers.
+                if let Ok(listed) = healthy.listed_servers().await {
+                    self.follow(&listed);
+                }
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Adds new servers, and forgets those that have left.
+    fn follow(&self, listed: &[String]) {
+        let mut servers = self.servers.borrow_mut();
+        servers.retain(|server| {
+            !server.is_lost() || listed.contains(&server.address) || self.configured.contains(&server.address)
+        });
+        for address in listed {
+            if servers.iter().all(|server| server.address != *address) {
+                tracing::info!(address, "found another API server");
+                servers.extend(Server::new(address, &self.config).ok());
+            }
+        }
+    }
+}
+
+/// Copies data until the connection ends. Fails only if the server closes it before sending anything, as a dying one does.
+/// `hello` then has what the client has sent, for the next server.
+async fn relay(client: &mut TcpStream, upstream: &mut TcpStream, hello: &mut Vec<u8>) -> io::Result<()> {
+    let (mut sent, mut first_byte) = (0, [0]);
+    loop {
+        upstream.write_all(&hello[sent..]).await?;
+        sent = hello.len();
+        tokio::select! {
+            answered = upstream.peek(&mut first_byte) => match answered? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => break,
+            },
+            read = client.read_buf(hello), if sent < HELLO_BYTES_MAX => if !matches!(read, Ok(1..)) { return Ok(()) },
+        }
+    }
+    let _ = tokio::io::copy_bidirectional(client, upstream).await;
+    Ok(())
+}
+
+impl Server {
+    fn new(address: &str, config: &kube::Config) -> Result<Rc<Self>> {
+        let mut config = config.clone();
+        config.cluster_url = format!("https://{address}").parse()?;
+        let client = config.try_into().context("invalid kubeconfig")?;
+        Ok(Rc::new(Self {
+            address: address.to_owned(),
+            client,
+            unhealthy_since: Cell::new(None),
+            disconnect: Notify::new(),
+        }))
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.unhealthy_since.get().is_none()
+    }
+
+    fn is_lost(&self) -> bool {
+        self.unhealthy_since.get().is_some_and(|since| since.elapsed() >= UNHEALTHY_MAX)
+    }
+
+    async fn check(&self) {
+        match (self.get("/readyz").await, self.is_healthy()) {
+            (Ok(_), false) => {
+                tracing::info!(address = self.address, "an API server is healthy again");
+                self.unhealthy_since.set(None);
+            }
+            (Err(error), true) => {
+                tracing::warn!(address = self.address, %error, "an API server is unhealthy");
+                self.unhealthy_since.set(Some(Instant::now()));
+            }
+            (Ok(_), true) | (Err(_), false) => {}
+        }
+    }
+
+    async fn listed_servers(&self) -> Result<Vec<String>> {
+        let endpoints = self.get("/api/v1/namespaces/default/endpoints/kubernetes?resourceVersion=0").await?;
+        let endpoints: Value = serde_json::from_str(&endpoints)?;
+        let mut listed = Vec::new();
+        for subset in endpoints["subsets"].as_array().into_iter().flatten() {
+            let port = serde_json::from_value(subset["ports"][0]["port"].clone())?;
+            for address in subset["addresses"].as_array().into_iter().flatten() {
+                listed.push(SocketAddr::new(serde_json::from_value(address["ip"].clone())?, port).to_string());
+            }
+        }
+        Ok(listed)
+    }
+
+    async fn get(&self, path: &str) -> Result<String> {
+        Ok(timeout(TIMEOUT, self.client.request_text(Request::get(path).body(Vec::new())?)).await??)
+    }
+}
+
+/// `host:port` of the current cluster, and of all entries with the same certificate authority.
+fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
+    let context = file.contexts.iter().find(|context| Some(&context.name) == file.current_context.as_ref())?;
+    let name = &context.context.as_ref()?.cluster;
+    let current = file.clusters.iter().find(|entry| entry.name == *name)?.cluster.as_ref()?;
+    let servers = file.clusters.iter().filter_map(|entry| {
+        let cluster = entry.cluster.as_ref()?;
+        let authority = &cluster.certificate_authority_data;
+        let is_same = entry.name == *name || (authority.is_some() && *authority == current.certificate_authority_data);
+        let url: Uri = cluster.server.as_ref().filter(|_| is_same)?.parse().ok()?;
+        Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)))
+    });
+    Some(servers.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), listener.accept().await.unwrap().0)
+    }
+
+    #[tokio::test]
+    async fn the_next_server_gets_what_a_dying_one_has_swallowed() {
+        let ((mut user, mut client), (mut first, mut dying), (mut second, mut alive)) =
+            tokio::join!(pair(), pair(), pair());
+        let mut hello = Vec::new();
+        user.write_u8(1).await.unwrap();
+        let (relayed, _) =
+            tokio::join!(relay(&mut client, &mut first, &mut hello), async move { dying.read_u8().await });
+        relayed.unwrap_err();
+        let (relayed, ()) = tokio::join!(relay(&mut client, &mut second, &mut hello), async move {
+            assert_eq!(alive.read_u8().await.unwrap(), 1);
+            alive.write_u8(2).await.unwrap();
+            assert_eq!(user.read_u8().await.unwrap(), 2);
+        });
+        relayed.unwrap();
+    }
+}

@@ -1,0 +1,68 @@
+//! The web view of the cluster on loopback, with the rights of a kubeconfig.
+//!
+//! [`model`] and [`feeds`] keep what the API says in memory. A page ([`pages`]) is a function of that, and never waits.
+//! [`routes`] sends it once, and again as a server-sent event whenever it differs; a small script patches the document.
+//! [`gate`] decides who gets in. Under `kontiki dev`, [`drill`] adds faults.
+
+#![allow(clippy::disallowed_methods, reason = "a server is an edge")]
+
+pub mod drill;
+mod feeds;
+mod gate;
+mod item;
+mod log;
+mod model;
+mod pages;
+mod routes;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use kontiki_admin::net;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+pub const DEFAULT_PORT: u16 = 6440;
+
+/// What all pages share.
+struct App {
+    client: kube::Client,
+    /// Of the kubeconfig's context.
+    namespace: String,
+    gate: gate::Gate,
+    model: model::Model,
+    feeds: feeds::Feeds,
+    drill: Option<drill::Drill>,
+    /// Signals that a page may look different now.
+    changed: watch::Sender<()>,
+}
+
+/// Asks nothing of the cluster until a page is opened.
+pub struct View {
+    listener: TcpListener,
+    app: Arc<App>,
+}
+
+impl View {
+    pub async fn bind(port: u16, mut config: kube::Config, drill: Option<drill::Drill>) -> Result<Self> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let listener = TcpListener::bind(address).await.map_err(|error| net::cannot_listen(address, error))?;
+        let (namespace, gate) = (config.default_namespace.clone(), gate::Gate::new(listener.local_addr()?.port()));
+        // A page shows a failure at once, and its feed tries again.
+        config.default_retry = false;
+        let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
+        let (model, feeds, changed) = Default::default();
+        Ok(Self { listener, app: Arc::new(App { client, namespace, gate, model, feeds, drill, changed }) })
+    }
+
+    /// Works once. The next one is then printed on standard error.
+    pub fn link(&self) -> String {
+        self.app.gate.link()
+    }
+
+    pub async fn serve(self) -> Result<()> {
+        let service = routes::router(self.app).into_make_service_with_connect_info::<gate::Caller>();
+        axum::serve(self.listener, service).await.context("cannot serve the web view")
+    }
+}

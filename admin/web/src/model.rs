@@ -1,0 +1,130 @@
+//! The nodes, workloads and pods of the cluster, kept up to date by watches from the first page on.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use kontiki_admin::api::Failure;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind};
+use kube::runtime::watcher::{self, Event};
+use parking_lot::{RwLock, RwLockReadGuard};
+
+use super::App;
+use super::item::Item;
+
+/// With their groups. The order is that of [`Shelves`].
+const KINDS: [(&str, &str); 8] = [
+    ("", "Node"),
+    ("", "Pod"),
+    ("apps", "Deployment"),
+    ("apps", "StatefulSet"),
+    ("apps", "DaemonSet"),
+    ("apps", "ReplicaSet"),
+    ("batch", "CronJob"),
+    ("batch", "Job"),
+];
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Model {
+    started: OnceLock<()>,
+    shelves: RwLock<Shelves>,
+}
+
+#[derive(Default)]
+pub(super) struct Shelves([Shelf; KINDS.len()]);
+
+/// The objects of one kind. They stay through a failure, as last seen.
+#[derive(Default)]
+pub(super) struct Shelf {
+    /// By namespace and name.
+    pub items: BTreeMap<(String, String), Item>,
+    /// `None` until the first list has ended.
+    pub state: Option<Result<(), Failure>>,
+    /// The user may not list all namespaces, so only the kubeconfig's is shown.
+    pub is_narrowed: bool,
+}
+
+impl Shelves {
+    pub(super) fn nodes(&self) -> &Shelf {
+        &self.0[0]
+    }
+
+    pub(super) fn pods(&self) -> &Shelf {
+        &self.0[1]
+    }
+
+    /// All but pods.
+    pub(super) fn workloads(&self) -> impl Iterator<Item = &Item> {
+        self.0[2..].iter().flat_map(|shelf| shelf.items.values())
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        self.0.iter().any(|shelf| shelf.state.is_none())
+    }
+}
+
+impl App {
+    pub(super) fn shelves<'a>(self: &'a Arc<Self>) -> RwLockReadGuard<'a, Shelves> {
+        self.model
+            .started
+            .get_or_init(|| (0..KINDS.len()).for_each(|index| drop(tokio::spawn(self.clone().follow(index)))));
+        self.model.shelves.read()
+    }
+
+    async fn follow(self: Arc<Self>, index: usize) {
+        let (group, kind) = KINDS[index];
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
+        loop {
+            let mut failure = self.watch(index, Api::all_with(self.client.clone(), &resource), false).await;
+            if failure.code == Some(403) && kind != "Node" {
+                failure = self
+                    .watch(index, Api::namespaced_with(self.client.clone(), &self.namespace, &resource), true)
+                    .await;
+            }
+            let pause = if failure.is_passing() { RETRY_INTERVAL } else { REFUSED_INTERVAL };
+            self.edit(index, |shelf| {
+                if !failure.is_passing() {
+                    shelf.items.clear();
+                }
+                shelf.state = Some(Err(failure));
+            });
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Lists and watches until something fails.
+    async fn watch(&self, index: usize, api: Api<DynamicObject>, is_narrowed: bool) -> Failure {
+        let mut events = watcher::watcher(api, watcher::Config::default()).boxed();
+        let entry = |object: &DynamicObject| {
+            let item = Item::of(KINDS[index].1, object);
+            ((item.namespace.clone(), item.name.clone()), item)
+        };
+        let mut listed = BTreeMap::new();
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(Event::Init) => listed.clear(),
+                Ok(Event::InitApply(object)) => listed.extend([entry(&object)]),
+                Ok(Event::InitDone) => {
+                    let items = std::mem::take(&mut listed);
+                    self.edit(index, |shelf| *shelf = Shelf { items, state: Some(Ok(())), is_narrowed });
+                }
+                Ok(Event::Apply(object)) => self.edit(index, |shelf| shelf.items.extend([entry(&object)])),
+                Ok(Event::Delete(object)) => self.edit(index, |shelf| drop(shelf.items.remove(&entry(&object).0))),
+                Err(watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error)) => {
+                    return error.into();
+                }
+                // The watcher opens the next one itself, which fails if no server is left.
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL / 10).await,
+            }
+        }
+        Failure::unanswered("the watch has ended")
+    }
+
+    fn edit(&self, index: usize, edit: impl FnOnce(&mut Shelf)) {
+        edit(&mut self.model.shelves.write().0[index]);
+        self.changed.send_replace(());
+    }
+}

@@ -1,0 +1,173 @@
+//! The pages of the web view. `html!` escapes every value, and no page turns that off.
+
+mod cluster;
+mod failover;
+pub(super) mod history;
+mod kinds;
+mod parts;
+mod pod;
+mod workloads;
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use axum::extract::Query;
+use http::{StatusCode, Uri};
+use k8s_openapi::jiff::Timestamp;
+use maud::{DOCTYPE, Markup, html};
+use percent_encoding::percent_decode_str;
+
+use self::parts::{empty, failure};
+use super::App;
+use super::feeds::Loaded;
+
+const SECTIONS: [(&str, &str); 5] = [
+    ("Cluster", "/"),
+    ("Workloads", "/workloads"),
+    ("Kinds", "/kinds"),
+    ("History", "/history"),
+    ("Failover", "/failover"),
+];
+
+pub(super) struct Page {
+    pub status: StatusCode,
+    /// Its entry in the navigation.
+    section: &'static str,
+    title: String,
+    pub content: Markup,
+    /// Whether it follows the cluster.
+    is_live: bool,
+    pub is_loading: bool,
+}
+
+pub(super) struct Parameters(Vec<(String, String)>);
+
+impl Parameters {
+    pub(super) fn of(uri: &Uri) -> Self {
+        Self(Query::try_from_uri(uri).map(|query| query.0).unwrap_or_default())
+    }
+
+    /// Empty if it is not given.
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.0.iter().find(|(given, _)| given == name).map_or("", |(_, value)| value)
+    }
+}
+
+/// What a page is rendered from.
+struct Screen<'a> {
+    app: &'a Arc<App>,
+    given: Parameters,
+    now: Timestamp,
+    is_loading: Cell<bool>,
+}
+
+impl Screen<'_> {
+    /// Shows an answer, or why there is none.
+    fn show<T>(&self, loaded: Loaded<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
+        match loaded {
+            Some(Ok(value)) => show(&value),
+            Some(Err(why)) => failure(&why),
+            None => self.loading(),
+        }
+    }
+
+    fn loading(&self) -> Markup {
+        self.is_loading.set(true);
+        html! { p.empty aria-busy="true" { "Loading…" } }
+    }
+
+    fn age(&self, since: Timestamp) -> String {
+        kontiki_admin::text::age(self.now.as_second() - since.as_second())
+    }
+}
+
+pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
+    let screen = Screen { app, given: Parameters::of(uri), now: Timestamp::now(), is_loading: Cell::new(false) };
+    let segments =
+        Vec::from_iter(uri.path().split('/').skip(1).map(|segment| percent_decode_str(segment).decode_utf8_lossy()));
+    let (section, content) = match (&*Vec::from_iter(segments.iter().map(AsRef::as_ref)), &app.drill) {
+        ([""], _) => ("Cluster", cluster::page(&screen)),
+        (["workloads"], _) => ("Workloads", workloads::page(&screen)),
+        (["pods", namespace, name], _) => ("Workloads", pod::page(&screen, namespace, name)),
+        (["kinds"], _) => ("Kinds", kinds::page(&screen)),
+        (["history"], _) => ("History", history::page(&screen)),
+        (["failover"], Some(drill)) => ("Failover", failover::page(&screen, drill)),
+        _ => return Page::fixed(StatusCode::NOT_FOUND, "", "Not found", &empty("There is no such page.")),
+    };
+    let title = segments.get(2).map_or(section, AsRef::as_ref).to_owned();
+    let content = html! { (outage(app)) (content) };
+    Page { status: StatusCode::OK, section, title, content, is_live: true, is_loading: screen.is_loading.get() }
+}
+
+fn outage(app: &Arc<App>) -> Markup {
+    let shelves = app.shelves();
+    let why = shelves.pods().state.as_ref().and_then(|state| state.as_ref().err()).filter(|why| why.is_passing());
+    html! { @if let Some(why) = why {
+        p #outage .notice.bad role="alert" {
+            strong { "The cluster does not answer. " } "This is its last known state; " (why) "."
+        }
+    } }
+}
+
+impl Page {
+    fn fixed(status: StatusCode, section: &'static str, title: &str, content: &Markup) -> Self {
+        let content = html! { h1 { (title) } (content) };
+        Self { status, section, title: title.to_owned(), content, is_live: false, is_loading: false }
+    }
+}
+
+pub(super) fn document(app: &App, page: &Page) -> Markup {
+    let sections = SECTIONS.iter().filter(|(name, _)| *name != "Failover" || app.drill.is_some());
+    frame(
+        &page.title,
+        &html! {
+            nav aria-label="Pages" {
+                @for (name, path) in sections {
+                    a href=(path) aria-current=[(*name == page.section).then_some("page")] { (name) }
+                }
+            }
+            @if page.is_live { span #connection role="status" {} }
+        },
+        &html! { main #content tabindex="-1" data-live[page.is_live] { (page.content) } },
+    )
+}
+
+/// For a browser without a session.
+pub(super) fn locked() -> Markup {
+    frame(
+        "Locked",
+        &html! {},
+        &html! { main #content {
+            h1 { "This browser has no access yet" }
+            p {
+                "Open the newest link that " code { "kontiki ui" }
+                " or " code { "kontiki dev" } " has printed. Each link works once."
+            }
+        } },
+    )
+}
+
+fn frame(title: &str, navigation: &Markup, main: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · Kontiki" }
+                link rel="icon" href="/icon.svg";
+                link rel="stylesheet" href="/view.css";
+                script type="module" src="/view.js" {}
+            }
+            body {
+                a.skip href="#content" { "Skip to the content" }
+                header {
+                    a.brand href="/" { img src="/icon.svg" alt="" width="24" height="24"; "Kontiki" }
+                    (navigation)
+                }
+                (main)
+            }
+        }
+    }
+}

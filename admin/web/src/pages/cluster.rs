@@ -1,0 +1,173 @@
+//! The first page: what needs attention, the store's members, and the nodes with their pods.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use kontiki_admin::text::size;
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::Screen;
+use super::parts::{badge, bar, class, cores, empty, failure, link, memory, search_link, table};
+use crate::item::{Health, Item, amounts, list, text};
+use crate::model::Shelves;
+
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Each poll asks every agent.
+const USAGE_INTERVAL: Duration = Duration::from_secs(5);
+/// More are only counted. The worst come first.
+const PROBLEMS_MAX: usize = 12;
+const NODES_MAX: usize = 48;
+const PODS_PER_NODE_MAX: usize = 60;
+
+pub(super) fn page(screen: &Screen<'_>) -> Markup {
+    let loaded = screen.app.polled("/kontiki/v1/status", STATUS_INTERVAL);
+    let status = loaded.clone().and_then(Result::ok).unwrap_or_default();
+    let usage = screen
+        .app
+        .polled("/apis/metrics.k8s.io/v1beta1/nodes", USAGE_INTERVAL)
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    let shelves = screen.app.shelves();
+    html! {
+        h1 { "Cluster" }
+        section #attention aria-label="Needs attention" { (attention(screen, &shelves, &status)) }
+        section #figures .figures aria-label="Figures" { (figures(&shelves, &status)) }
+        section #servers { h2 { "Servers" } (screen.show(loaded, servers)) }
+        section #nodes { h2 { "Nodes" } (nodes(screen, &shelves, &usage)) }
+    }
+}
+
+fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
+    let reported = list(status, "/report/problems");
+    // A Deployment repeats the failure of its ReplicaSet.
+    let workloads = shelves.workloads().filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
+    let all = shelves.nodes().items.values().chain(workloads).chain(shelves.pods().items.values());
+    let bad = Vec::from_iter(all.filter(|item| item.health == Health::Bad));
+    html! {
+        @if !reported.is_empty() || !bad.is_empty() {
+            ul.problems {
+                @for problem in reported { li {
+                    (badge(if problem["severity"] == "critical" { Health::Bad } else { Health::Busy }, "Servers"))
+                    strong { (text(problem, "/message")) }
+                    span.quiet { "Fix: " (text(problem, "/remedy")) }
+                } }
+                @for item in bad.iter().take(PROBLEMS_MAX) { li {
+                    (badge(item.health, &item.status))
+                    a href=(link(item)) {
+                        (item.kind) " " @if !item.namespace.is_empty() { (item.namespace) "/" } (item.name)
+                    }
+                    span.quiet { (item.message) }
+                } }
+                @if bad.len() > PROBLEMS_MAX {
+                    li { a href="/workloads" { "and " (bad.len() - PROBLEMS_MAX) " more" } }
+                }
+            }
+        } @else if shelves.is_loading() {
+            (screen.loading())
+        } @else if matches!(shelves.pods().state, Some(Ok(()))) {
+            p.notice.good {
+                strong { "Nothing needs attention" }
+                @if !status["report"].is_object() { " in what this page can see" } "."
+            }
+        }
+    }
+}
+
+fn figures(shelves: &Shelves, status: &Value) -> Markup {
+    let count = |items: &mut dyn Iterator<Item = &Item>, is_ready: fn(&Item) -> bool| {
+        let (ready, all) = items.fold((0, 0), |(ready, all), item| (ready + usize::from(is_ready(item)), all + 1));
+        format!("{ready} of {all}")
+    };
+    let known = |is_known: bool, text: String| if is_known { text } else { "–".to_owned() };
+    let (report, nodes, pods) = (&status["report"], shelves.nodes(), shelves.pods());
+    let running = &mut pods.items.values().filter(|pod| pod.health != Health::Done);
+    let milliseconds = |field: &str| status[field].as_f64().map_or("–".to_owned(), |ms| format!("{ms:.1} ms"));
+    let tiles = [
+        ("Servers up", known(report.is_object(), format!("{} of {}", report["votersUp"], report["voters"]))),
+        (
+            "Nodes ready",
+            known(nodes.state == Some(Ok(())), count(&mut nodes.items.values(), |node| node.status != "NotReady")),
+        ),
+        ("Pods ready", known(pods.state == Some(Ok(())), count(running, |pod| pod.health == Health::Good))),
+        ("Write latency", milliseconds("writeMs")),
+        ("Write to watch", milliseconds("watchMs")),
+    ];
+    html! { @for (label, value) in tiles { div { span.quiet { (label) } strong { (value) } } } }
+}
+
+fn servers(status: &Value) -> Markup {
+    if let Some(why) = status["error"].as_str() {
+        return empty(why);
+    }
+    let number = |value: &Value| value.as_u64().map_or("–".to_owned(), |number| number.to_string());
+    let rows = html! { @for member in list(status, "/report/members") { tr {
+        th scope="row" { (text(member, "/name")) }
+        td { (role(text(member, "/state"))) }
+        td { (number(&member["term"])) }
+        td { (number(&member["lag"])) }
+        td { (member["databaseBytes"].as_u64().map_or("–".to_owned(), size)) }
+        td { (text(member, "/release")) }
+        td.quiet { (text(member, "/peerUrls/0")) }
+    } } };
+    table("Servers", &["Name", "Role", "Term", "Lag", "Database", "Release", "Address"], &rows)
+}
+
+fn role(state: &str) -> Markup {
+    let health = match state {
+        "leader" => Health::Good,
+        "follower" => Health::Done,
+        "down" => Health::Bad,
+        _ => Health::Busy,
+    };
+    badge(health, state)
+}
+
+fn nodes(screen: &Screen<'_>, shelves: &Shelves, usage: &Value) -> Markup {
+    let mut nodes = Vec::from_iter(shelves.nodes().items.values());
+    match &shelves.nodes().state {
+        None => return screen.loading(),
+        Some(Err(why)) if nodes.is_empty() => return failure(why),
+        Some(_) if nodes.is_empty() => {
+            return empty("No node has joined. `kontiki token create` prints the command for one.");
+        }
+        Some(_) => nodes.sort_by_key(|node| node.health),
+    }
+    let used: HashMap<&str, _> =
+        list(usage, "/items").iter().map(|one| (text(one, "/metadata/name"), amounts(&one["usage"]))).collect();
+    let mut pods: HashMap<&str, Vec<&Item>> = HashMap::new();
+    shelves.pods().items.values().for_each(|pod| pods.entry(&pod.node).or_default().push(pod));
+    html! {
+        div.cards { @for one in nodes.iter().take(NODES_MAX) {
+            (node(one, used.get(&*one.name).copied(), pods.remove(&*one.name).unwrap_or_default()))
+        } }
+        @if nodes.len() > NODES_MAX { p { a href="/kinds?kind=v1%2Fnodes" { "All " (nodes.len()) " nodes" } } }
+    }
+}
+
+fn node(node: &Item, used: Option<(i64, i64)>, mut pods: Vec<&Item>) -> Markup {
+    pods.sort_by_key(|pod| pod.health);
+    let gauge = |label: &str, used: Option<i64>, whole: i64, shown: fn(i64) -> String| {
+        let part = used.unwrap_or(0);
+        html! { div.gauge {
+            span { (label) }
+            (bar(if part > whole / 10 * 9 { Health::Bad } else { Health::Good }, part, whole))
+            span.quiet { (used.map_or("–".to_owned(), shown)) " of " (shown(whole)) }
+        } }
+    };
+    html! { article.card id=(node.uid) {
+        div.row {
+            h3 { (node.name) }
+            (badge(node.health, &node.status)) a.end href=(search_link("", &node.name)) {
+                (pods.len()) @if pods.len() == 1 { " pod" } @else { " pods" }
+            }
+        }
+        (gauge("CPU", used.map(|used| used.0), node.cpu_millis, cores))
+        (gauge("Memory", used.map(|used| used.1), node.memory_bytes, memory))
+        div.dots { @for pod in pods.iter().take(PODS_PER_NODE_MAX) {
+            // The link above is the keyboard's way to them.
+            a class=(class(pod.health)) href=(link(pod)) tabindex="-1"
+                title={ (pod.namespace) "/" (pod.name) ": " (pod.status) } {}
+        } }
+    } }
+}

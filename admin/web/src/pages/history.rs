@@ -1,0 +1,139 @@
+//! The changes of the cluster or of one object, newest first, and the page that asks before an undo.
+
+use http::StatusCode;
+use kontiki_admin::api;
+use kontiki_admin::api::Failure;
+use kontiki_admin::history::{author, local, path, title};
+use kontiki_control::history::{Change, Changes, Point, Subject, Undo, UndoRequest, Verb};
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::parts::{badge, diff, empty, select};
+use super::{Page, Parameters, Screen};
+use crate::item::Health;
+
+const CHANGES_MAX: usize = 200;
+const PERIODS: [(&str, &str); 3] = [("10m", "Last 10 minutes"), ("1h", "Last hour"), ("", "All")];
+const AUTHORS: [(&str, &str); 2] = [("", "By users"), ("all", "By users and controllers")];
+
+/// Rendered once for each answer, because diffs are too slow for each frame.
+struct Timeline {
+    entries: Vec<Markup>,
+    is_truncated: bool,
+    is_off: bool,
+}
+
+fn subject(given: &Parameters) -> Subject {
+    let [resource, namespace, name] = ["resource", "namespace", "name"].map(|field| given.get(field).to_owned());
+    Subject { resource, namespace, name }
+}
+
+fn link_to(page: &str, Subject { resource, namespace, name }: &Subject, more: &[(&str, &str)]) -> String {
+    api::with_query(page, &[&[("resource", &**resource), ("namespace", namespace), ("name", name)], more].concat())
+}
+
+pub(crate) fn link(subject: &Subject) -> String {
+    link_to("/history", subject, &[("by", "all")])
+}
+
+pub(super) fn page(screen: &Screen<'_>) -> Markup {
+    let (subject, since, by) = (subject(&screen.given), screen.given.get("since"), screen.given.get("by"));
+    let (mut path, is_single) = (path(&subject, since, CHANGES_MAX), !subject.name.is_empty());
+    if by.is_empty() {
+        path.push_str("&automatic=false");
+    }
+    let timeline = screen.app.feed(&path.clone(), move |app| {
+        let path = path.clone();
+        async move {
+            let Changes { changes, is_truncated, revision, is_off } = api::get(&app.client, &path).await?;
+            let entries = changes.iter().rev().map(|change| entry(change, is_single)).collect();
+            let next = async move {
+                drop(api::get::<Value>(&app.client, &format!("/kontiki/v1/history/next?after={revision}")).await)
+            };
+            Ok((Timeline { entries, is_truncated, is_off }, Box::pin(next) as _))
+        }
+    });
+    html! {
+        h1 { "History" }
+        form #filter role="search" {
+            input name="resource" value=(subject.resource) placeholder="Any kind"
+                aria-label="Kind" aria-keyshortcuts="/";
+            input name="namespace" value=(subject.namespace) placeholder="All namespaces" aria-label="Namespace";
+            input name="name" value=(subject.name) placeholder="Any name" aria-label="Name";
+            (select("since", "Period", since, &PERIODS))
+            (select("by", "Authors", by, &AUTHORS))
+        }
+        section #changes aria-label="Changes" { (screen.show(timeline, |timeline| html! {
+            ol.timeline { @for entry in &timeline.entries { (entry) } }
+            @if timeline.is_off { (empty("The cluster records no changes: its --history-size is 0.")) }
+            @else if timeline.entries.is_empty() { (empty("No changes that you may read.")) }
+            @if timeline.is_truncated { p.quiet { "There are earlier changes. Name a kind or an object to see them." } }
+        })) }
+    }
+}
+
+fn entry(Change { version, time, subject, write }: &Change, is_single: bool) -> Markup {
+    let health = match write.verb {
+        Verb::Created => Health::Good,
+        Verb::Updated => Health::Busy,
+        Verb::Deleting | Verb::Deleted => Health::Bad,
+    };
+    let undo = link_to("/undo", subject, &[("before", &version.to_string())]);
+    html! { li.card id={ "version-" (version) } {
+        div.row {
+            time.quiet datetime=(time) title=(local(*time, "%F %T %Z")) { (local(*time, "%a %T")) }
+            (badge(health, write.verb.name()))
+            a href=(link(subject)) { (title(&write.kind, subject)) }
+            span.quiet title=(write.user) { "by " (author(&write.user)) }
+            a.quiet.end href={ "#version-" (version) } { "version " (version) }
+            @if matches!(write.verb, Verb::Updated | Verb::Deleted) && write.omitted.is_none() {
+                a.button href=(undo) { "Undo…" }
+            }
+        }
+        @if let Some(why) = &write.omitted {
+            p.quiet { "No diff: " (why) "." }
+        } @else if write.verb == Verb::Updated {
+            (diff(&write.before, &write.after))
+        } @else if is_single && write.verb != Verb::Deleting {
+            details { summary { "The whole object" } (diff(&write.before, &write.after)) }
+        }
+    } }
+}
+
+pub(crate) fn undo_request(given: &Parameters) -> UndoRequest {
+    let point = given.get("before").parse().map(Point::Before).unwrap_or_default();
+    UndoRequest { subject: subject(given), point, basis: given.get("basis").parse().ok() }
+}
+
+pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) -> Page {
+    let back = html! { a.button href=(link(&request.subject)) { "Back to its history" } };
+    let undo = match preview {
+        Ok(undo) => undo,
+        Err(why) => {
+            let status = why.code.and_then(|code| StatusCode::from_u16(code).ok()).unwrap_or(StatusCode::BAD_GATEWAY);
+            return Page::fixed(
+                status,
+                "History",
+                "Cannot undo",
+                &html! { p.notice.bad { (why.message) } p { (back) } },
+            );
+        }
+    };
+    let before = if let Point::Before(version) = request.point { version.to_string() } else { String::new() };
+    let action = link_to("/undo", &undo.subject, &[("before", &before), ("basis", &undo.basis.to_string())]);
+    let content = html! { @if undo.changes {
+        p {
+            @if undo.present.is_null() {
+                "It will be created again."
+            } @else {
+                "This takes back that change, and all later ones."
+            }
+        }
+        @for caveat in &undo.caveats { p.notice.busy { (caveat) } }
+        (diff(&undo.present, &undo.restored))
+        form.row method="post" action=(action) { button.primary { "Restore" } (back) }
+    } @else {
+        (empty("It already is as it was then.")) p { (back) }
+    } };
+    Page::fixed(StatusCode::OK, "History", &format!("Undo {}", title(&undo.kind, &undo.subject)), &content)
+}

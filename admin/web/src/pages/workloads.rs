@@ -1,0 +1,156 @@
+//! Each workload as a tree down to its pods.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+
+use kontiki_admin::api;
+use kontiki_control::history::Subject;
+use maud::{Markup, html};
+
+use super::parts::{badge, bar, empty, failure, link, pager, search_link, select};
+use super::{Screen, history};
+use crate::item::{Health, Item};
+
+const TREES_PER_PAGE: usize = 25;
+/// Of all trees on a page together, and at least so many of each owner. The worst come first.
+const CHILDREN_MAX: usize = 200;
+const CHILDREN_MIN: usize = 8;
+
+struct Forest<'a> {
+    screen: &'a Screen<'a>,
+    /// By the uid of their owner.
+    children: HashMap<&'a str, Vec<&'a Item>>,
+    /// In lower case.
+    words: Vec<String>,
+    children_max: usize,
+}
+
+pub(super) fn page(screen: &Screen<'_>) -> Markup {
+    let (shelves, namespace, query) = (screen.app.shelves(), screen.given.get("namespace"), screen.given.get("q"));
+    let all = || shelves.workloads().chain(shelves.pods().items.values());
+    let owners: HashMap<&str, u8> = shelves.workloads().map(|item| (&*item.uid, level(item))).collect();
+    let words = query.split_whitespace().map(str::to_lowercase).collect();
+    let (mut forest, mut roots) = (Forest { screen, children: HashMap::new(), words, children_max: 0 }, Vec::new());
+    for item in all().filter(|item| namespace.is_empty() || item.namespace == namespace) {
+        match item.owner.as_deref().filter(|owner| owners.get(owner).is_some_and(|above| *above < level(item))) {
+            Some(owner) => forest.children.entry(owner).or_default().push(item),
+            None => roots.push(item),
+        }
+    }
+    roots.retain(|root| forest.has_match(root));
+    roots.sort_by_cached_key(|root| (!forest.has_trouble(root), &root.namespace, &root.name));
+    let last = roots.len().div_ceil(TREES_PER_PAGE).max(1);
+    let number = screen.given.get("page").parse().unwrap_or(1).clamp(1, last);
+    let shown = roots.chunks(TREES_PER_PAGE).nth(number - 1).unwrap_or_default();
+    forest.children_max = (CHILDREN_MAX / shown.len().max(1)).max(CHILDREN_MIN);
+
+    let namespaces = BTreeSet::from_iter(all().map(|item| (&*item.namespace, &*item.namespace)));
+    let namespaces = Vec::from_iter([("", "All namespaces")].into_iter().chain(namespaces));
+    let to_page = |page: &str| api::with_query("/workloads", &[("namespace", namespace), ("q", query), ("page", page)]);
+    html! {
+        h1 { "Workloads" }
+        form #filter role="search" {
+            input type="search" name="q" value=(query) placeholder="Name, image, node or status"
+                aria-label="Search" aria-keyshortcuts="/";
+            (select("namespace", "Namespace", namespace, &namespaces))
+        }
+        @if shelves.pods().is_narrowed {
+            p #narrowed .notice.done { "Your kubeconfig shows only the namespace " (screen.app.namespace) "." }
+        }
+        section #trees aria-label="Workloads" {
+            @for root in shown { article.card.tree id=(root.uid) { (forest.root(root)) } }
+            @if shown.is_empty() { @match &shelves.pods().state {
+                _ if shelves.is_loading() => (screen.loading()),
+                Some(Err(why)) => (failure(why)),
+                _ if !query.is_empty() || !namespace.is_empty() => (empty("No workload or pod matches.")),
+                _ => p.empty { "Nothing runs yet. Try " code { "kubectl create deployment web --image=nginx" } },
+            } }
+        }
+        (pager(number, last, to_page))
+    }
+}
+
+/// Owner references can form chains and cycles; a tree goes only down these levels.
+fn level(item: &Item) -> u8 {
+    match item.kind {
+        "Pod" => 2,
+        "ReplicaSet" | "Job" => 1,
+        _ => 0,
+    }
+}
+
+impl Forest<'_> {
+    fn below(&self, item: &Item) -> &[&Item] {
+        self.children.get(&*item.uid).map_or(&[], Vec::as_slice)
+    }
+
+    fn matches(&self, item: &Item) -> bool {
+        let fields = [item.kind, &item.namespace, &item.name, &item.images, &item.node, &item.status];
+        self.words.iter().all(|word| fields.iter().any(|field| field.to_lowercase().contains(word)))
+    }
+
+    fn has_match(&self, item: &Item) -> bool {
+        self.matches(item) || self.below(item).iter().any(|child| self.has_match(child))
+    }
+
+    fn has_trouble(&self, item: &Item) -> bool {
+        item.health == Health::Bad || self.below(item).iter().any(|child| self.has_trouble(child))
+    }
+
+    fn root(&self, root: &Item) -> Markup {
+        let subject =
+            Subject { resource: root.kind.to_lowercase(), namespace: root.namespace.clone(), name: root.name.clone() };
+        html! {
+            div.row {
+                span.kind { (root.kind) }
+                h2 {
+                    span.quiet { (root.namespace) "/" }
+                    @if root.kind == "Pod" { a href=(link(root)) { (root.name) } } @else { (root.name) }
+                }
+                (badge(root.health, &root.status))
+                @if root.kind == "Pod" {
+                    span.quiet { (root.node) }
+                } @else if root.kind != "CronJob" {
+                    (progress(root))
+                }
+                a.end href=(history::link(&subject)) { "History" }
+            }
+            @if !root.message.is_empty() { p.quiet { (root.message) } }
+            (self.branches(root, self.matches(root)))
+        }
+    }
+
+    /// Below a match, everything is shown.
+    fn branches(&self, owner: &Item, is_matched: bool) -> Markup {
+        let is_retired = |child: &Item| child.kind == "ReplicaSet" && child.wanted == 0 && self.below(child).is_empty();
+        let mut children = Vec::from_iter(
+            self.below(owner).iter().filter(|child| !is_retired(child) && (is_matched || self.has_match(child))),
+        );
+        children.sort_by_key(|child| (child.health != Health::Bad, Reverse(child.created)));
+        html! { @if !children.is_empty() { ul {
+            @for child in children.iter().take(self.children_max) { li id=(child.uid) {
+                div.row {
+                    @if child.kind == "Pod" {
+                        a href=(link(child)) { (child.name) }
+                        (badge(child.health, &child.status))
+                        span.quiet { (child.node) }
+                        @if child.restarts > 0 { span.quiet { "restarts: " (child.restarts) } }
+                    } @else {
+                        span.kind { (child.kind) } span { (child.name) } (progress(child)) span.quiet { (child.images) }
+                    }
+                    span.quiet.end { (self.screen.age(child.created)) }
+                }
+                (self.branches(child, is_matched || self.matches(child)))
+            } }
+            @if children.len() > self.children_max { li { div.row {
+                a href=(search_link(&owner.namespace, &owner.name)) {
+                    "and " (children.len() - self.children_max) " more"
+                }
+            } } }
+        } } }
+    }
+}
+
+fn progress(item: &Item) -> Markup {
+    html! { (bar(item.health, item.ready, item.wanted)) span { (item.ready) "/" (item.wanted) } }
+}

@@ -1,0 +1,157 @@
+//! The web view's HTTP: the gate, pages and their updates, logs, and the two things that a form can do.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::middleware::{self, Next};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use futures::StreamExt as _;
+use http::header::{self, HeaderValue};
+use http::{StatusCode, Uri};
+use kontiki_admin::api;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::gate::{Caller, Verdict};
+use super::pages::{self, Page, Parameters, history};
+use super::{App, log};
+
+/// A page waits so long for its data, and is otherwise sent without and completed later.
+const FIRST_PAINT_MAX: Duration = Duration::from_millis(100);
+/// Changes within this time share an update.
+const FRAME: Duration = Duration::from_millis(25);
+/// Ages change without an event, and feeds end unless they are asked.
+const TICK: Duration = Duration::from_secs(1);
+
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    // With `no-referrer`, a form would send `Origin: null`.
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+/// These are no secret, and the page that asks for a token needs them.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/view.css", "text/css; charset=utf-8", include_str!("assets/view.css")),
+    ("/view.js", "text/javascript; charset=utf-8", include_str!("assets/view.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+pub(super) fn router(app: Arc<App>) -> Router {
+    Router::new()
+        .route("/live", get(live))
+        .route("/log", get(follow_log))
+        .route("/undo", get(preview_undo).post(confirm_undo))
+        .route("/fault", post(inject_fault))
+        .fallback(get(page))
+        .layer(middleware::from_fn_with_state(app.clone(), guard))
+        .with_state(app)
+}
+
+async fn guard(
+    State(app): State<Arc<App>>,
+    ConnectInfo(caller): ConnectInfo<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let parameters = Parameters::of(request.uri());
+    let token = Some(parameters.get("token")).filter(|token| !token.is_empty());
+    let asset = ASSETS.iter().find(|(path, ..)| *path == request.uri().path());
+    let mut response = match (app.gate.check(request.method(), request.headers(), token, caller), asset) {
+        (Verdict::Foreign, _) => (StatusCode::FORBIDDEN, "this request comes from another site\n").into_response(),
+        (Verdict::Welcome(cookie), _) => {
+            eprintln!("kontiki: a browser has opened the web view; the link for another is {}", app.gate.link());
+            ([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()
+        }
+        (_, Some((_, kind, text))) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
+        (Verdict::Unknown, None) => (StatusCode::UNAUTHORIZED, Html(pages::locked().into_string())).into_response(),
+        (Verdict::Admitted, None) if token.is_some() => Redirect::to("/").into_response(),
+        (Verdict::Admitted, None) => next.run(request).await,
+    };
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn page(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    let (deadline, mut changed) = (Instant::now() + FIRST_PAINT_MAX, app.changed.subscribe());
+    loop {
+        let page = pages::render(&app, &uri);
+        if !page.is_loading || Instant::now() >= deadline {
+            return respond(&app, &page);
+        }
+        let _ = timeout_at(deadline, changed.changed()).await;
+    }
+}
+
+fn respond(app: &App, page: &Page) -> Response {
+    (page.status, Html(pages::document(app, page).into_string())).into_response()
+}
+
+/// Sends the content of the page `?page=` whenever it differs.
+async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    let Ok(shown) = Parameters::of(&uri).get("page").parse::<Uri>() else {
+        return StatusCode::BAD_REQUEST.into_response();
+    };
+    let updates = async_stream::stream! {
+        let (mut changed, mut last) = (app.changed.subscribe(), String::new());
+        loop {
+            let started = Instant::now();
+            let content = pages::render(&app, &shown).content.into_string();
+            let pause = FRAME.max(4 * started.elapsed());
+            if content != last {
+                // As JSON, because an event cannot carry a carriage return.
+                yield Event::default().retry(TICK).json_data(&content);
+                last = content;
+            }
+            sleep(pause).await;
+            let _ = timeout(TICK, changed.changed()).await;
+        }
+    };
+    Sse::new(updates).keep_alive(KeepAlive::new().interval(2 * TICK)).into_response()
+}
+
+async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    let given = Parameters::of(&uri);
+    let entries =
+        log::follow(app.client.clone(), given.get("namespace"), given.get("pod"), given.get("container").to_owned());
+    let events = entries.map(|entry| match entry {
+        log::Entry::Line(text) => Event::default().json_data(text),
+        log::Entry::Notice(text) => Event::default().event("notice").json_data(text),
+    });
+    Sse::new(events).keep_alive(KeepAlive::new().interval(2 * TICK)).into_response()
+}
+
+async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    let mut request = history::undo_request(&Parameters::of(&uri));
+    request.basis = None;
+    respond(
+        &app,
+        &history::undo_page(&request, &api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await),
+    )
+}
+
+async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
+    let request = history::undo_request(&Parameters::of(&uri));
+    match api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await {
+        Ok(_) if request.basis.is_some() => Redirect::to(&history::link(&request.subject)).into_response(),
+        result => respond(&app, &history::undo_page(&request, &result)),
+    }
+}
+
+async fn inject_fault(State(app): State<Arc<App>>, Query(fault): Query<super::drill::Fault>) -> Response {
+    match &app.drill {
+        Some(drill) if drill.inject(fault) => Redirect::to("/failover").into_response(),
+        _ => StatusCode::NOT_FOUND.into_response(),
+    }
+}

@@ -1,0 +1,113 @@
+//! What a server adds to the overview of its member: release, backups, certificates, and unfinished work.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use kontiki_admin::ballast;
+use kontiki_auth::pki;
+use kontiki_backup;
+use kontiki_control::rotation;
+use kontiki_control::server::Running;
+use kontiki_control::storage::Storage;
+use kontiki_data_dir::identity::ClusterIdentity;
+use kontiki_store::member::{Member, Overview};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// JSON. Other releases read it, so new fields need defaults.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Note {
+    pub release: String,
+    pub started_unix_s: i64,
+    pub backup: kontiki_backup::Summary,
+    /// The one that expires first. Servers renew all but those of the authorities.
+    pub certificate: Option<Expiry>,
+    pub authority: Option<Expiry>,
+    pub rotation: Option<String>,
+    pub manifest_errors: Vec<String>,
+    /// The identity of its cluster.
+    pub cluster: Option<String>,
+    pub disk_free_bytes: Option<u64>,
+    /// The digest of its `--encryption-provider-config`.
+    pub encryption: Option<String>,
+    /// Why it cannot decrypt objects.
+    pub undecryptable: Vec<String>,
+}
+
+impl Note {
+    pub fn of(overview: &Overview) -> Self {
+        serde_json::from_value(overview.note.clone()).unwrap_or_default()
+    }
+}
+
+/// What other parts of the server have to say.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    pub encryption: String,
+    pub manifest_errors: watch::Sender<Vec<String>>,
+    pub undecryptable: watch::Sender<Vec<String>>,
+}
+
+impl Findings {
+    /// Never returns.
+    pub async fn follow(&self, control: &Running) {
+        // The control plane has just recorded the identity of the cluster, which the note should have at once.
+        self.undecryptable.send_replace(control.undecryptable());
+        loop {
+            let now = control.undecryptable();
+            self.undecryptable.send_if_modified(|before| std::mem::replace(before, now) != *before);
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Expiry {
+    pub unix_s: i64,
+    pub file: String,
+}
+
+/// Keeps the member's note up to date. Never returns.
+pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings: Findings) {
+    let (mut manifests, mut undecryptable) = (findings.manifest_errors.subscribe(), findings.undecryptable.subscribe());
+    let (started_unix_s, mut rotation) = (Timestamp::now().as_second(), None);
+    loop {
+        let dir = data_dir.clone();
+        let on_disk = tokio::task::spawn_blocking(move || of_directory(&dir)).await.unwrap_or_default();
+        let manifest_errors = manifests.borrow_and_update().clone();
+        let release = env!("CARGO_PKG_VERSION").to_owned();
+        let encryption = Some(findings.encryption.clone());
+        let note = Note { release, started_unix_s, rotation, manifest_errors, encryption, ..on_disk };
+        let note = Note { undecryptable: undecryptable.borrow_and_update().clone(), ..note };
+        member.set_note(serde_json::to_value(note).unwrap_or_default());
+        tokio::select! {
+            () = tokio::time::sleep(INTERVAL) => {}
+            Ok(()) = manifests.changed() => {}
+            Ok(()) = undecryptable.changed() => {}
+        }
+        rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage)).await.ok().flatten();
+    }
+}
+
+fn of_directory(data_dir: &Path) -> Note {
+    let first = |files: &[&str]| {
+        let expiry = |file: &&str| {
+            let time = pki::expiry(&std::fs::read_to_string(data_dir.join(file)).ok()?).ok()?;
+            Some(Expiry { unix_s: Timestamp::try_from(time).ok()?.as_second(), file: (*file).to_owned() })
+        };
+        files.iter().filter_map(expiry).min()
+    };
+    Note {
+        backup: kontiki_backup::summary(data_dir),
+        certificate: first(&["pki/store-member.pem", "pki/store-client.pem"]),
+        authority: first(&["pki/ca.crt", "pki/store-ca.crt"]),
+        cluster: ClusterIdentity::read(data_dir).ok().flatten().map(|identity| identity.to_string()),
+        disk_free_bytes: ballast::free_bytes(data_dir),
+        ..Note::default()
+    }
+}

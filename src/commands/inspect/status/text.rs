@@ -1,0 +1,70 @@
+//! A report as text for a terminal. Pure. What members and nodes have said is escaped.
+
+use k8s_openapi::jiff::Timestamp;
+use kontiki_admin::text::{age, size, table, titled_table};
+use kontiki_rules::text::escaped;
+
+use super::report::{Member, NodeRow, Quorum, Report, Severity};
+
+/// More nodes are only counted; the problems name those that matter.
+const NODE_ROWS_MAX: usize = 20;
+
+pub fn report(report: &Report, now: Timestamp) -> String {
+    let mut parts = vec![members(&report.members)];
+    parts.extend(report.nodes.as_deref().filter(|all| (1..=NODE_ROWS_MAX).contains(&all.len())).map(nodes));
+    let ready = |all: &Vec<NodeRow>| format!("{} of {} ready", all.iter().filter(|it| it.is_ready).count(), all.len());
+    let date = |time: Option<Timestamp>| time.map_or("unknown".to_owned(), |time| time.strftime("%F").to_string());
+    let ago = |time: Timestamp| format!("{time} ({} ago)", age(now.as_second() - time.as_second()));
+    let expiry =
+        format!("the servers' on {}, the CA's on {}", date(report.certificate_expiry), date(report.authority_expiry));
+    parts.push(table(&[
+        ["Servers:".to_owned(), quorum(&report.quorum)],
+        ["Nodes:".to_owned(), report.nodes.as_ref().map_or("unknown".to_owned(), ready)],
+        ["Last backup:".to_owned(), report.last_backup.map_or("none".to_owned(), ago)],
+        ["Certificates expire:".to_owned(), expiry],
+    ]));
+    let problems = report.problems.iter().map(|problem| {
+        let severity = if problem.severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
+        format!("{severity}: {}\n  Fix: {}\n", escaped(&problem.message), escaped(&problem.remedy))
+    });
+    parts.push(if report.problems.is_empty() { "No problems.\n".to_owned() } else { problems.collect() });
+    parts.join("\n")
+}
+
+fn quorum(quorum: &Quorum) -> String {
+    let further = match quorum.survives_failures {
+        _ if !quorum.has_quorum => "no quorum".to_owned(),
+        0 => "the cluster survives no further failure".to_owned(),
+        1 => "the cluster survives 1 more failure".to_owned(),
+        count => format!("the cluster survives {count} more failures"),
+    };
+    format!("{} of {} up; {further}", quorum.voters_up, quorum.voters)
+}
+
+pub fn members(members: &[Member]) -> String {
+    let row = |member: &Member| {
+        let known = [
+            Some(member.name.clone()).filter(|name| !name.is_empty()),
+            Some(member.id.clone()),
+            Some(member.peer_urls.join(",")),
+            Some(member.state.to_owned()),
+            member.lag.map(|lag| lag.to_string()),
+            member.release.clone(),
+            member.database_bytes.map(size),
+        ];
+        known.map(or_dash)
+    };
+    titled_table(["SERVER", "ID", "ADDRESS", "STATE", "LAG", "RELEASE", "DATABASE"], members.iter().map(row))
+}
+
+fn nodes(nodes: &[NodeRow]) -> String {
+    let row = |node: &NodeRow| {
+        let state = if node.is_ready { "Ready" } else { "NotReady" };
+        [node.name.clone(), or_dash(node.address.clone()), state.to_owned(), or_dash(node.release.clone())]
+    };
+    titled_table(["NODE", "ADDRESS", "STATE", "RELEASE"], nodes.iter().map(row))
+}
+
+fn or_dash(cell: Option<String>) -> String {
+    cell.unwrap_or_else(|| "-".to_owned())
+}

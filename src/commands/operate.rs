@@ -1,0 +1,10 @@
+//! Commands that change a cluster or a machine.
+pub mod image;
+pub mod kubeconfig;
+pub mod member;
+pub mod recover;
+pub mod reset;
+pub mod rotate;
+pub mod snapshot;
+pub mod token;
+pub mod undo;

@@ -1,0 +1,163 @@
+//! `kontiki member`: lists and removes the servers of a cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use kontiki_admin::confirm::Confirm;
+use kontiki_admin::text::print;
+use kontiki_admin::{local, net};
+use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
+
+use crate::commands::inspect::status::report::{Member, Quorum};
+use crate::commands::inspect::status::survey::Access;
+use crate::commands::inspect::status::{Format, text};
+
+/// The store refuses a removal until the other members have been in contact for some seconds.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub struct Arguments {
+    #[command(flatten)]
+    access: Access,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Command {
+    /// List the servers and their state. Needs no quorum.
+    List {
+        /// Output format.
+        #[arg(short, long, default_value = "text")]
+        output: Format,
+    },
+    /// Remove a server from the cluster for good, whether it runs or not.
+    Remove {
+        /// Its name or ID, as shown by `kontiki member list`.
+        member: String,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
+}
+
+pub fn run(arguments: &Arguments) -> Result<()> {
+    net::current_thread()?.block_on(async {
+        let members = Member::all(&arguments.access.members().await?);
+        match &arguments.command {
+            Command::List { output: Format::Text } => print(text::members(&members)),
+            Command::List { output: Format::Json } => print(format!("{}\n", serde_json::to_string_pretty(&members)?)),
+            Command::Remove { member, confirm } => {
+                let member = find(&members, member)?;
+                confirm.ask(&plan(&members, member)?)?;
+                remove(&arguments.access.server, member).await?;
+                print(format!("{}\n", next_steps(member)));
+            }
+        }
+        Ok(())
+    })
+}
+
+fn find<'a>(members: &'a [Member], wanted: &str) -> Result<&'a Member> {
+    let found = members.iter().find(|member| member.id == wanted);
+    found.or_else(|| members.iter().find(|member| member.label() == wanted)).with_context(|| {
+        let all = Vec::from_iter(members.iter().map(Member::label));
+        format!("no member {wanted}: the cluster has {}", all.join(", "))
+    })
+}
+
+/// Says what the removal does, unless it cannot succeed.
+pub fn plan(members: &[Member], member: &Member) -> Result<String> {
+    let (name, quorum) = (member.label(), Quorum::of(members));
+    if !quorum.has_quorum {
+        bail!(
+            "cannot remove {name} without quorum: start the other servers, or run `kontiki recover` if they are lost"
+        );
+    }
+    let voters = quorum.voters - usize::from(member.is_voter);
+    let voters_up = quorum.voters_up - usize::from(member.is_voter && member.is_up);
+    if voters == 0 {
+        bail!("{name} is the only server: `kontiki reset` deletes its cluster");
+    }
+    if voters_up <= voters / 2 {
+        let down = members.iter().find(|other| other.is_voter && !other.is_up).map_or("NAME", Member::label);
+        bail!(
+            "without {name} there is no quorum, since {down} is down: start it, or run `kontiki member remove {down}`"
+        );
+    }
+    Ok(kontiki_rules::text::escaped(&format!(
+        "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. \
+         Servers left: {voters}, of which {} may fail.",
+        member.peer_urls.join(","),
+        voters_up - (voters / 2 + 1),
+    ))
+    .to_string())
+}
+
+/// Succeeds too if somebody else has removed the member meanwhile.
+pub async fn remove(server: &local::Server, member: &Member) -> Result<()> {
+    let request = pb::MemberRemoveRequest { id: u64::from_str_radix(&member.id, 16)? };
+    let mut cluster = ClusterClient::new(server.store().await?);
+    let begun = Instant::now();
+    loop {
+        match cluster.member_remove(request).await {
+            Ok(_) => return Ok(()),
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            Err(status) if status.code() == tonic::Code::Unavailable && begun.elapsed() < REMOVAL_TIMEOUT => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            Err(status) => bail!("cannot remove {}: {}; see `kontiki status`", member.label(), status.message()),
+        }
+    }
+}
+
+fn next_steps(member: &Member) -> String {
+    let name = kontiki_rules::text::escaped(member.label());
+    format!(
+        "Removed {name}.
+  If the machine ran pods and is gone:  kubectl delete node {name}
+  Before it joins again, run on it:     kontiki reset --server
+  It still has the cluster's keys. If it is in other hands:  kontiki rotate"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A capital letter is the leader, and `-` marks a server that is down.
+    fn removal(servers: &str, name: &str) -> String {
+        let member = |word: &str| Member {
+            name: word[..1].to_lowercase(),
+            id: String::new(),
+            peer_urls: vec!["https://x".to_owned()],
+            state: if word.starts_with(char::is_uppercase) { "leader" } else { "follower" },
+            is_voter: true,
+            is_up: !word.ends_with('-'),
+            lag: None,
+            term: None,
+            release: None,
+            data_format: None,
+            database_bytes: None,
+            quota_bytes: None,
+        };
+        let members = Vec::from_iter(servers.split(' ').map(member));
+        find(&members, name).and_then(|member| plan(&members, member)).unwrap_or_else(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_removal_that_would_cost_the_quorum_is_refused_with_the_remedy() {
+        for (servers, name, expected) in [
+            ("A b c-", "c", "Servers left: 2, of which 0 may fail"),
+            ("A b c d", "a", "Servers left: 3, of which 1 may fail"),
+            ("A b c-", "b", "run `kontiki member remove c`"),
+            ("A b- c-", "b", "run `kontiki recover`"),
+            ("A", "a", "a is the only server"),
+            ("A b", "x", "no member x: the cluster has a, b"),
+        ] {
+            assert!(removal(servers, name).contains(expected), "{}", removal(servers, name));
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! What every process of this program needs, whatever its command.
+pub mod allocator;
+pub mod config_file;
+pub mod logging;
+pub mod notify;
+pub mod signals;

@@ -1,0 +1,123 @@
+//! Graceful shutdown on SIGINT and SIGTERM, and restarts.
+
+use std::net::IpAddr;
+use std::os::unix::process::CommandExt as _;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use kontiki_admin::machine::is_own;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::logging;
+
+/// The first signal, by which the process ends.
+static FIRST: OnceLock<SignalKind> = OnceLock::new();
+
+/// Set when the program ends only to start again.
+static MUST_RESTART: AtomicBool = AtomicBool::new(false);
+
+/// The id of the parent, where that may be process 1.
+pub const PARENT_VARIABLE: &str = "KONTIKI_PARENT_PID";
+
+/// A token that the first SIGINT or SIGTERM cancels. A second signal exits at once.
+pub fn shutdown() -> Result<CancellationToken> {
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
+    let token = CancellationToken::new();
+    let cancelled = token.clone();
+    tokio::spawn(async move {
+        for times in 1.. {
+            let kind = tokio::select! {
+                _ = interrupt.recv() => SignalKind::interrupt(),
+                _ = terminate.recv() => SignalKind::terminate(),
+            };
+            if times == 1 {
+                let name = if kind == SignalKind::interrupt() { "interrupt" } else { "terminated" };
+                tracing::info!(signal = name, "received signal; shutting down");
+                // Cannot fail: only the first signal sets it.
+                let _ = FIRST.set(kind);
+                cancelled.cancel();
+            } else {
+                logging::flush();
+                std::process::exit(130);
+            }
+        }
+    });
+    Ok(token)
+}
+
+/// Ends the process with the signal that stopped it, as etcd does, so that its parent sees a service that was stopped,
+/// not one that failed. Returns when there was no signal, and as process 1, which default signal handlers cannot end.
+pub fn exit_by_signal() -> ExitCode {
+    logging::flush();
+    if let Some(kind) = FIRST.get()
+        && std::process::id() != 1
+        && let Err(error) = signal_hook::low_level::emulate_default_handler(kind.as_raw_value())
+    {
+        tracing::warn!(%error, "cannot re-raise the signal");
+    }
+    ExitCode::SUCCESS
+}
+
+/// Makes the kernel send SIGTERM to this process when its parent exits, for whatever reason.
+pub fn end_with_parent() -> Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
+        .context("cannot set the parent death signal")?;
+    let parent = rustix::process::Pid::as_raw(rustix::process::getppid());
+    if std::env::var(PARENT_VARIABLE).map_or(parent <= 1, |expected| expected != parent.to_string()) {
+        // The parent exited first.
+        std::process::exit(0);
+    }
+    Ok(())
+}
+
+/// Shuts down, and has the program start again in the same process. That needs no service manager.
+pub fn restart(shutdown: &CancellationToken) {
+    MUST_RESTART.store(true, Ordering::Relaxed);
+    shutdown.cancel();
+}
+
+/// Whether the shutdown is one of [`restart`], and no signal has come since.
+pub fn is_restarting() -> bool {
+    MUST_RESTART.load(Ordering::Relaxed) && FIRST.get().is_none()
+}
+
+/// Returns only if the program cannot be executed.
+pub fn execute_again() -> anyhow::Error {
+    logging::flush();
+    // After an upgrade, the running file has no name.
+    let program = std::env::current_exe().ok().filter(|program| program.exists());
+    let mut command = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut words = std::env::args_os();
+    let error = command.arg0(words.next().unwrap_or_default()).args(words).exec();
+    anyhow::Error::new(error).context("cannot restart")
+}
+
+/// How often a server or an agent checks that the machine still has its address.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Restarts the program once the machine has lost the address `current`, or had none, and `find` returns another.
+/// Listeners, certificates and what the cluster knows of this machine all depend on it.
+pub fn restart_on_move(
+    current: IpAddr,
+    find: impl Fn() -> Option<IpAddr> + Send + 'static,
+    shutdown: CancellationToken,
+) -> Result<()> {
+    let watch = move || {
+        while !shutdown.is_cancelled() {
+            std::thread::sleep(ADDRESS_INTERVAL);
+            if !is_own(current)
+                && let Some(new) = find().filter(|new| *new != current && !new.is_loopback())
+            {
+                tracing::warn!(old = %current, %new, "this machine's address has changed: restarting");
+                restart(&shutdown);
+            }
+        }
+    };
+    // `find` may wait for DNS.
+    std::thread::Builder::new().name("address".into()).spawn(watch).map(drop).context("cannot start a thread")
+}
