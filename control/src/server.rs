@@ -204,8 +204,8 @@ impl ControlPlane {
             config.history_retention,
             tasks.clone(),
         );
-        tasks.spawn_essential("history", api.clone().trim_history(shutdown.clone()));
-        tasks.spawn_essential("history watch", api.clone().follow_history(shutdown.clone()));
+        tasks.spawn_essential("history", api.journal().clone().trim_history(shutdown.clone()));
+        tasks.spawn_essential("history watch", api.journal().clone().follow_history(shutdown.clone()));
         let server_keys = config.admits_servers.then_some(folder);
         let encryption = crate::storage::encryption::digest(config.encryption.as_ref());
         let join =
@@ -223,7 +223,7 @@ impl ControlPlane {
         tasks.spawn_essential("revocations", http.revocations().load(storage.clone(), shutdown.clone()).await);
         let identity = http.identity().load(api.clone(), config.data_dir.clone(), shutdown.clone()).await;
         tasks.spawn_essential("identity", identity);
-        tasks.spawn_essential("availability", http.clone().watch_availability());
+        tasks.spawn_essential("availability", http.aggregator().watch_availability());
         for listener in [listener].into_iter().chain(listener_for_pods) {
             tasks.spawn_essential("listener", http.clone().serve(listener, tls.clone(), shutdown.clone()));
         }
@@ -323,7 +323,7 @@ impl Running {
 
     /// Lets `source` add to each page of `/metrics`. It must not block.
     pub fn add_metrics(&self, source: impl Fn(&mut Page) + Send + Sync + 'static) {
-        self.http.add_metrics(Arc::new(source));
+        self.http.monitoring().add_metrics(Arc::new(source));
     }
 
     /// Lets `survey` tell `/kontiki/v1/status` the state of the store's members.
@@ -331,7 +331,7 @@ impl Running {
         &self,
         survey: impl Fn() -> BoxFuture<'static, Result<serde_json::Value, String>> + Send + Sync + 'static,
     ) {
-        self.http.set_survey(Arc::new(survey));
+        self.http.monitoring().set_survey(Arc::new(survey));
     }
 
     /// Waits until a task has ended that the control plane cannot do without. The program should then exit, so that

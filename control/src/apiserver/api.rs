@@ -1,13 +1,18 @@
 //! Executes API verbs on the store: reads the object, lets [`kontiki_kinds::verbs`] decide, and writes if the revision is
 //! unchanged, otherwise retries. [`crate::apiserver::http`] handles paths, bodies and response formats.
+//!
+//! [`Api`] has the verbs. Below it, [`Admission`] judges a write, the [`Journal`] records it, and [`Caches`] knows the
+//! kinds and their watch caches.
 
 mod admission;
+mod caches;
 mod commit;
 mod definitions;
 mod dynamic;
 mod fence;
 mod guess;
 mod hooks;
+mod journal;
 mod lists;
 mod next_record;
 mod past;
@@ -17,22 +22,20 @@ mod unreadable;
 mod webhooks;
 mod writes;
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_auth::authorization::rbac::Roles;
 use kontiki_kinds::admission::pod_security;
-use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::{Catalog, Kind, Ranges, kind};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::status::ApiError;
-use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
-use tokio_util::sync::CancellationToken;
 
+use self::admission::Admission;
+use self::caches::Caches;
 pub(crate) use self::definitions::definition_kind;
+use self::journal::Journal;
 pub(crate) use self::lists::{List, Undecryptable};
 pub(crate) use self::past::Listed;
 pub(crate) use self::webhooks::Webhooks;
@@ -51,39 +54,13 @@ pub(crate) struct Api {
 #[derive(Debug)]
 struct Inner {
     storage: Storage,
-    catalog: RwLock<Arc<Catalog>>,
-    /// The definitions behind the custom kinds of the catalog.
-    known_definitions: Mutex<KnownDefinitions>,
-    caches: RwLock<Caches>,
-    /// Feed the watch caches.
-    tasks: Tasks,
-    ranges: Ranges,
-    pod_security: pod_security::Settings,
     converter: Converter,
-    roles: OnceLock<Arc<dyn Roles>>,
-    default_roles: Arc<roles::Defaults>,
-    /// Set once all caches that admission reads are filled.
-    phases: OnceLock<admission::Phases>,
+    caches: Arc<Caches>,
+    admission: Admission,
+    journal: Arc<Journal>,
+    ranges: Ranges,
     fences: fence::Fences,
     recent_writes: guess::RecentWrites,
-    recorder: recorder::Recorder,
-    newest_record: next_record::NewestRecord,
-}
-
-/// By storage prefix, one for each API version: a resource is cached as it is served.
-type Caches = HashMap<String, Vec<OpenCache>>;
-
-#[derive(Debug)]
-struct OpenCache {
-    cache: Arc<WatchCache>,
-    stop: CancellationToken,
-}
-
-impl OpenCache {
-    fn is_of(&self, kind: &Kind) -> bool {
-        let own = self.cache.kind();
-        own.version == kind.version && own.group == kind.group
-    }
 }
 
 /// An object's key in the store.
@@ -112,29 +89,13 @@ impl ObjectKey<'_> {
     }
 }
 
-/// Whether objects of a kind look the same. Names and verbs may differ.
-fn is_same(a: &Kind, b: &Kind) -> bool {
-    Arc::ptr_eq(&a.strategy, &b.strategy)
-}
-
 /// A core kind that the API server itself depends on.
 #[must_use]
 pub(crate) fn core_kind(resource: &str) -> &'static Arc<Kind> {
     kind("", resource)
 }
 
-/// Resources that authentication, authorization and admission look up in nearly every request.
-const NEEDED: [(&str, &str); 5] =
-    [("", "namespaces"), ("", "nodes"), ("", "pods"), ("", "secrets"), ("", "serviceaccounts")];
-const RBAC: [(&str, &str); 4] = [
-    ("rbac.authorization.k8s.io", "clusterrolebindings"),
-    ("rbac.authorization.k8s.io", "clusterroles"),
-    ("rbac.authorization.k8s.io", "rolebindings"),
-    ("rbac.authorization.k8s.io", "roles"),
-];
-
 impl Api {
-    /// Starts the watch caches of the resources that the server itself needs. The others start when they are first used.
     #[must_use]
     pub(crate) fn new(
         storage: Storage,
@@ -145,30 +106,44 @@ impl Api {
         tasks: Tasks,
     ) -> Self {
         let converter = Converter::new(storage.encryption().clone());
-        let api = Self {
-            inner: Arc::new(Inner {
-                storage,
-                catalog: RwLock::new(Arc::new(Catalog::new([]))),
-                known_definitions: Mutex::default(),
-                caches: RwLock::default(),
-                tasks,
-                ranges,
-                pod_security,
-                converter,
-                roles: OnceLock::new(),
-                default_roles: Arc::default(),
-                phases: OnceLock::new(),
-                fences: fence::Fences::default(),
-                recent_writes: guess::RecentWrites::default(),
-                recorder: recorder::Recorder::new(history_size_max, history_retention),
-                newest_record: next_record::NewestRecord::default(),
-            }),
-        };
-        for (group, resource) in NEEDED.into_iter().chain(RBAC) {
-            api.cache(kind(group, resource));
-        }
-        api.definitions();
-        api
+        let caches = Arc::new(Caches::start(storage.clone(), converter.clone(), tasks));
+        let admission = Admission::new(caches.clone(), converter.clone(), pod_security);
+        let journal = Arc::new(Journal {
+            storage: storage.clone(),
+            caches: caches.clone(),
+            recorder: recorder::Recorder::new(history_size_max, history_retention),
+            newest_record: next_record::NewestRecord::default(),
+        });
+
+        let (fences, recent_writes) = Default::default();
+        let inner = Inner { storage, converter, caches, admission, journal, ranges, fences, recent_writes };
+        Self { inner: Arc::new(inner) }
+    }
+
+    #[must_use]
+    pub(crate) fn caches(&self) -> &Caches {
+        &self.inner.caches
+    }
+
+    #[must_use]
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.inner.admission
+    }
+
+    #[must_use]
+    pub(crate) fn journal(&self) -> &Arc<Journal> {
+        &self.inner.journal
+    }
+
+    /// Short for [`Caches::cache`].
+    pub(crate) fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
+        self.inner.caches.cache(kind)
+    }
+
+    /// Short for [`Caches::catalog`].
+    #[must_use]
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.inner.caches.catalog()
     }
 
     #[must_use]
@@ -181,93 +156,10 @@ impl Api {
         &self.inner.ranges
     }
 
-    /// The kinds that are served now.
-    #[must_use]
-    pub(crate) fn catalog(&self) -> Arc<Catalog> {
-        self.inner.catalog.read().clone()
-    }
-
-    /// Serves these kinds from now on. Watches of kinds that are gone or have changed end.
-    pub(crate) fn set_catalog(&self, catalog: Catalog) {
-        let catalog = Arc::new(catalog);
-        *self.inner.catalog.write() = catalog.clone();
-        let is_served = |open: &OpenCache| {
-            let kind = open.cache.kind();
-            catalog.find(&kind.group, &kind.version, &kind.resource).is_some_and(|now| is_same(now, kind))
-        };
-        self.inner.caches.write().retain(|_, versions| {
-            versions.extract_if(.., |open| !is_served(open)).for_each(|open| open.stop.cancel());
-            !versions.is_empty()
-        });
-    }
-
-    /// Sets what calls webhooks.
-    pub(crate) fn set_webhooks(&self, webhooks: Arc<dyn Webhooks>) {
-        self.inner.converter.set_webhooks(webhooks);
-    }
-
-    /// The number of stored objects of each resource that has a watch cache.
-    #[must_use]
-    pub(crate) fn object_counts(&self) -> BTreeMap<String, usize> {
-        let caches = self.inner.caches.read();
-        let count = |open: &OpenCache| {
-            let Kind { group, resource, .. } = &**open.cache.kind();
-            let name = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
-            (name, open.cache.object_count())
-        };
-        caches.values().flatten().map(count).collect()
-    }
-
-    /// Waits until the caches that authorization depends on have reached the store's current revision.
-    pub(crate) async fn wait_for_policy(&self) -> Result<(), ApiError> {
-        let revision = self.inner.storage.revision().await?;
-        for (group, resource) in RBAC.into_iter().chain([("", "pods")]) {
-            self.cache(kind(group, resource)).wait_for(revision).await?;
-        }
-        Ok(())
-    }
-
-    /// The first watch cache that has not been filled yet, unless because of a failing webhook.
-    #[must_use]
-    pub(crate) fn not_ready(&self) -> Option<String> {
-        let caches = self.inner.caches.read();
-        caches.values().flatten().find(|open| open.cache.is_loading()).map(|open| open.cache.kind().resource.clone())
-    }
-
-    /// The watch cache of a kind. The first call starts it.
-    pub(crate) fn cache(&self, kind: &Arc<Kind>) -> Arc<WatchCache> {
-        if let Some(cache) = self.open_cache(kind) {
-            return cache;
-        }
-        let mut caches = self.inner.caches.write();
-        let versions = caches.entry(kind.storage_prefix.clone()).or_default();
-        if let Some(at) = versions.iter().position(|open| open.is_of(kind)) {
-            let catalog = self.catalog();
-            let now = catalog.find(&kind.group, &kind.version, &kind.resource);
-            if is_same(versions[at].cache.kind(), kind) || now.is_none_or(|now| !is_same(now, kind)) {
-                return versions[at].cache.clone();
-            }
-            // A request that began before the kind changed has opened a cache of the old one.
-            versions.remove(at).stop.cancel();
-        }
-        let cache = Arc::new(WatchCache::new(kind.clone(), self.inner.storage.clone(), self.inner.converter.clone()));
-        let stop = self.inner.tasks.shutdown.child_token();
-        self.inner.tasks.spawn("watch cache", cache.clone().feed(stop.clone()));
-        versions.push(OpenCache { cache: cache.clone(), stop });
-        cache
-    }
-
-    /// The watch cache of this very kind, if it has been started.
-    fn open_cache(&self, kind: &Kind) -> Option<Arc<WatchCache>> {
-        let caches = self.inner.caches.read();
-        let open = caches.get(&kind.storage_prefix)?.iter().find(|open| open.is_of(kind))?;
-        is_same(open.cache.kind(), kind).then(|| open.cache.clone())
-    }
-
     /// Reads an object from the store, or if `cached` from the watch cache.
     pub(crate) async fn get(&self, key: ObjectKey<'_>, cached: bool) -> Result<Value, ApiError> {
         if cached {
-            let cache = self.cache(key.kind);
+            let cache = self.inner.caches.cache(key.kind);
             cache.wait_ready().await?;
             match cache.get(&key.cache_key()) {
                 Some(entry) => return Ok(entry.object()),
@@ -282,7 +174,7 @@ impl Api {
     /// Reads an object from the store, encoded as it is served. A cache that has this very revision saves the encoding.
     pub(crate) async fn get_encoded(&self, key: ObjectKey<'_>) -> Result<Bytes, ApiError> {
         let stored = self.stored(key).await?;
-        let entry = self.open_cache(key.kind).and_then(|cache| cache.get(&key.cache_key()));
+        let entry = self.inner.caches.open_cache(key.kind).and_then(|cache| cache.get(&key.cache_key()));
         match entry.filter(|entry| entry.revision == stored.mod_revision) {
             Some(entry) => Ok(entry.json.clone()),
             None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?).expect("JSON values serialize").into()),
@@ -332,7 +224,7 @@ impl Api {
     ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
         let kind = core_kind("namespaces");
         let key = ObjectKey { kind, namespace: None, name: namespace };
-        let cache = self.cache(kind);
+        let cache = self.inner.caches.cache(kind);
         let cached = if fresh { None } else { cache.get(namespace) };
         let (object, revision) = match cached {
             Some(entry) => (cache.parsed(&entry), entry.revision),
@@ -345,4 +237,14 @@ impl Api {
         let state = NamespaceState::of(&object);
         Ok((state, Some(Precondition::At { key: key.storage_key().into(), mod_revision: revision })))
     }
+
+    /// An object of a core kind, as the watch cache has it.
+    pub(crate) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
+        self.inner.caches.cache(core_kind(resource)).get(&cache_key(namespace, name)).map(|entry| entry.object())
+    }
+}
+
+/// `namespace` is empty for cluster-scoped kinds.
+pub(crate) fn cache_key(namespace: &str, name: &str) -> String {
+    if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }

@@ -226,14 +226,14 @@ pub(crate) async fn create_roles(api: Api, shutdown: CancellationToken) {
             tracing::debug!(%error, "cannot create the default roles yet, retrying");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        api.set_default_roles_stored();
+        api.admission().set_default_roles_stored();
     };
     shutdown.run_until_cancelled(work).await;
 }
 
 async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
     // Authorization reads the same caches, so they have to know all roles before and after.
-    api.wait_for_policy().await?;
+    api.caches().wait_for_policy().await?;
     let options = WriteOptions::of(system());
     let create = |each: defaults::Default| {
         let options = &options;
@@ -252,7 +252,7 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
         }
     };
     futures::stream::iter(defaults::objects()).map(create).buffered(ROLES_AT_ONCE).try_collect::<()>().await?;
-    api.wait_for_policy().await
+    api.caches().wait_for_policy().await
 }
 
 /// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does not wait.

@@ -32,17 +32,17 @@ pub(crate) async fn follow(api: Api, leadership: watch::Receiver<bool>, shutdown
 }
 
 async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
-    while api.definitions().wait_ready().await.is_err() {}
+    while api.caches().definitions().wait_ready().await.is_err() {}
     let mut cleanups = FuturesUnordered::new();
     let mut cleaned = BTreeSet::new();
     let new_watcher =
-        || Watcher::from_now(api.definitions(), None, LabelSelector::default(), FieldSelector::default()).0;
+        || Watcher::from_now(api.caches().definitions(), None, LabelSelector::default(), FieldSelector::default()).0;
     let mut watcher = new_watcher();
     loop {
-        api.register();
+        api.caches().register();
         if *leadership.borrow_and_update() {
             settle_names(&api).await;
-            for name in api.with_definitions(|known| known.deleted()) {
+            for name in api.caches().with_definitions(|known| known.deleted()) {
                 if cleaned.insert(name.clone()) {
                     cleanups.push(clean_up(&api, name));
                 }
@@ -72,14 +72,14 @@ fn system() -> WriteOptions {
 
 /// Accepts the names of new definitions, one after the other, so that each sees the names that others have got.
 async fn settle_names(api: &Api) {
-    for name in api.with_definitions(|known| known.unsettled()) {
+    for name in api.caches().with_definitions(|known| known.unsettled()) {
         let accept = |definition: &mut Value, now: &str| {
             let group = definition["spec"]["group"].as_str().unwrap_or_default();
-            let used = api.with_definitions(|known| known.used_names(group));
+            let used = api.caches().with_definitions(|known| known.used_names(group));
             names::accept(definition, &used, now);
         };
         match edit(api, &name, accept).await {
-            Ok(definition) => api.register_written(&definition),
+            Ok(definition) => api.caches().register_written(&definition),
             Err(error) if error.code == 404 => {}
             Err(error) => tracing::warn!(name, %error, "cannot accept the names of a definition"),
         }
@@ -142,7 +142,7 @@ fn finish(definition: &mut Value, now: &str) {
 
 /// Deletes all objects. Returns whether there are none left.
 async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
-    let Some(kind) = api.with_definitions(|known| known.stored_kind(name)) else { return Ok(true) };
+    let Some(kind) = api.caches().with_definitions(|known| known.stored_kind(name)) else { return Ok(true) };
     if Catalog::overlaps(&kind) {
         return Ok(true);
     }

@@ -1,53 +1,33 @@
 //! The Kubernetes API over HTTP.
 //!
-//! [`dispatch`] authenticates, routes and authorizes a request. Objects are handled in [`objects`], subresources in
-//! [`subresources`], watches in [`mod@watch`], all other paths in [`documents`]. [`listener`] handles connections and TLS.
+//! [`listener`] handles connections and TLS. [`dispatch`] takes a request through the [`gate`] and to the part that
+//! answers it: [`resources`] for objects, [`aggregation`] for other servers' APIs, [`join`] and [`history`] for Kontiki's
+//! own paths, and [`documents`] for the rest. Each part owns its state, and holds the parts below it that it needs.
 //! In-process clients skip only authentication, so controllers see the same API as everyone else.
 
-mod access;
-mod agents;
 mod aggregation;
-mod apply;
 mod audit;
+mod backends;
 mod body;
-mod certificates;
-mod connect;
 mod discovery;
 mod dispatch;
 mod documents;
-mod eviction;
+mod gate;
 mod gzip;
-mod health;
 mod history;
-mod ingress_secrets;
 mod join;
 mod large_bodies;
 mod listener;
-mod log;
 mod metrics;
+mod monitoring;
 mod negotiate;
-mod objects;
-mod outgoing;
-mod overview;
 mod panics;
-mod patch;
-mod pod_stream;
-mod pool;
 mod protobuf;
-mod providers;
-mod proxy;
+mod resources;
 mod respond;
-mod reviews;
 mod route;
-mod scale;
-mod scrape;
 mod seats;
-mod services;
-mod storage_access;
-mod subresources;
 mod undo;
-mod usage;
-mod watch;
 mod websocket;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -63,23 +43,30 @@ use kontiki_auth::pki::{ClusterPki, CurrentTls, PkiError};
 use kontiki_controllers::watchdog::Watchdog;
 use kontiki_encodings::metrics::standard;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
-use kontiki_kinds::catalog::{Catalog, Kind, User};
+use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::CertificateDer;
 use tokio_util::sync::CancellationToken;
 
+use self::aggregation::Aggregator;
+use self::backends::Backends;
+use self::backends::outgoing::WebhookClient;
 use self::dispatch::Exchange;
+use self::documents::Documents;
+use self::gate::Gate;
+use self::gate::providers::KnownProvider;
+use self::history::History;
 pub(crate) use self::join::JoinConfig;
-use self::providers::KnownProvider;
+use self::join::Joins;
+use self::monitoring::Monitoring;
+use self::resources::Resources;
 use super::api::{Api, Undecryptable, WriteOptions, core_kind};
 use super::audit::AuditLog;
 use super::authorizers::Chain;
 use super::identity::Identity;
-use super::openapi::OpenApi;
 use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
-use super::watch_cache::WatchCache;
 use crate::apiserver::pace::Announcer;
 
 /// The client end of a connection.
@@ -155,30 +142,27 @@ pub(crate) struct HttpServer {
 
 struct Inner {
     api: Api,
-    access: Access,
-    /// Documents of the current catalog.
-    openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
-    api_services: RwLock<aggregation::ApiServices>,
-    /// The pods of each node, which determine what its agent may read.
-    bound_pods: Arc<WatchCache>,
-    outgoing: pool::Pool,
+    gate: Arc<Gate>,
+    aggregator: Arc<Aggregator>,
+    monitoring: Arc<Monitoring>,
+    resources: Resources,
+    documents: Documents,
+    joins: Joins,
+    history: History,
+
+    // What every request passes.
+    audit: Option<AuditLog>,
     seats: Arc<seats::SeatQueue>,
     large_bodies: Arc<large_bodies::LargeBodies>,
-    controllers: Watchdog,
-    pace: Arc<Announcer>,
     requests: Arc<metrics::RequestMetrics>,
-    metrics_sources: Mutex<Vec<scrape::MetricsSource>>,
-    survey: Mutex<Option<overview::Survey>>,
-    revocations: Revocations,
+    pace: Arc<Announcer>,
     identity: Identity,
-    /// Ends open watches on shutdown.
-    shutdown: CancellationToken,
 }
 
 type HandlerResult = Result<Response<Body>, ApiError>;
 
 /// A request without its body.
-struct Call {
+pub(crate) struct Call {
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -227,33 +211,87 @@ impl HttpServer {
         pace: Arc<Announcer>,
         shutdown: CancellationToken,
     ) -> Self {
-        let (bound_pods, seats) = (api.cache(core_kind("pods")), Arc::default());
-        let (openapi, api_services, requests) = (Mutex::default(), RwLock::default(), Arc::default());
-        let inner = Arc::new(Inner {
-            api,
-            access,
-            openapi,
-            api_services,
-            bound_pods,
-            outgoing: pool::Pool::default(),
-            seats,
-            large_bodies: Arc::default(),
+        let Access { authenticator, signing_key, providers, token_webhook, agent_tls, join, authorizers, audit } =
+            access;
+        let requests: Arc<metrics::RequestMetrics> = Arc::default();
+
+        let backends = Arc::new(Backends { api: api.clone(), agent_tls, pool: Default::default() });
+        // Weak, because the backends hold the API in turn.
+        api.caches().set_webhooks(Arc::new(WebhookClient(Arc::downgrade(&backends))));
+
+        let gate = Arc::new(Gate {
+            api: api.clone(),
+            backends: backends.clone(),
+            pki: join.pki.clone(),
+            authenticator,
+            providers,
+            token_webhook,
+            revocations: Revocations::default(),
+            authorizers,
+            bound_pods: api.cache(core_kind("pods")),
+        });
+        let aggregator = Arc::new(Aggregator {
+            api: api.clone(),
+            backends: backends.clone(),
+            api_services: RwLock::default(),
+            shutdown: shutdown.clone(),
+        });
+        let monitoring = Arc::new(Monitoring {
+            api: api.clone(),
+            aggregator: aggregator.clone(),
+            pki: join.pki.clone(),
             controllers,
-            pace,
-            requests,
+            requests: requests.clone(),
             metrics_sources: Mutex::default(),
             survey: Mutex::default(),
-            revocations: Revocations::default(),
-            identity: Identity::default(),
-            shutdown,
+            shutdown: shutdown.clone(),
         });
-        inner.api.set_webhooks(Arc::new(outgoing::WebhookClient(Arc::downgrade(&inner))));
-        Self { inner }
+
+        let resources = Resources {
+            api: api.clone(),
+            gate: gate.clone(),
+            backends,
+            monitoring: monitoring.clone(),
+            signing_key: signing_key.clone(),
+            shutdown: shutdown.clone(),
+        };
+        let documents = Documents {
+            api: api.clone(),
+            aggregator: aggregator.clone(),
+            monitoring: monitoring.clone(),
+            signing_key,
+            openapi: Mutex::default(),
+        };
+        let inner = Inner {
+            joins: Joins { api: api.clone(), gate: gate.clone(), config: join },
+            history: History { api: api.clone(), gate: gate.clone(), shutdown },
+            api,
+            gate,
+            aggregator,
+            monitoring,
+            resources,
+            documents,
+            audit,
+            seats: Arc::default(),
+            large_bodies: Arc::default(),
+            requests,
+            pace,
+            identity: Identity::default(),
+        };
+        Self { inner: Arc::new(inner) }
+    }
+
+    pub(crate) fn aggregator(&self) -> Arc<Aggregator> {
+        self.inner.aggregator.clone()
+    }
+
+    pub(crate) fn monitoring(&self) -> &Monitoring {
+        &self.inner.monitoring
     }
 
     /// Has to be loaded before the server listens.
     pub(crate) fn revocations(&self) -> &Revocations {
-        &self.inner.revocations
+        &self.inner.gate.revocations
     }
 
     /// Likewise.

@@ -1,12 +1,13 @@
 //! Runs the admission chain, with the watch caches as its view of the cluster.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kontiki_auth::admission::PLUGINS;
 use kontiki_auth::authentication::user;
 use kontiki_auth::authorization;
 use kontiki_auth::authorization::node::NoPods;
+use kontiki_auth::authorization::rbac::Roles;
 use kontiki_auth::authorization::{Attributes as Request, ResourceRequest, authorize};
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, pod_security};
 use kontiki_kinds::catalog::{self, Claim, User};
@@ -15,8 +16,10 @@ use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
+use super::caches::Caches;
 use super::hooks::Phase;
-use super::{Api, ObjectKey, WriteOptions, core_kind};
+use super::{ObjectKey, WriteOptions, core_kind, roles};
+use crate::apiserver::conversion::Converter;
 use crate::apiserver::watch_cache::{Entry, WatchCache};
 
 #[derive(Debug)]
@@ -25,7 +28,24 @@ pub(super) struct Phases {
     validating: Phase,
 }
 
-impl Api {
+/// Decides whether a write may happen, and completes its object.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    pub(super) caches: Arc<Caches>,
+    pub(super) converter: Converter,
+    pod_security: pod_security::Settings,
+    pub(super) roles: OnceLock<Arc<dyn Roles>>,
+    pub(super) default_roles: Arc<roles::Defaults>,
+    /// Set once all caches that admission reads are filled.
+    phases: OnceLock<Phases>,
+}
+
+impl Admission {
+    pub(super) fn new(caches: Arc<Caches>, converter: Converter, pod_security: pod_security::Settings) -> Self {
+        let (roles, default_roles, phases) = Default::default();
+        Self { caches, converter, pod_security, roles, default_roles, phases }
+    }
+
     /// Lets admission complete an object: plugins first, then policies, then webhooks.
     ///
     /// # Errors
@@ -100,7 +120,7 @@ impl Api {
                 continue;
             }
             for (group, resource) in plugin.reads() {
-                self.cache(catalog::kind(group, resource)).wait_for_latest().await?;
+                self.caches.cache(catalog::kind(group, resource)).wait_for_latest().await?;
             }
             run(*plugin)?;
         }
@@ -114,7 +134,7 @@ impl Api {
             return write.old.map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
         }
         let Some(namespace) = write.namespace else { return Ok(()) };
-        let cache = self.cache(core_kind("namespaces"));
+        let cache = self.caches.cache(core_kind("namespaces"));
         let check = || match cache.get(namespace) {
             None => check_namespace(write.kind, namespace, write.name, NamespaceState::Missing),
             Some(entry) if write.operation == Operation::Create && write.subresource.is_empty() => {
@@ -135,18 +155,19 @@ impl Api {
 
     /// Admission never decides on an empty cache. One that has been filled stays so.
     async fn wait_for_view(&self) -> Result<&Phases, ApiError> {
-        if let Some(phases) = self.inner.phases.get() {
+        if let Some(phases) = self.phases.get() {
             return Ok(phases);
         }
-        let cache = |resource: &str| self.cache(catalog::kind("admissionregistration.k8s.io", resource));
+        let cache = |resource: &str| self.caches.cache(catalog::kind("admissionregistration.k8s.io", resource));
         let phases = Phases { mutating: Phase::new("mutating", cache), validating: Phase::new("validating", cache) };
         let read = PLUGINS.iter().flat_map(|plugin| plugin.reads());
-        let mut caches = Vec::from_iter(read.map(|(group, resource)| self.cache(catalog::kind(group, resource))));
+        let mut caches =
+            Vec::from_iter(read.map(|(group, resource)| self.caches.cache(catalog::kind(group, resource))));
         caches.extend(phases.mutating.caches().into_iter().chain(phases.validating.caches()).cloned());
         for cache in caches {
             cache.wait_ready().await?;
         }
-        Ok(self.inner.phases.get_or_init(|| phases))
+        Ok(self.phases.get_or_init(|| phases))
     }
 
     /// Answers what expressions ask about the rights of a user.
@@ -178,13 +199,13 @@ impl Api {
 
     /// The watch cache from which admission reads a resource.
     pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
-        Some(self.cache(self.catalog().with_resource(resource).find(|kind| kind.group == group)?))
+        Some(self.caches.cache(self.caches.catalog().with_resource(resource).find(|kind| kind.group == group)?))
     }
 }
 
-impl View for Api {
+impl View for Admission {
     fn pod_security(&self) -> Option<&pod_security::Settings> {
-        Some(&self.inner.pod_security)
+        Some(&self.pod_security)
     }
 
     fn get(&self, group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Option<Value> {
@@ -207,11 +228,11 @@ impl View for Api {
     }
 
     fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
-        self.cache(catalog::kind(group, resource)).holders(claims)
+        self.caches.cache(catalog::kind(group, resource)).holders(claims)
     }
 
     fn node_label(&self, node: &str, key: &str) -> Option<String> {
-        self.cache(core_kind("nodes")).get(node)?.label(key).map(str::to_owned)
+        self.caches.cache(core_kind("nodes")).get(node)?.label(key).map(str::to_owned)
     }
 
     fn roles(&self) -> Option<&dyn Any> {
@@ -219,7 +240,7 @@ impl View for Api {
     }
 
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
-        let catalog = self.catalog();
+        let catalog = self.caches.catalog();
         let found = catalog.kinds().iter().find(|served| served.kind == kind && served.group == group)?;
         Some((found.resource.clone(), found.namespaced))
     }

@@ -84,7 +84,8 @@ impl Api {
         if !ownership::reads(write, object).is_empty() {
             return Some(of(""));
         }
-        let is_limited = resource_quota::applies(write, self) && !resource_quota::keeps_scopes(write, object);
+        let is_limited =
+            resource_quota::applies(write, self.admission()) && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
             return write.namespace.filter(|_| is_limited).map(of);
         }
@@ -122,7 +123,7 @@ impl Api {
         requested: &Value,
     ) -> Result<(Value, Outcome), ApiError> {
         let kind = commit.key.kind;
-        let cache = self.viewed(&kind.group, &kind.resource).ok_or_else(ApiError::unknown_resource)?;
+        let cache = self.inner.admission.viewed(&kind.group, &kind.resource).ok_or_else(ApiError::unknown_resource)?;
         let others = ownership::reads(commit.write, requested);
         let (mut turn, mut is_retry) = (fence.enter().await, false);
         // Only a leader refuses: what a round has reserved may be counted twice, or never be stored.
@@ -169,7 +170,7 @@ impl Api {
     ) -> Result<Value, ApiError> {
         let Commit { key, write, ctx, .. } = *commit;
         let (strategy, namespace) = (&key.kind.strategy, key.namespace.unwrap_or_default());
-        let quotas = resource_quota::quotas(write, self);
+        let quotas = resource_quota::quotas(write, self.admission());
         let usage = if quotas.is_empty() {
             Usage::of(key.kind, requested)
         } else {
@@ -177,7 +178,7 @@ impl Api {
             reserved.usage(namespace).for_each(|usage| present.add(usage));
             resource_quota::check(write, requested, &quotas, &present)?
         };
-        ownership::check(write, requested, self, &self.inner.ranges)?;
+        ownership::check(write, requested, self.admission(), &self.inner.ranges)?;
         let mut object = requested.clone();
         if strategy.allocates(&object) {
             let own = write.old.map(|_| key.cache_key());
@@ -211,10 +212,17 @@ impl Api {
         let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
         preconditions.extend(with_these_keys);
         let new = Some((object, bytes));
-        Ok(match self.transact(Transaction { key, options, old: write.old, new, expected, preconditions }).await? {
-            Written::Done(revision) => Some(Outcome::Stored(revision)),
-            Written::Conflict(_) => Some(Outcome::Conflict),
-            Written::PreconditionFailed => None,
-        })
+        Ok(
+            match self
+                .inner
+                .journal
+                .transact(Transaction { key, options, old: write.old, new, expected, preconditions })
+                .await?
+            {
+                Written::Done(revision) => Some(Outcome::Stored(revision)),
+                Written::Conflict(_) => Some(Outcome::Conflict),
+                Written::PreconditionFailed => None,
+            },
+        )
     }
 }

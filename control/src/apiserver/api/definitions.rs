@@ -13,7 +13,7 @@ use kontiki_kinds::catalog::{Catalog, Kind, kind};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::Api;
+use super::caches::Caches;
 use crate::apiserver::watch_cache::WatchCache;
 
 /// The kind CustomResourceDefinition.
@@ -22,7 +22,7 @@ pub(crate) fn definition_kind() -> &'static Arc<Kind> {
     kind("apiextensions.k8s.io", "customresourcedefinitions")
 }
 
-impl Api {
+impl Caches {
     /// The watch cache of definitions.
     pub(crate) fn definitions(&self) -> Arc<WatchCache> {
         self.cache(definition_kind())
@@ -53,7 +53,7 @@ impl Api {
 
     /// Registers the definitions in the watch cache.
     pub(crate) fn register(&self) {
-        let mut known = self.inner.known_definitions.lock();
+        let mut known = self.known_definitions.lock();
         let definitions = self.definitions().all();
         let mut has_changed = false;
         for entry in &definitions {
@@ -72,7 +72,7 @@ impl Api {
     /// Registers a definition that has just been written, before the watch cache has it.
     pub(crate) fn register_written(&self, definition: &Value) {
         let Ok(revision) = meta(definition, "resourceVersion").parse() else { return };
-        let mut known = self.inner.known_definitions.lock();
+        let mut known = self.known_definitions.lock();
         let name = meta(definition, "name");
         if known.revision(name).is_some_and(|seen| seen < revision) {
             let has_changed = contained(|| known.insert(name, revision, &definition.to_string().into()));
@@ -82,7 +82,7 @@ impl Api {
 
     /// Reads the known definitions.
     pub(crate) fn with_definitions<T>(&self, read: impl FnOnce(&KnownDefinitions) -> T) -> T {
-        read(&self.inner.known_definitions.lock())
+        read(&self.known_definitions.lock())
     }
 
     /// Under the lock of the known definitions, so that no older catalog replaces a newer one.

@@ -16,7 +16,7 @@ use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::Api;
+use super::admission::Admission;
 use super::hooks::{Hook, Phase};
 
 /// What a mutating hook has done with the object.
@@ -35,7 +35,7 @@ struct Seen<'a> {
     old: Option<Cow<'a, Value>>,
 }
 
-impl Api {
+impl Admission {
     /// Runs the mutating hooks one by one. If any changes the object, the plugins run again, and then the hooks that ask for it
     /// and have not seen the result.
     pub(super) async fn run_mutating(
@@ -159,7 +159,7 @@ impl Api {
     /// The served versions of a kind, some of which may be in another group.
     fn versions(&self, written: &Kind) -> Vec<Arc<Kind>> {
         let is_same = |other: &&Arc<Kind>| other.kind == written.kind && other.storage_prefix == written.storage_prefix;
-        self.catalog().with_resource(&written.resource).filter(is_same).cloned().collect()
+        self.caches.catalog().with_resource(&written.resource).filter(is_same).cloned().collect()
     }
 
     async fn convert<'a>(&self, from: &Kind, to: &Kind, object: &'a Value) -> Result<Cow<'a, Value>, ApiError> {
@@ -167,7 +167,7 @@ impl Api {
         if object["kind"] != from.kind {
             return Ok(Cow::Borrowed(object));
         }
-        Ok(Cow::Owned(self.inner.converter.between(from, to, object).await?))
+        Ok(Cow::Owned(self.converter.between(from, to, object).await?))
     }
 }
 

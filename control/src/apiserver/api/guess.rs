@@ -57,7 +57,12 @@ impl Api {
     /// The cached object, unless it is known to be stale.
     pub(super) fn guess(&self, key: ObjectKey<'_>) -> Option<Base> {
         let written = self.inner.recent_writes.slot(key).load(Ordering::Relaxed);
-        let entry = self.open_cache(key.kind).filter(|cache| cache.revision() >= written)?.get(&key.cache_key())?;
+        let entry = self
+            .inner
+            .caches
+            .open_cache(key.kind)
+            .filter(|cache| cache.revision() >= written)?
+            .get(&key.cache_key())?;
         Some(Base { object: entry.object(), revision: entry.revision, stored: None })
     }
 

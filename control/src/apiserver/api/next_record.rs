@@ -3,12 +3,13 @@
 //! They hold no seat, so they share one watch on the store. It is closed while nobody asks.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Api;
+use super::journal::Journal;
 use crate::history::record::PREFIX;
 use crate::limits;
 use crate::storage::StoreFailure;
@@ -20,18 +21,18 @@ pub(super) struct NewestRecord {
     is_awaited: Notify,
 }
 
-impl Api {
+impl Journal {
     /// Returns when there may be a record after `revision`.
     pub(crate) async fn next_record(&self, revision: i64) {
-        let newest = &self.inner.newest_record;
+        let newest = &self.newest_record;
         let mut told = newest.revision.subscribe();
         newest.is_awaited.notify_one();
         // `self` keeps the sender.
         let _ = told.wait_for(|newest| *newest > revision).await;
     }
 
-    pub(crate) async fn follow_history(self, shutdown: CancellationToken) {
-        let newest = &self.inner.newest_record;
+    pub(crate) async fn follow_history(self: Arc<Self>, shutdown: CancellationToken) {
+        let newest = &self.newest_record;
         let following = async || loop {
             let Err(failure) = self.watch_records().await;
             tracing::debug!(%failure, "the watch on the history ended");
@@ -57,15 +58,15 @@ impl Api {
     }
 
     async fn watch_records(&self) -> Result<Infallible, StoreFailure> {
-        let mut watch = self.inner.storage.watch(PREFIX, 0).await?;
+        let mut watch = self.storage.watch(PREFIX, 0).await?;
         loop {
             let batch = watch.next().await.map_err(|ended| {
-                self.inner.storage.leave_current_endpoint();
+                self.storage.leave_current_endpoint();
                 StoreFailure::Unavailable(ended.to_string())
             })?;
             // Any revision before the watch may have had a record.
             if !batch.is_progress {
-                self.inner.newest_record.revision.send_replace(watch.position.revision);
+                self.newest_record.revision.send_replace(watch.position.revision);
             }
         }
     }

@@ -10,6 +10,7 @@ use kontiki_kinds::catalog::{Catalog, Kind};
 use kontiki_schema::status::{ApiError, qualified_resource};
 use serde_json::Value;
 
+use super::journal::Journal;
 use super::{Api, ObjectKey};
 use crate::history::record::{Pool, RecordKey};
 use crate::history::{Change, Subject, Verb, Write};
@@ -25,9 +26,9 @@ pub(crate) struct Listed {
     key: Bytes,
 }
 
-impl Api {
+impl Journal {
     pub(crate) fn keeps_history(&self) -> bool {
-        self.inner.recorder.budget > 0
+        self.recorder.budget > 0
     }
 
     /// The records since a time whose subject is wanted, oldest first.
@@ -38,8 +39,8 @@ impl Api {
     ) -> Result<Vec<Listed>, ApiError> {
         let mut listed = Vec::new();
         for pool in Pool::ALL {
-            let start = pool.start(since_us.max(self.inner.recorder.oldest_kept_us()));
-            for (key, version) in self.inner.storage.keys(pool.prefix(), &start).await? {
+            let start = pool.start(since_us.max(self.recorder.oldest_kept_us()));
+            for (key, version) in self.storage.keys(pool.prefix(), &start).await? {
                 let record = RecordKey::decode(&key).filter(|record| is_wanted(&record.subject));
                 // A copy, which does not hold on to the whole response.
                 listed.extend(record.map(|record| Listed { version, record, key: Bytes::copy_from_slice(&key) }));
@@ -51,9 +52,9 @@ impl Api {
 
     /// Those that have been trimmed meanwhile are missing.
     pub(crate) async fn read_records(&self, listed: &[Listed]) -> Result<Vec<Change>, ApiError> {
-        let reads = Vec::from_iter(listed.iter().map(|listed| self.inner.storage.get(listed.key.clone())));
+        let reads = Vec::from_iter(listed.iter().map(|listed| self.storage.get(listed.key.clone())));
         let values: Vec<_> = futures::stream::iter(reads).buffered(limits::RECORDS_READS_AT_ONCE).try_collect().await?;
-        let catalog = self.catalog();
+        let catalog = self.caches.catalog();
         let change = |(Listed { version, record, .. }, (stored, _)): (&Listed, (Option<Stored>, i64))| {
             let time = Timestamp::from_microsecond(record.unix_us.try_into().ok()?).ok()?;
             let write = self.open_record(&catalog, &record.subject, &stored?);
@@ -65,7 +66,7 @@ impl Api {
     fn open_record(&self, catalog: &Catalog, subject: &Subject, stored: &Stored) -> Write {
         let kind = versions(catalog, &subject.resource).next();
         let plain = match kind {
-            Some(kind) => self.inner.storage.encryption().try_open(kind, stored),
+            Some(kind) => self.storage.encryption().try_open(kind, stored),
             None => Some(stored.value.clone()),
         };
         plain.and_then(|plain| serde_json::from_slice(&plain).ok()).unwrap_or_else(|| Write {
@@ -79,7 +80,9 @@ impl Api {
             omitted: Some("this server cannot decrypt its record".to_owned()),
         })
     }
+}
 
+impl Api {
     /// The object as it is now, in the API version of its newest change if that is still served.
     pub(crate) async fn present(
         &self,

@@ -2,6 +2,7 @@
 //!
 //! A write never fails for its record: one that is too large loses its content, and a full store deletes without one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::{Api, ObjectKey, WriteOptions};
+use super::journal::Journal;
+use super::{ObjectKey, WriteOptions};
 use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
 use crate::history::{Subject, Verb, Write, delta};
 use crate::storage::{Precondition, StoreFailure, Written};
@@ -53,7 +55,7 @@ pub(super) struct Transaction<'a> {
     pub preconditions: Vec<Precondition>,
 }
 
-impl Api {
+impl Journal {
     pub(super) async fn transact(&self, mut transaction: Transaction<'_>) -> Result<Written, ApiError> {
         let (record, own) = (self.record(&transaction).await, transaction.preconditions.len());
         transaction.preconditions.extend(record);
@@ -61,7 +63,7 @@ impl Api {
         let value = new.map(|(_, bytes)| bytes);
         let ttl_s = key.kind.strategy.storage_ttl_s().filter(|_| value.is_some()).unwrap_or(0);
         let write =
-            |conditions| self.inner.storage.write(key.storage_key().into(), value.clone(), expected, conditions, ttl_s);
+            |conditions| self.storage.write(key.storage_key().into(), value.clone(), expected, conditions, ttl_s);
         Ok(match write(&preconditions).await {
             Err(failure) if preconditions.len() > own && is_for_size(&failure, value.is_none()) => {
                 write(&preconditions[..own]).await?
@@ -72,7 +74,7 @@ impl Api {
 
     /// What stores the record, if the write gets one.
     async fn record(&self, transaction: &Transaction<'_>) -> Vec<Precondition> {
-        let (recorder, key) = (&self.inner.recorder, transaction.key);
+        let (recorder, key) = (&self.recorder, transaction.key);
         if recorder.budget == 0 {
             return Vec::new();
         }
@@ -92,8 +94,7 @@ impl Api {
         let (pool, size) = (Pool::of(key.kind, object), plain.len());
         let path = RecordKey { pool, unix_us, size, is_automatic: write.is_automatic(), subject }.encode();
         // Only a deletion gets this far without the key.
-        let Ok((value, fence)) = self.inner.storage.encryption().seal(key.kind, path.as_bytes(), plain.into()).await
-        else {
+        let Ok((value, fence)) = self.storage.encryption().seal(key.kind, path.as_bytes(), plain.into()).await else {
             return Vec::new();
         };
         recorder.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
@@ -104,8 +105,8 @@ impl Api {
     }
 
     /// Keeps the history within its age and size. Every server does, since only it knows how much it has added.
-    pub(crate) async fn trim_history(self, shutdown: CancellationToken) {
-        let recorder = &self.inner.recorder;
+    pub(crate) async fn trim_history(self: Arc<Self>, shutdown: CancellationToken) {
+        let recorder = &self.recorder;
         let work = async {
             // Waits first: a machine that has just started may not know the time yet.
             let mut deadline = Box::pin(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
@@ -129,7 +130,7 @@ impl Api {
     }
 
     async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
-        let (storage, recorder) = (&self.inner.storage, &self.inner.recorder);
+        let (storage, recorder) = (&self.storage, &self.recorder);
         let keys = Vec::from_iter(storage.keys(pool.prefix(), pool.prefix()).await?.into_iter().map(|(key, _)| key));
         match last_expired(&keys, recorder.oldest_kept_us(), recorder.budget) {
             Some(last) => storage.delete_through(pool.prefix(), last).await,

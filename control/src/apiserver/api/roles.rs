@@ -9,7 +9,8 @@ use kontiki_auth::authorization::rbac::{Binding, Policy, Roles, Rules};
 use kontiki_kinds::catalog::{Kind, User, kind};
 use parking_lot::RwLock;
 
-use super::{Api, RBAC};
+use super::admission::Admission;
+use super::caches::RBAC;
 use crate::apiserver::watch_cache::index::{Index, parse};
 use crate::apiserver::watch_cache::{Entry, WatchCache};
 
@@ -31,7 +32,7 @@ impl Default for Defaults {
     }
 }
 
-impl Api {
+impl Admission {
     /// Always as recent as the watch caches.
     #[must_use]
     pub(crate) fn policy(&self) -> &dyn Roles {
@@ -39,22 +40,22 @@ impl Api {
     }
 
     pub(super) fn stored_roles(&self) -> &Arc<dyn Roles> {
-        self.inner.roles.get_or_init(|| {
+        self.roles.get_or_init(|| {
             let [cluster_bindings, cluster_roles, bindings, roles] =
-                RBAC.map(|(group, resource)| self.cache(kind(group, resource)));
-            let defaults = self.inner.default_roles.clone();
+                RBAC.map(|(group, resource)| self.caches.cache(kind(group, resource)));
+            let defaults = self.default_roles.clone();
             Arc::new(StoredRoles { cluster_bindings, cluster_roles, bindings, roles, defaults })
         })
     }
 
     /// Tells that the default roles have been stored.
     pub(crate) fn set_default_roles_stored(&self) {
-        *self.inner.default_roles.0.write() = None;
+        *self.default_roles.0.write() = None;
     }
 
     #[must_use]
     pub(crate) fn has_default_roles(&self) -> bool {
-        self.inner.default_roles.0.read().is_none()
+        self.default_roles.0.read().is_none()
     }
 }
 

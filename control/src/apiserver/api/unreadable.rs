@@ -51,14 +51,14 @@ impl Api {
     /// One reason for each watch cache that has objects without a key.
     #[must_use]
     pub(crate) fn undecryptable(&self) -> Vec<String> {
-        let caches = self.inner.caches.read();
-        let failures = caches.values().flatten().filter_map(|open| open.cache.check_decryptable(|_| true).err());
+        let caches = self.inner.caches.all();
+        let failures = caches.iter().filter_map(|cache| cache.check_decryptable(|_| true).err());
         failures.map(|failure| failure.to_string()).collect()
     }
 
     /// Removes the unreadable objects of a namespace that is about to vanish. Its controller could not list them.
     pub(super) async fn remove_unreadable(&self, namespace: &str) -> Result<(), ApiError> {
-        let caches: Vec<_> = self.inner.caches.read().values().flatten().map(|open| open.cache.clone()).collect();
+        let caches = self.inner.caches.all();
         for cache in caches {
             for key in cache.unreadable(Some(namespace)) {
                 let key = format!("{}{key}", cache.prefix());

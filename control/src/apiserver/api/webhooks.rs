@@ -12,7 +12,7 @@ use kontiki_schema::cel::Budget;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::Api;
+use super::admission::Admission;
 use crate::clock;
 
 const TIMEOUT_S_DEFAULT: u64 = 10;
@@ -24,7 +24,7 @@ pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
     async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String>;
 }
 
-impl Api {
+impl Admission {
     /// Calls a webhook, and returns its patch.
     ///
     /// # Errors
@@ -43,7 +43,7 @@ impl Api {
             let why = format!("admission webhook {name:?} does not support dry run");
             return Err(ApiError::bad_request(why));
         }
-        let Some(webhooks) = self.inner.converter.webhooks() else {
+        let Some(webhooks) = self.converter.webhooks() else {
             return failed("the server is starting".to_owned());
         };
         let uid = clock::new_uid();

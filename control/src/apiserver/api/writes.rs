@@ -142,13 +142,13 @@ impl Api {
         options.track(kind, None, &mut object, &ctx.now);
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
-        self.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
+        self.inner.admission.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
         // Admission may have chosen another name.
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
         let object = verbs::finish_create(kind, object, &ctx)?;
-        self.validate(options, &write, &object).await?;
+        self.inner.admission.validate(options, &write, &object).await?;
         unversioned?;
         match self.commit(Commit { key, options, write: &write, ctx: &ctx, expected: 0 }, object).await? {
             Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
@@ -219,7 +219,7 @@ impl Api {
         let mut new = verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
         let write = options.attributes(Operation::Update, key, Some(old));
         options.track(kind, Some(old), &mut new, &ctx.now);
-        self.mutate(options, &write, &mut new).await?;
+        self.inner.admission.mutate(options, &write, &mut new).await?;
         let mut update = verbs::finish_update(kind, old, new, target)?;
         if let Update::Unchanged = update {
             let Some(stored) = self.confirm(key, base).await? else { return Ok(None) };
@@ -230,7 +230,7 @@ impl Api {
         }
         // Also without a change, because the response shows the object.
         let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { old };
-        self.validate(options, &write, checked).await?;
+        self.inner.admission.validate(options, &write, checked).await?;
         Ok(Some(update))
     }
 
@@ -282,7 +282,7 @@ impl Api {
             preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
         }
         let (old, expected) = (Some(&base.object), base.revision);
-        self.transact(Transaction { key, options, old, new: None, expected, preconditions }).await
+        self.inner.journal.transact(Transaction { key, options, old, new: None, expected, preconditions }).await
     }
 
     /// Stores an object that is marked for deletion. It needs no quota, and takes no addresses.
@@ -295,7 +295,10 @@ impl Api {
     ) -> Result<Written, ApiError> {
         let (bytes, fence) = self.seal(key, self.inner.converter.encode(key.kind, new).await?).await?;
         let (old, new, preconditions) = (Some(&base.object), Some((new, bytes)), Vec::from_iter(fence));
-        self.transact(Transaction { key, options, old, new, expected: base.revision, preconditions }).await
+        self.inner
+            .journal
+            .transact(Transaction { key, options, old, new, expected: base.revision, preconditions })
+            .await
     }
 
     /// Encodes an object for the store, and checks its size.
@@ -364,8 +367,8 @@ impl Api {
             options: &given,
             ..options.attributes(Operation::Delete, key, Some(old))
         };
-        self.mutate(options, &write, &mut old.clone()).await?;
-        self.validate(options, &write, old).await?;
+        self.inner.admission.mutate(options, &write, &mut old.clone()).await?;
+        self.inner.admission.validate(options, &write, old).await?;
         verbs::delete(key.kind, old, deletion, &clock::context(&options.user))
     }
 

@@ -17,19 +17,23 @@ use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{flag, text};
 use kontiki_schema::status::ApiError;
+use parking_lot::RwLock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
-use super::outgoing::Destination;
+use super::backends::Backends;
+use super::backends::outgoing::Destination;
 use super::route::{ResourcePath, Route};
-use super::{Call, HandlerResult, HttpServer};
+use super::{Call, HandlerResult};
+use crate::apiserver::api::Api;
 
 /// By name: `<version>.<group>`.
-pub(super) type ApiServices = BTreeMap<String, Arc<ApiService>>;
+pub(crate) type ApiServices = BTreeMap<String, Arc<ApiService>>;
 
 /// An APIService, and what this server knows of its server.
 #[derive(Debug)]
-pub(super) struct ApiService {
+pub(crate) struct ApiService {
     pub(super) spec: Value,
     /// The outcome of the last check. `None` before the first one, and for a local APIService.
     checked: Option<Result<Published, String>>,
@@ -83,9 +87,17 @@ impl ApiService {
     }
 }
 
-impl HttpServer {
+/// Knows the APIServices, and forwards their requests.
+pub(crate) struct Aggregator {
+    pub api: Api,
+    pub backends: Arc<Backends>,
+    pub api_services: RwLock<ApiServices>,
+    pub shutdown: CancellationToken,
+}
+
+impl Aggregator {
     pub(super) fn api_services(&self) -> ApiServices {
-        self.inner.api_services.read().clone()
+        self.api_services.read().clone()
     }
 
     /// The APIService whose server answers for a route, if that is another one.
@@ -97,7 +109,7 @@ impl HttpServer {
             Route::OpenApi(path) => path.strip_prefix("apis/")?.split_once('/')?,
             _ => return None,
         };
-        self.inner.api_services.read().get(&format!("{version}.{group}")).filter(|service| service.is_remote()).cloned()
+        self.api_services.read().get(&format!("{version}.{group}")).filter(|service| service.is_remote()).cloned()
     }
 
     /// Forwards a request to the server of an APIService. Fails at once if that is known to be unavailable.
@@ -112,7 +124,7 @@ impl HttpServer {
         request.headers_mut().remove(AUTHORIZATION);
         name_user(request.headers_mut(), &call.user);
         let destination = service.destination().map_err(unavailable)?;
-        Ok(self.send_out(&destination, request).await.map_err(unavailable)?.map(Body::new))
+        Ok(self.backends.send_out(&destination, request).await.map_err(unavailable)?.map(Body::new))
     }
 }
 

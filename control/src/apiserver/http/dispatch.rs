@@ -31,7 +31,7 @@ const DECISION: &str = "authorization.k8s.io/decision";
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// The state of a request that outlives its handler, even one that fails or panics.
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     /// Sent as `Audit-Id`.
     pub id: String,
     pub peer: Peer,
@@ -124,9 +124,10 @@ impl HttpServer {
                 return self.own_api(what, &user, &attributes, &query, &body).boxed().await;
             }
             let _seat = self.inner.seats.take(&user, &attributes).await?;
-            let response = self.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await?;
+            let response =
+                self.inner.joins.kontiki_api(&parts.method, what, (&user, exchange.peer.address()), &body).await?;
             if what == "renew" {
-                self.confirm_certificate(&exchange.peer).await?;
+                self.inner.gate.confirm_certificate(&exchange.peer).await?;
             }
             return Ok(response);
         }
@@ -167,18 +168,18 @@ impl HttpServer {
         body: &[u8],
     ) -> HandlerResult {
         if what == "status" || !is_in(user, AUTHENTICATED) {
-            self.authorize(user, request).await?;
+            self.inner.gate.authorize(user, request).await?;
         }
         let seat = || self.inner.seats.take(user, request);
         match (request.verb(), what) {
-            ("get", "history/next") => self.next_change(query).await,
+            ("get", "history/next") => self.inner.history.next_change(query).await,
             ("get", "history") => {
                 let _seat = seat().await?;
-                self.history(user, query).await
+                self.inner.history.history(user, query).await
             }
             ("get", "status") => {
                 let _seat = seat().await?;
-                self.overview().await
+                self.inner.monitoring.overview().await
             }
             ("post", "undo") => self.undo(user, request, body).await,
             _ => Err(ApiError::method_not_allowed()),
@@ -193,18 +194,20 @@ impl HttpServer {
         exchange: &Exchange,
     ) -> Result<(User, Option<Credentials>), ApiError> {
         let authenticated = match &exchange.peer {
-            Peer::Tls { .. } => {
-                self.authenticate(&mut parts.headers, &exchange.peer).await.map(|(user, found)| (user, Some(found)))
-            }
+            Peer::Tls { .. } => self
+                .inner
+                .gate
+                .authenticate(&mut parts.headers, &exchange.peer)
+                .await
+                .map(|(user, found)| (user, Some(found))),
             Peer::InProcess(user) => Ok((user.clone(), None)),
         };
         let nobody = User::default();
         let caller = authenticated.as_ref().map_or(&nobody, |(user, _)| user);
-        let trail =
-            self.inner.access.audit.as_ref().and_then(|log| Trail::start(log, exchange, parts, caller, request));
+        let trail = self.inner.audit.as_ref().and_then(|log| Trail::start(log, exchange, parts, caller, request));
         let trail = trail.map(|trail| exchange.trail.get_or_init(|| trail));
         let (caller, credentials) = authenticated?;
-        let impersonated = self.impersonate(&caller, &parts.headers).await?;
+        let impersonated = self.inner.gate.impersonate(&caller, &parts.headers).await?;
         if let (Some(trail), Some(user)) = (trail, &impersonated) {
             trail.impersonates(user);
         }
@@ -223,13 +226,13 @@ impl HttpServer {
     /// Waits for a seat, authorizes the request and passes it to its handler.
     async fn run(&self, call: Call, found: &Route, request: &Attributes<'_>, body: Body) -> HandlerResult {
         let seat = self.inner.seats.take(&call.user, request).await?;
-        let authorized = self.authorize(&call.user, request).await;
+        let authorized = self.inner.gate.authorize(&call.user, request).await;
         call.audit.set(DECISION, if authorized.is_ok() { "allow" } else { "forbid" });
         authorized?;
-        let response = match (self.aggregated(found), found) {
-            (Some(service), _) => self.forward(&service, call, body).await?,
-            (None, Route::Resource(path)) => self.resource(call, path, request.verb(), body).await?,
-            (None, _) => return self.document(&call, found).await,
+        let response = match (self.inner.aggregator.aggregated(found), found) {
+            (Some(service), _) => self.inner.aggregator.forward(&service, call, body).await?,
+            (None, Route::Resource(path)) => self.inner.resources.resource(call, path, request.verb(), body).await?,
+            (None, _) => return self.inner.documents.document(&call, found).await,
         };
         Ok(if seats::is_long_running(request) { response } else { seats::seated(response, seat) })
     }

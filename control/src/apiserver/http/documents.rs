@@ -7,14 +7,19 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
 use http::{Response, StatusCode};
 use kontiki_auth::authentication::token;
+use kontiki_auth::authentication::token::SigningKey;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::aggregation::Aggregator;
 use super::discovery::Group;
+use super::monitoring::Monitoring;
 use super::route::Route;
-use super::{Call, HandlerResult, HttpServer, discovery, gzip, negotiate, respond};
+use super::{Call, HandlerResult, discovery, gzip, negotiate, respond};
+use crate::apiserver::api::Api;
 use crate::apiserver::openapi::{DocumentId, Encoding, OpenApi};
 
 /// What `/` lists besides the API groups.
@@ -33,21 +38,30 @@ const FIXED_PATHS: [&str; 12] = [
     "/version",
 ];
 
-impl HttpServer {
+pub(super) struct Documents {
+    pub api: Api,
+    pub aggregator: Arc<Aggregator>,
+    pub monitoring: Arc<Monitoring>,
+    pub signing_key: Arc<SigningKey>,
+    /// Of the current catalog.
+    pub openapi: Mutex<Option<(Arc<Catalog>, Arc<OpenApi>)>>,
+}
+
+impl Documents {
     pub(super) async fn document(&self, call: &Call, found: &Route) -> HandlerResult {
         let plain = |value| Ok(respond::json(StatusCode::OK, &value));
-        let catalog = self.inner.api.catalog();
+        let catalog = self.api.catalog();
         match found {
-            Route::Health => Ok(self.health(call).await),
-            Route::Metrics => Ok(self.metrics()),
+            Route::Health => Ok(self.monitoring.health(call).await),
+            Route::Metrics => Ok(self.monitoring.metrics()),
             Route::OpenIdConfiguration => plain(token::openid_configuration()),
             Route::OpenIdKeys => {
-                let keys = respond::encoded(&self.inner.access.signing_key.key_set());
+                let keys = respond::encoded(&self.signing_key.key_set());
                 Ok(respond::bytes(StatusCode::OK, HeaderValue::from_static("application/jwk-set+json"), keys))
             }
             Route::Version => plain(version()),
             Route::Root => {
-                let mut paths = discovery::paths(&discovery::groups(&catalog, &self.api_services()));
+                let mut paths = discovery::paths(&discovery::groups(&catalog, &self.aggregator.api_services()));
                 paths.extend(FIXED_PATHS.map(str::to_owned));
                 paths.sort_unstable();
                 plain(json!({"paths": paths}))
@@ -57,7 +71,7 @@ impl HttpServer {
                 None => plain(discovery::core_versions(call.host())),
             },
             Route::Groups => {
-                let services = self.api_services();
+                let services = self.aggregator.api_services();
                 let groups = discovery::groups(&catalog, &services);
                 match negotiate::aggregated(&call.headers) {
                     Some(version) => Ok(aggregated(&catalog, &groups, version)),
@@ -65,7 +79,7 @@ impl HttpServer {
                 }
             }
             Route::Group(name) => {
-                let group = discovery::group(&discovery::groups(&catalog, &self.api_services()), name);
+                let group = discovery::group(&discovery::groups(&catalog, &self.aggregator.api_services()), name);
                 group.map_or_else(|| Ok(page_not_found()), plain)
             }
             Route::Resources { group, version } => {
@@ -90,7 +104,7 @@ impl HttpServer {
     fn openapi_index(&self) -> Value {
         let mut index = self.open_api().index();
         let paths = index["paths"].as_object_mut().expect("the index has paths");
-        for service in self.api_services().values().filter(|service| service.is_remote()) {
+        for service in self.aggregator.api_services().values().filter(|service| service.is_remote()) {
             let path = format!("apis/{}/{}", service.group(), service.version());
             match service.published().and_then(|published| published.openapi_url.as_ref()) {
                 Some(url) => paths.insert(path, json!({"serverRelativeURL": url})),
@@ -101,8 +115,8 @@ impl HttpServer {
     }
 
     fn open_api(&self) -> Arc<OpenApi> {
-        let catalog = self.inner.api.catalog();
-        let mut current = self.inner.openapi.lock();
+        let catalog = self.api.catalog();
+        let mut current = self.openapi.lock();
         match &*current {
             Some((of, documents)) if Arc::ptr_eq(of, &catalog) => documents.clone(),
             old => {

@@ -4,6 +4,7 @@
 //! creation, because an earlier namespace of that name may have been someone else's.
 
 use std::collections::hash_map::{Entry, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
@@ -13,16 +14,25 @@ use kontiki_kinds::catalog::User;
 use kontiki_kinds::verbs::list::Query as _;
 use kontiki_schema::status::ApiError;
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
-use super::{HandlerResult, HttpServer, respond};
-use crate::apiserver::api::Listed;
+use super::gate::Gate;
+use super::{HandlerResult, respond};
+use crate::apiserver::api::{Api, Listed};
 use crate::history::delta::{essence, mask};
 use crate::history::{Changes, Subject, restore};
 use crate::{clock, limits};
 
 type Query = Vec<(String, String)>;
 
-impl HttpServer {
+pub(super) struct History {
+    pub api: Api,
+    pub gate: Arc<Gate>,
+    /// Ends the wait for a change.
+    pub shutdown: CancellationToken,
+}
+
+impl History {
     pub(super) async fn history(&self, user: &User, query: &Query) -> HandlerResult {
         let text = |name| query.param(name).unwrap_or_default().to_owned();
         let mut subject = Subject { resource: text("resource"), namespace: text("namespace"), name: text("name") };
@@ -30,7 +40,7 @@ impl HttpServer {
         let since = since.map_err(|why| ApiError::bad_request(format!("since: {why}")))?;
         let limit = query.param("limit").map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
         let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;
-        let api = &self.inner.api;
+        let api = &self.api;
         let kind = api.resolve(&mut subject);
         let is_served = subject.resource.is_empty() || kind.is_some();
         let is_placed = !subject.namespace.is_empty() || kind.is_none_or(|kind| !kind.namespaced);
@@ -47,7 +57,7 @@ impl HttpServer {
         let has_all = query.param("automatic") != Some("false");
         listed.retain(|listed| has_all || !listed.record.is_automatic);
         let shown = newest(&listed, limit);
-        let mut changes = api.read_records(shown).await?;
+        let mut changes = api.journal().read_records(shown).await?;
         if is_single
             && has_all
             && let Some(last) = changes.last()
@@ -58,7 +68,7 @@ impl HttpServer {
         for change in &mut changes {
             mask(change.subject.resource == "secrets", &mut change.write.before, &mut change.write.after);
         }
-        let (is_truncated, is_off) = (shown.len() < listed.len(), !api.keeps_history());
+        let (is_truncated, is_off) = (shown.len() < listed.len(), !api.journal().keeps_history());
         Ok(respond::json(StatusCode::OK, &json!(Changes { changes, is_truncated, revision, is_off })))
     }
 
@@ -66,8 +76,8 @@ impl HttpServer {
     pub(super) async fn next_change(&self, query: &Query) -> HandlerResult {
         let after = query.param("after").and_then(|revision| revision.parse().ok());
         let after = after.ok_or_else(|| ApiError::bad_request("after: not a revision"))?;
-        let next = tokio::time::timeout(limits::RECORDS_WAIT_MAX, self.inner.api.next_record(after));
-        self.inner.shutdown.run_until_cancelled(next).await;
+        let next = tokio::time::timeout(limits::RECORDS_WAIT_MAX, self.api.journal().next_record(after));
+        self.shutdown.run_until_cancelled(next).await;
         Ok(respond::json(StatusCode::OK, &respond::success(200)))
     }
 
@@ -81,16 +91,16 @@ impl HttpServer {
     ) -> Result<Vec<Listed>, ApiError> {
         let Subject { resource, namespace, name } = subject;
         let scope = if resource == "namespaces" { name } else { namespace };
-        self.authorize(user, &reading("get", resource, scope, name)).await?;
-        let is_everywhere = self.decide(user, &reading("get", resource, "", name)).await? == Decision::Allowed;
+        self.gate.authorize(user, &reading("get", resource, scope, name)).await?;
+        let is_everywhere = self.gate.decide(user, &reading("get", resource, "", name)).await? == Decision::Allowed;
         // The scope of a kind whose definition is gone is not known.
         let is_it = |other: &Subject| {
             (&other.resource, &other.name) == (resource, name)
                 && (other.namespace == *namespace || (other.namespace.is_empty() && is_everywhere))
         };
-        let mut listed = self.inner.api.list_records(start_us(since), is_it).await?;
+        let mut listed = self.api.journal().list_records(start_us(since), is_it).await?;
         if !is_everywhere {
-            let birth = self.inner.api.namespace_births().await?.get(scope).copied();
+            let birth = self.api.namespace_births().await?.get(scope).copied();
             listed.retain(|listed| birth.is_some_and(|birth| listed.version >= birth));
         }
         Ok(listed)
@@ -104,8 +114,8 @@ impl HttpServer {
                 .iter()
                 .all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
-        let listed = self.inner.api.list_records(start_us(since), matches).await?;
-        let births = self.inner.api.namespace_births().await?;
+        let listed = self.api.journal().list_records(start_us(since), matches).await?;
+        let births = self.api.namespace_births().await?;
         let (mut decisions, mut visible) = (HashMap::new(), Vec::new());
         for listed in listed {
             let Subject { resource, namespace, .. } = &listed.record.subject;
@@ -129,9 +139,8 @@ impl HttpServer {
     ) -> Result<bool, ApiError> {
         Ok(match decisions.entry((resource.to_owned(), namespace.to_owned())) {
             Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(new) => {
-                *new.insert(self.decide(user, &reading("list", resource, namespace, "")).await? == Decision::Allowed)
-            }
+            Entry::Vacant(new) => *new
+                .insert(self.gate.decide(user, &reading("list", resource, namespace, "")).await? == Decision::Allowed),
         })
     }
 }

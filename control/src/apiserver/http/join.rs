@@ -14,7 +14,7 @@ use axum::body::Body;
 use http::{Method, StatusCode};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_api::etcdserverpb as pb;
-use kontiki_auth::authentication::{Credentials, user};
+use kontiki_auth::authentication::user;
 use kontiki_auth::join_token;
 use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
 use kontiki_kinds::catalog::User;
@@ -23,10 +23,10 @@ use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use super::{HandlerResult, HttpServer, respond};
-use crate::apiserver::api::{ObjectKey, core_kind};
+use super::gate::Gate;
+use super::{HandlerResult, respond};
+use crate::apiserver::api::{Api, ObjectKey, core_kind};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
 use crate::cluster_settings::{Flags, conflict_of_joiner};
@@ -51,7 +51,13 @@ pub(crate) struct JoinConfig {
     pub unstarted: Mutex<Unstarted>,
 }
 
-impl HttpServer {
+pub(super) struct Joins {
+    pub api: Api,
+    pub gate: Arc<Gate>,
+    pub config: JoinConfig,
+}
+
+impl Joins {
     /// Handles a request below [`crate::join::client::messages::PATH_PREFIX`]; `what` is the rest of its path.
     pub(super) async fn kontiki_api(
         &self,
@@ -76,13 +82,13 @@ impl HttpServer {
             (&Method::POST, "renew") => {
                 let node_name = node_name(user)?;
                 let RenewRequest { request, address } = read(body)?;
-                let shared = &self.inner.access.join.shared_addresses;
+                let shared = &self.config.shared_addresses;
                 let address = address.filter(|address| is_proven(*address, source, shared));
                 tracing::info!(node = node_name, "renewed a node's certificate");
                 self.grant(node_name, address.as_slice(), &request).await
             }
             (&Method::POST, "authority") => self.compare_authorities(node_name(user)?, read(body)?).await,
-            (&Method::POST, "review") => self.review_certificate(user, body),
+            (&Method::POST, "review") => self.gate.review_certificate(user, body),
             (&Method::GET, "servers") => {
                 node_name(user)?;
                 Ok(json(&Servers { servers: self.servers().await? }))
@@ -119,7 +125,7 @@ impl HttpServer {
         settings: &Flags,
     ) -> HandlerResult {
         self.admit(bootstrap, Role::Server, member_name).await?;
-        let keys = self.inner.access.join.server_keys.as_deref();
+        let keys = self.config.server_keys.as_deref();
         let keys = keys.map(ServerKeys::read).transpose().map_err(ApiError::internal)?.flatten();
         let keys = keys.ok_or_else(|| {
             let why =
@@ -130,7 +136,7 @@ impl HttpServer {
             return Err(ApiError::bad_request("a joining server needs a name and peer URLs"));
         }
         self.check_encryption(settings)?;
-        if let Some(conflict) = conflict_of_joiner(self.inner.api.storage(), settings).await? {
+        if let Some(conflict) = conflict_of_joiner(self.api.storage(), settings).await? {
             return Err(ApiError::new(409, "Conflict", conflict.to_string()));
         }
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
@@ -140,7 +146,7 @@ impl HttpServer {
 
     /// With other keys, a server could not read what the others write, or would store it as plain text.
     fn check_encryption(&self, settings: &Flags) -> Result<(), ApiError> {
-        let own = &self.inner.access.join.encryption;
+        let own = &self.config.encryption;
         // Release 0.2.0 does not say.
         let Some(given) = settings.get(encryption::FLAG).filter(|given| *given != own) else { return Ok(()) };
 
@@ -158,7 +164,7 @@ impl HttpServer {
 
     /// Refuses a server that could not read encrypted values, before it becomes a member.
     async fn check_format(&self, bootstrap: &str, format_max: u16) -> Result<(), ApiError> {
-        if format_max >= FORMAT || !self.inner.api.storage().encryption().has_keys() {
+        if format_max >= FORMAT || !self.api.storage().encryption().has_keys() {
             return Ok(());
         }
         self.admit(bootstrap, Role::Server, "").await?;
@@ -170,11 +176,11 @@ impl HttpServer {
 
     /// A rotation of the CA waits until all nodes are current.
     async fn compare_authorities(&self, node_name: &str, own: Authorities) -> HandlerResult {
-        let trusted = self.inner.access.join.pki.ca_pem();
+        let trusted = self.config.pki.ca_pem();
         let all = fingerprints(trusted);
         let is_current = own.trusted == all && own.issuer.as_ref() == all.first();
         if is_current && all.len() > 1 {
-            record_node(self.inner.api.storage(), node_name, pem::id(trusted)).await?;
+            record_node(self.api.storage(), node_name, pem::id(trusted)).await?;
         }
         Ok(json(&is_current))
     }
@@ -185,7 +191,7 @@ impl HttpServer {
     /// 403 if the token does not admit a machine of this role.
     async fn admit(&self, bootstrap: &str, role: Role, name: &str) -> Result<(), ApiError> {
         let (id, secret) = join_token::parts(bootstrap).unwrap_or_default();
-        let object = self.token_secret(id).await?;
+        let object = self.gate.token_secret(id).await?;
 
         join_token::admit(object.as_ref(), secret, role, Timestamp::now()).map_err(|refusal| {
             tracing::warn!(token = id, %role, name, %refusal, "rejected a join token");
@@ -193,27 +199,9 @@ impl HttpServer {
         })
     }
 
-    /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the token is not valid.
-    pub(super) async fn bootstrap_credentials(&self, id: &str, secret: &str) -> Result<Option<Credentials>, ApiError> {
-        let object = self.token_secret(id).await?;
-        Ok(object.and_then(|object| join_token::credentials(&object, secret, Timestamp::now())))
-    }
-
-    /// Reads from the store, so that revocation takes effect at once on all servers.
-    async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
-        let name = join_token::object_name(id);
-        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(join_token::NAMESPACE), name: &name };
-
-        match self.inner.api.get(key, false).await {
-            Ok(object) => Ok(Some(object)),
-            Err(error) if error.code == 404 => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
     async fn grant(&self, node_name: &str, addresses: &[IpAddr], request: &str) -> HandlerResult {
-        let pki = &self.inner.access.join.pki;
-        let epoch = records::epoch(self.inner.api.storage(), node_name).await?;
+        let pki = &self.config.pki;
+        let epoch = records::epoch(self.api.storage(), node_name).await?;
         let certificate = pki.grant_node(node_name, addresses, epoch, request).map_err(|error| match error {
             PkiError::Certificate(error) => ApiError::bad_request(format!("invalid signing request: {error}")),
             error => ApiError::internal(error),
@@ -223,8 +211,7 @@ impl HttpServer {
     }
 
     async fn is_ready(&self, node_name: &str) -> Result<bool, ApiError> {
-        match self.inner.api.get(ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name }, false).await
-        {
+        match self.api.get(ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name }, false).await {
             Ok(node) => {
                 let conditions = node["status"]["conditions"].as_array();
                 Ok(conditions.into_iter().flatten().any(|one| one["type"] == "Ready" && one["status"] == "True"))
@@ -236,14 +223,14 @@ impl HttpServer {
 
     /// URLs of the running API servers.
     async fn servers(&self) -> Result<Vec<String>, ApiError> {
-        let page = self.inner.api.storage().range(SERVERS, SERVERS, 0, 0).await?;
+        let page = self.api.storage().range(SERVERS, SERVERS, 0, 0).await?;
         let addresses = page.items.iter().filter_map(|stored| std::str::from_utf8(&stored.value).ok());
         Ok(addresses.map(|address| format!("https://{address}")).collect())
     }
 
     /// Adds a member to the store's cluster. Returns its `--initial-cluster`.
     async fn add_member(&self, name: &str, peer_urls: &[String]) -> Result<String, ApiError> {
-        let mut cluster = self.inner.api.storage().cluster();
+        let mut cluster = self.api.storage().cluster();
         let listed = cluster.member_list(pb::MemberListRequest { linearizable: true }).await.map_err(store_failure)?;
         let mut all = members(listed.into_inner().members);
         let refuse = |refusal: members::Refusal| ApiError::new(409, "AlreadyExists", refusal.to_string());
@@ -271,9 +258,9 @@ impl HttpServer {
                 silent.push(member.clone());
             }
         }
-        let abandoned = self.inner.access.join.unstarted.lock().abandoned(&silent, Instant::now());
+        let abandoned = self.config.unstarted.lock().abandoned(&silent, Instant::now());
         for id in abandoned {
-            if self.inner.api.storage().cluster().member_remove(pb::MemberRemoveRequest { id }).await.is_ok() {
+            if self.api.storage().cluster().member_remove(pb::MemberRemoveRequest { id }).await.is_ok() {
                 tracing::warn!(member = format!("{id:x}"), "removed a server that never finished joining");
             }
         }

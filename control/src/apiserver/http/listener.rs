@@ -23,8 +23,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::resources::connect;
 use super::websocket::{self, Framing};
-use super::{HttpServer, Peer, connect, respond, route};
+use super::{HttpServer, Peer, respond, route};
 use crate::limits;
 
 const TIMEOUTS: Timeouts = Timeouts {
@@ -111,7 +112,7 @@ async fn connection(
     tokio::select! {
         // First, so that it knows the certificate as valid before any request does.
         biased;
-        () = server.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
+        () = server.inner.gate.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
         ended = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "connection failed");
@@ -148,7 +149,7 @@ async fn handle(
         upgrades.running.spawn(async move {
             tokio::select! {
                 () = running => {}
-                () = server.certificate_ended(&peer) => {}
+                () = server.inner.gate.certificate_ended(&peer) => {}
             }
             drop(counted);
         });

@@ -28,7 +28,7 @@ const BUCKETS_S: [f64; 23] = [
 const SLI_BUCKETS_SKIPPED: usize = 2;
 
 #[derive(Default)]
-pub(super) struct RequestMetrics {
+pub(crate) struct RequestMetrics {
     hasher: RandomState,
     /// By a keyed hash of 64 bits. Two labels with the same one would share a series, which is too rare to matter.
     series: RwLock<HashMap<u64, Arc<Series>>>,

@@ -67,8 +67,8 @@ impl HttpServer {
             ApiError::new(409, "Conflict", format!("cannot undo {}/{}: {why}", subject.resource, subject.name))
         };
         // The read of the object below must not be ahead of the changes, so they are listed once more after it.
-        let list = || self.records_of(user, subject, Duration::MAX);
-        let changes = api.read_records(newest(&list().await?, usize::MAX)).await?;
+        let list = || self.inner.history.records_of(user, subject, Duration::MAX);
+        let changes = api.journal().read_records(newest(&list().await?, usize::MAX)).await?;
         let Some(last) = changes.last() else {
             return Err(if is_served { refuse("it has no history") } else { unknown_kind(subject) });
         };

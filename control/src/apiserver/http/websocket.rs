@@ -26,8 +26,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 
-use super::connect::is_upgrade;
 use super::protobuf::PROTOBUF;
+use super::resources::connect::is_upgrade;
 use crate::limits;
 
 /// RFC 6455's.

@@ -22,10 +22,9 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{ApiService, ApiServices, Published, name_user};
+use super::{Aggregator, ApiService, ApiServices, Published, name_user};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
-use crate::apiserver::http::HttpServer;
-use crate::apiserver::http::services::SERVICE_NAME_LABEL;
+use crate::apiserver::http::backends::services::SERVICE_NAME_LABEL;
 use crate::apiserver::watch_cache::{Entry, Watcher};
 use crate::limits;
 
@@ -33,14 +32,14 @@ fn api_service_kind() -> &'static Arc<Kind> {
     kind("apiregistration.k8s.io", "apiservices")
 }
 
-impl HttpServer {
+impl Aggregator {
     /// Runs until the server shuts down.
-    pub(crate) async fn watch_availability(self) {
-        self.inner.shutdown.run_until_cancelled(self.follow_api_services()).await;
+    pub(crate) async fn watch_availability(self: Arc<Self>) {
+        self.shutdown.run_until_cancelled(self.follow_api_services()).await;
     }
 
-    async fn follow_api_services(&self) {
-        let cache = self.inner.api.cache(api_service_kind());
+    async fn follow_api_services(self: &Arc<Self>) {
+        let cache = self.api.cache(api_service_kind());
         while cache.wait_ready().await.is_err() {}
         let mut checks = BTreeMap::new();
         loop {
@@ -53,7 +52,7 @@ impl HttpServer {
                     checks.insert(name, AbortOnDropHandle::new(task));
                 }
             }
-            checks.retain(|name, _| self.inner.api_services.read().contains_key(name));
+            checks.retain(|name, _| self.api_services.read().contains_key(name));
             changed(&mut watcher).await;
         }
     }
@@ -62,7 +61,7 @@ impl HttpServer {
     fn register(&self, entries: &[Arc<Entry>]) -> ApiServices {
         let specs = entries.iter().map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
         let specs: BTreeMap<String, Value> = specs.collect();
-        let mut known = self.inner.api_services.write();
+        let mut known = self.api_services.write();
         known.retain(|name, service| specs.get(name) == Some(&service.spec));
         let new = specs.into_iter().filter(|(name, _)| !known.contains_key(name));
         let new: ApiServices = new.map(|(name, spec)| (name, Arc::new(ApiService { spec, checked: None }))).collect();
@@ -70,7 +69,7 @@ impl HttpServer {
         new
     }
 
-    async fn keep_checking(self, name: String, service: Arc<ApiService>) {
+    async fn keep_checking(self: Arc<Self>, name: String, service: Arc<ApiService>) {
         let mut backoff = Backoff::new(limits::AVAILABILITY_RETRY_MIN, limits::AVAILABILITY_INTERVAL);
         loop {
             let mut endpoints = self.watch_endpoints(&service.spec["service"]);
@@ -78,7 +77,7 @@ impl HttpServer {
             let checked = checked.unwrap_or_else(|| Err("the check has panicked".to_owned()));
             let failure = checked.as_ref().err().cloned();
             // Before the status, so that a client who sees `Available` also finds the resources.
-            if let Some(known) = self.inner.api_services.write().get_mut(&name)
+            if let Some(known) = self.api_services.write().get_mut(&name)
                 && known.spec == service.spec
             {
                 let is_lost = failure.is_some() && !matches!(known.checked, Some(Err(_)));
@@ -102,7 +101,7 @@ impl HttpServer {
     }
 
     fn watch_endpoints(&self, reference: &Value) -> Watcher {
-        let slices = self.inner.api.cache(kind("discovery.k8s.io", "endpointslices"));
+        let slices = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
         let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={}", text(reference, "/name")));
         let namespace = text(reference, "/namespace").to_owned();
         Watcher::from_now(slices, Some(namespace), labels.unwrap_or_default(), FieldSelector::default()).0
@@ -125,7 +124,7 @@ impl HttpServer {
         let mut request = Request::get(path).body(Body::empty()).map_err(|error| error.to_string())?;
         name_user(request.headers_mut(), &User::new(APISERVER, vec![MASTERS.to_owned()]));
         let fetching = async {
-            let response = self.send_out(&service.destination()?, request).await?;
+            let response = self.backends.send_out(&service.destination()?, request).await?;
             if response.status() != StatusCode::OK {
                 return Err(format!("bad status from {path}: {}", response.status()));
             }
@@ -143,7 +142,7 @@ impl HttpServer {
             Some(why) => ("False", "FailedDiscoveryCheck", format!("failing or missing response: {why}")),
         };
         let key = ObjectKey { kind: api_service_kind(), namespace: None, name };
-        let cached = self.inner.api.get(key, true).await?;
+        let cached = self.api.get(key, true).await?;
         if available(&cached).is_some_and(|now| now["status"] == status && now["message"] == message.as_str()) {
             return Ok(());
         }
@@ -158,7 +157,7 @@ impl HttpServer {
             }]});
             Ok(new)
         };
-        self.inner.api.modify(key, Target::Status, &options, edit).await.map(drop)
+        self.api.modify(key, Target::Status, &options, edit).await.map(drop)
     }
 }
 

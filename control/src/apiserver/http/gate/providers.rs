@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::HttpServer;
+use super::Gate;
 use crate::{clock, limits};
 
 #[derive(Debug)]
-pub(super) struct KnownProvider {
+pub(crate) struct KnownProvider {
     provider: Provider,
     keys: Mutex<Arc<Keys>>,
     /// When the keys were last requested. Its lock makes sure that only one request does so at a time.
@@ -24,7 +24,7 @@ pub(super) struct KnownProvider {
 }
 
 impl KnownProvider {
-    pub(super) fn new(provider: Provider) -> Self {
+    pub(crate) fn new(provider: Provider) -> Self {
         Self { provider, keys: Mutex::default(), requested: tokio::sync::Mutex::default() }
     }
 
@@ -34,13 +34,13 @@ impl KnownProvider {
     }
 }
 
-impl HttpServer {
+impl Gate {
     /// The identity in a provider's token; `None` if no known provider claims to have issued it.
     ///
     /// # Errors
     /// 401 if the token is not valid.
-    pub(super) async fn foreign_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
-        let providers = &self.inner.access.providers;
+    pub(crate) async fn foreign_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
+        let providers = &self.providers;
         if providers.is_empty() {
             return Ok(None);
         }
@@ -79,7 +79,8 @@ impl HttpServer {
 
     async fn fetch_keys(&self, issuer: &Issuer) -> Result<Keys, String> {
         let get = |url: String| async move {
-            let answer = self.get_json(&url, &issuer.certificate_authority, limits::PROVIDER_ANSWER_SIZE_MAX).await;
+            let answer =
+                self.backends.get_json(&url, &issuer.certificate_authority, limits::PROVIDER_ANSWER_SIZE_MAX).await;
             answer.map_err(|error| format!("{url}: {error}"))
         };
         let well_known = || format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));

@@ -14,18 +14,19 @@ use kontiki_kinds::verbs::table::Include;
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::{Value, json};
 
-use super::body::{self, FieldValidation};
-use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, negotiate, respond};
+use super::Resources;
 use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
+use crate::apiserver::http::body::FieldValidation;
+use crate::apiserver::http::route::ResourcePath;
+use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
 type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);
 
-impl HttpServer {
-    pub(super) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
-        let kind = &self.inner.api.kind(&path.group, &path.version, &path.resource).await?;
+impl Resources {
+    pub(crate) async fn resource(&self, call: Call, path: &ResourcePath, verb: &str, body: Body) -> HandlerResult {
+        let kind = &self.api.caches().kind(&path.group, &path.version, &path.resource).await?;
         if !kind.namespaced && path.namespace.is_some() {
             return Err(ApiError::unknown_resource());
         }
@@ -36,16 +37,16 @@ impl HttpServer {
             check_verb(kind, verb)?;
         }
         if kind.group == metrics::GROUP && path.subresource.is_none() {
-            return self.usage(&call, kind, path).await;
+            return self.backends.usage(&call, kind, path).await;
         }
         if kind.group.is_empty() && kind.resource == "componentstatuses" && path.subresource.is_none() {
-            return self.component_statuses(&call, kind, path.name.as_deref()).await;
+            return self.monitoring.component_statuses(&call, kind, path.name.as_deref()).await;
         }
         if kind.group.is_empty() && kind.resource == "bindings" && path.namespace.is_some() && path.name.is_none() {
             return self.bind(&call, path.namespace.as_deref(), None, body).await;
         }
         if !kind.is_stored() {
-            return self.review(&call, kind, path, body).await;
+            return self.gate.review(&call, kind, path, body).await;
         }
         let namespace = path.namespace.as_deref();
         let Some(name) = path.name.as_deref() else {
@@ -73,10 +74,10 @@ impl HttpServer {
             "list" => {
                 let options = ListOptions::parse(kind, &call.query)?;
                 let format = response_format(&call)?;
-                let list = self.inner.api.list(kind, namespace, &options, call.undecryptable(kind)).await?;
+                let list = self.api.list(kind, namespace, &options, call.undecryptable(kind)).await?;
                 // With a selector, the client may be authorized for some of the objects only.
                 if options.fields.is_empty() && options.labels.is_empty() {
-                    call.warnings.extend(self.inner.api.unreadable_warning(kind, namespace));
+                    call.warnings.extend(self.api.unreadable_warning(kind, namespace));
                 }
                 Ok(respond::list(kind, &list, format))
             }
@@ -96,7 +97,7 @@ impl HttpServer {
         let raw = body::read(&call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
-        let made = self.inner.api.create(kind, namespace, object, &options).await?;
+        let made = self.api.create(kind, namespace, object, &options).await?;
         Ok(respond::object(StatusCode::CREATED, kind, &made, format))
     }
 
@@ -110,11 +111,11 @@ impl HttpServer {
         let write = write_options(&call, "")?;
         let options = delete_options(&call, kind, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
-        let mut list = self.inner.api.list(kind, namespace, &list_options, call.undecryptable(kind)).await?;
+        let mut list = self.api.list(kind, namespace, &list_options, call.undecryptable(kind)).await?;
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
             let key = ObjectKey { kind, namespace, name: &entry.name };
-            match self.inner.api.delete(key, &options, &write).await {
+            match self.api.delete(key, &options, &write).await {
                 Err(error) if error.code != 404 => return Err(error),
                 _ => {}
             }
@@ -135,8 +136,8 @@ impl HttpServer {
     }
 
     /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as it has reached that.
-    pub(super) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
-        let (api, format) = (&self.inner.api, response_format(call)?);
+    pub(crate) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        let (api, format) = (&self.api, response_format(call)?);
         let revision = oldest_revision(&call.query)?;
         match revision {
             None if matches!(format, negotiate::Format::Json) => {
@@ -149,7 +150,7 @@ impl HttpServer {
     }
 
     /// PUT of an object or its status.
-    pub(super) async fn replace(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn replace(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
         let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
         let kind = key.kind;
@@ -166,13 +167,13 @@ impl HttpServer {
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
             self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
         } else {
-            (StatusCode::OK, self.inner.api.modify(key, target, &options, |_, _| Ok(object.clone())).await?)
+            (StatusCode::OK, self.api.modify(key, target, &options, |_, _| Ok(object.clone())).await?)
         };
         Ok(respond::object(code, kind, &object, format))
     }
 
     /// Updates an object, or creates it if it is missing. If someone else creates it first, theirs is updated.
-    pub(super) async fn modify_or_create(
+    pub(crate) async fn modify_or_create(
         &self,
         call: &Call,
         key: ObjectKey<'_>,
@@ -180,13 +181,13 @@ impl HttpServer {
         edit: EditOrCreate<'_>,
     ) -> Result<(StatusCode, Value), ApiError> {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            match self.inner.api.modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx)).await {
+            match self.api.modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx)).await {
                 Err(error) if error.code == 404 => {}
                 changed => return Ok((StatusCode::OK, changed?)),
             }
             self.authorize_create(call, key).await?;
             let new = edit(None, &clock::context(&call.user))?;
-            match self.inner.api.create(key.kind, key.namespace, new, options).await {
+            match self.api.create(key.kind, key.namespace, new, options).await {
                 Err(error) if error.reason == "AlreadyExists" => {}
                 made => return Ok((StatusCode::CREATED, made?)),
             }
@@ -205,14 +206,14 @@ impl HttpServer {
             name: key.name,
             ..ResourceRequest::default()
         };
-        self.authorize(&call.user, &Attributes::Resource(request)).await
+        self.gate.authorize(&call.user, &Attributes::Resource(request)).await
     }
 
     async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let options = delete_options(call, key.kind, body).await?;
         let format = response_format(call)?;
         let write = write_options(call, "")?;
-        Ok(match self.inner.api.delete(key, &options, &write).await? {
+        Ok(match self.api.delete(key, &options, &write).await? {
             Removed::Deleted(last) if key.kind.returns_deleted => {
                 respond::object(StatusCode::OK, key.kind, &last, format)
             }
@@ -258,7 +259,7 @@ async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOp
 }
 
 /// `dryRun=All`.
-pub(super) fn dry_run(call: &Call) -> Result<bool, ApiError> {
+pub(crate) fn dry_run(call: &Call) -> Result<bool, ApiError> {
     match call.query.param("dryRun").unwrap_or_default() {
         "" => Ok(false),
         "All" => Ok(true),
@@ -282,7 +283,7 @@ fn options_kind(method: &Method) -> &'static str {
 }
 
 /// The requested response format.
-pub(super) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
+pub(crate) fn response_format(call: &Call) -> Result<negotiate::Format, ApiError> {
     negotiate::response_format(&call.headers, Include::parse(call.query.param("includeObject").unwrap_or_default())?)
 }
 
@@ -300,7 +301,7 @@ fn manager(call: &Call) -> Result<String, ApiError> {
 }
 
 /// Who writes, and how; `subresource` is empty for the object itself.
-pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
+pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptions, ApiError> {
     let mut given = Value::Null;
     for name in ["fieldManager", "fieldValidation"] {
         if let Some(value) = call.query.param(name).filter(|value| !value.is_empty()) {
@@ -311,7 +312,7 @@ pub(super) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
-pub(super) fn watch_options(call: &Call, kind: &Kind, name: Option<&str>) -> Result<WatchOptions, ApiError> {
+pub(crate) fn watch_options(call: &Call, kind: &Kind, name: Option<&str>) -> Result<WatchOptions, ApiError> {
     let Some(name) = name else { return WatchOptions::parse(kind, &call.query) };
     // Keep the client's selector, on which the authorization may depend.
     let own = call.query.param("fieldSelector").unwrap_or_default();

@@ -18,11 +18,13 @@ use serde_json::{Value, json};
 use tokio::time::{Interval, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use super::negotiate::Format;
+use super::Resources;
 use super::objects::{response_format, watch_options};
-use super::protobuf::IsWatch;
-use super::websocket::Handshake;
-use super::{Call, HandlerResult, HttpServer, respond};
+use crate::apiserver::http::gate::Gate;
+use crate::apiserver::http::negotiate::Format;
+use crate::apiserver::http::protobuf::IsWatch;
+use crate::apiserver::http::websocket::Handshake;
+use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::apiserver::watch_cache::{Entry, WatchEvent, Watcher, metadata_of};
 use crate::{clock, limits};
 
@@ -43,14 +45,14 @@ struct WatchResponse {
     ends: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set for token credentials, which may be revoked during the watch.
-    token: Option<(HttpServer, Credentials)>,
+    token: Option<(Arc<Gate>, Credentials)>,
     /// Column definitions are only sent with the first Table.
     columns_sent: bool,
     done: bool,
 }
 
-impl HttpServer {
-    pub(super) async fn watch(
+impl Resources {
+    pub(crate) async fn watch(
         &self,
         call: &Call,
         kind: &Arc<Kind>,
@@ -75,7 +77,7 @@ impl HttpServer {
     ) -> HandlerResult {
         let options = watch_options(call, kind, name)?;
         let format = response_format(call)?;
-        let start = match self.inner.api.watch(kind, namespace, &options, call.undecryptable(kind)).await {
+        let start = match self.api.watch(kind, namespace, &options, call.undecryptable(kind)).await {
             Ok(start) => start,
             // Clients expect these errors as events: their resource version is too old, or too large.
             Err(error) if matches!(error.code, 410 | 504) => return Ok(streamed(Body::from(error_event(&error)))),
@@ -98,13 +100,13 @@ impl HttpServer {
             bookmarks,
             last_bookmark: 0,
             ends: Box::pin(tokio::time::sleep(timeout(&options))),
-            shutdown: Box::pin(self.inner.shutdown.clone().cancelled_owned()),
-            token: token.map(|credentials| (self.clone(), credentials)),
+            shutdown: Box::pin(self.shutdown.clone().cancelled_owned()),
+            token: token.map(|credentials| (self.gate.clone(), credentials)),
             columns_sent: false,
             done: false,
         };
         let mut response = streamed(Body::from_stream(chunks(response)));
-        let age_ms = u64::try_from(self.inner.api.cache(kind).history_age().as_millis()).unwrap_or(u64::MAX);
+        let age_ms = u64::try_from(self.api.cache(kind).history_age().as_millis()).unwrap_or(u64::MAX);
         response.headers_mut().insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
         Ok(response)
     }
@@ -133,7 +135,7 @@ fn chunks(response: WatchResponse) -> impl Stream<Item = Result<Bytes, std::conv
 
 impl WatchResponse {
     fn is_authenticated(&self) -> bool {
-        self.token.as_ref().is_none_or(|(server, credentials)| server.cached_user(credentials).is_some())
+        self.token.as_ref().is_none_or(|(gate, credentials)| gate.cached_user(credentials).is_some())
     }
 
     /// Encodes the next events. `None` at the end of the watch.

@@ -25,17 +25,17 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::Backends;
 use super::pod_stream::Stream;
 use super::pool::{Pool, Remote, Trust};
 use super::services::Server;
-use super::{HttpServer, Inner};
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
 use crate::http_client::handshake;
 use crate::limits;
 
 /// Where a request goes, from a `clientConfig` of a webhook or the `spec` of an APIService.
 #[derive(Debug)]
-pub(super) struct Destination {
+pub(crate) struct Destination {
     place: Place,
     /// Of the certificate, and in the `Host` header.
     host: String,
@@ -55,14 +55,14 @@ impl Destination {
     ///
     /// # Errors
     /// As [`Self::new`].
-    pub(super) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
+    pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
         let Self { place, host, path, trust } = Self::new(config)?;
         Ok(Self { place, host, path, trust: Trust { is_verified, names_us: true, ..trust } })
     }
 
     /// # Errors
     /// Why the configuration names no server.
-    pub(super) fn new(config: &Value) -> Result<Self, String> {
+    pub(crate) fn new(config: &Value) -> Result<Self, String> {
         let authority = STANDARD.decode(text(config, "/caBundle")).map_err(|error| format!("caBundle: {error}"))?;
         let trust = Trust { authority, is_verified: true, names_us: false };
         let service = &config["service"];
@@ -111,9 +111,9 @@ impl Destination {
     }
 }
 
-impl HttpServer {
+impl Backends {
     /// Sends a request. Its URI is a path, which follows that of the destination.
-    pub(super) async fn send_out(
+    pub(crate) async fn send_out(
         &self,
         destination: &Destination,
         request: Request<Body>,
@@ -135,7 +135,7 @@ impl HttpServer {
         destination: &Destination,
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, String> {
-        let (pool, request) = (&self.inner.outgoing, to(destination, request));
+        let (pool, request) = (&self.pool, to(destination, request));
         let remote = self.remote(destination).await?;
         if let Some(mut sender) = pool.take(&remote) {
             let unanswered = Unanswered { pool, remote: &remote };
@@ -160,11 +160,8 @@ impl HttpServer {
                 self.server_of_service(key, *port).await.map_err(|error| error.message)?
             }
         };
-        let identity = destination.trust.names_us.then(|| self.inner.access.agent_tls.get());
-        let tls = self
-            .inner
-            .outgoing
-            .tls(&destination.trust, identity, Instant::now(), |identity| destination.tls(identity))?;
+        let identity = destination.trust.names_us.then(|| self.agent_tls.get());
+        let tls = self.pool.tls(&destination.trust, identity, Instant::now(), |identity| destination.tls(identity))?;
         Ok(Remote { tls, host: destination.host.clone(), server, port })
     }
 
@@ -174,7 +171,7 @@ impl HttpServer {
             Server::Pod(name) => {
                 let Place::Service { namespace, .. } = &destination.place else { unreachable!("a URL names no pod") };
                 let key = ObjectKey { kind: core_kind("pods"), namespace: Some(namespace), name };
-                let pod = self.inner.api.get(key, false).await.map_err(|error| error.message)?;
+                let pod = self.api.get(key, false).await.map_err(|error| error.message)?;
                 let opened = self.pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port).await;
                 opened.map_err(|error| error.message)?
             }
@@ -185,7 +182,7 @@ impl HttpServer {
     }
 
     /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's authorities.
-    pub(super) async fn get_json(&self, url: &str, authority: &str, size_max: usize) -> Result<Value, String> {
+    pub(crate) async fn get_json(&self, url: &str, authority: &str, size_max: usize) -> Result<Value, String> {
         let destination = Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))?;
         let request = Request::get(&destination.path).body(Body::empty()).map_err(|error| error.to_string())?;
         json_of(self.send_out(&destination, request).await?, size_max).await
@@ -250,7 +247,7 @@ async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value,
 }
 
 /// Calls webhooks for [`crate::apiserver::api::Api`], which the server owns.
-pub(super) struct WebhookClient(pub(super) Weak<Inner>);
+pub(crate) struct WebhookClient(pub(crate) Weak<Backends>);
 
 impl std::fmt::Debug for WebhookClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -261,7 +258,7 @@ impl std::fmt::Debug for WebhookClient {
 #[async_trait]
 impl Webhooks for WebhookClient {
     async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
-        let inner = self.0.upgrade().ok_or("the server is shutting down")?;
-        HttpServer { inner }.post_review(config, body, timeout).await
+        let backends = self.0.upgrade().ok_or("the server is shutting down")?;
+        backends.post_review(config, body, timeout).await
     }
 }

@@ -1,7 +1,7 @@
 //! Finds a server behind a Service, for proxies, webhooks and aggregated APIs.
 //!
-//! Anybody who may write a Service or its endpoints can make them name any host. So [`HttpServer::pod_of_service`], which
-//! `services/proxy` uses, leads only to pods. [`HttpServer::server_of_service`] leads anywhere, but only administrators
+//! Anybody who may write a Service or its endpoints can make them name any host. So [`Backends::pod_of_service`], which
+//! `services/proxy` uses, leads only to pods. [`Backends::server_of_service`] leads anywhere, but only administrators
 //! can configure what uses it.
 
 #![allow(clippy::disallowed_methods, reason = "draws random numbers")]
@@ -15,44 +15,44 @@ use kontiki_schema::status::ApiError;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 
-use super::HttpServer;
+use super::Backends;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::apiserver::watch_cache::Filter;
 
 /// The label by which an EndpointSlice belongs to a Service.
-pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// What listens on a port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Server {
+pub(crate) enum Server {
     /// By name, in the namespace of the Service.
     Pod(String),
     /// A DNS name or an address.
     Host(String),
 }
 
-impl HttpServer {
+impl Backends {
     /// A random ready pod of a Service, and its port. `port` is the name or the number of the Service's.
-    pub(super) async fn pod_of_service(&self, key: ObjectKey<'_>, port: &str) -> Result<(Value, u16), ApiError> {
-        let service = self.inner.api.get(key, false).await?;
+    pub(crate) async fn pod_of_service(&self, key: ObjectKey<'_>, port: &str) -> Result<(Value, u16), ApiError> {
+        let service = self.api.get(key, false).await?;
         let pods = self.endpoints(&service, port).await?.into_iter().filter_map(|(server, port)| match server {
             Server::Pod(name) => Some((name, port)),
             Server::Host(_) => None,
         });
         let (name, port) = random(&pods.collect::<Vec<_>>(), key.name)?;
-        Ok((self.inner.api.get(ObjectKey { kind: core_kind("pods"), name: &name, ..key }, false).await?, port))
+        Ok((self.api.get(ObjectKey { kind: core_kind("pods"), name: &name, ..key }, false).await?, port))
     }
 
     /// The external name or a random ready endpoint of a Service, and its port.
-    pub(super) async fn server_of_service(&self, key: ObjectKey<'_>, port: u16) -> Result<(Server, u16), ApiError> {
+    pub(crate) async fn server_of_service(&self, key: ObjectKey<'_>, port: u16) -> Result<(Server, u16), ApiError> {
         // The cache may be stale, so only the store can refuse.
-        let cache = self.inner.api.cache(key.kind);
+        let cache = self.api.cache(key.kind);
         if let Some(entry) = cache.get(&format!("{}/{}", key.namespace.unwrap_or_default(), key.name))
             && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
         {
             return Ok(found);
         }
-        self.server_of(&self.inner.api.get(key, false).await?, port).await
+        self.server_of(&self.api.get(key, false).await?, port).await
     }
 
     async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
@@ -72,7 +72,7 @@ impl HttpServer {
                 text(found.ok_or_else(why)?, "/name")
             }
         };
-        let cache = self.inner.api.cache(kind("discovery.k8s.io", "endpointslices"));
+        let cache = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
         cache.wait_ready().await?;
         let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={name}"))?;
         let filter = Filter { namespace: Some(namespace), labels: &labels, fields: &FieldSelector::default() };

@@ -18,15 +18,16 @@ use kontiki_kinds::catalog::{User, kind};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
+use super::Gate;
 use super::ingress_secrets::secret_of;
-use super::{Access, HttpServer, Peer, websocket};
-use crate::apiserver::api::core_kind;
+use crate::apiserver::api::{ObjectKey, cache_key, core_kind};
+use crate::apiserver::http::{Peer, websocket};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::clock;
 
-impl HttpServer {
+impl Gate {
     /// Authenticates a request from the network. Returns its user and its credentials.
-    pub(super) async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         headers: &mut HeaderMap,
         peer: &Peer,
@@ -47,7 +48,7 @@ impl HttpServer {
 
         adopted?;
         let token = bearer_token(headers)?.unwrap_or_default();
-        let authenticate = || self.inner.access.authenticator.authenticate(headers, &[], clock::unix_s());
+        let authenticate = || self.authenticator.authenticate(headers, &[], clock::unix_s());
         let credentials = match self.outside_credentials(token).await.transpose().unwrap_or_else(authenticate) {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
@@ -57,15 +58,33 @@ impl HttpServer {
     }
 
     /// The identity in a token that is not a ServiceAccount's: a bootstrap token, or that of a provider.
-    pub(super) async fn outside_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
+    pub(crate) async fn outside_credentials(&self, token: &str) -> Result<Option<Credentials>, ApiError> {
         let Some((id, secret)) = join_token::parts(token) else { return self.foreign_credentials(token).await };
 
         self.bootstrap_credentials(id, secret).await?.map(Some).ok_or_else(ApiError::unauthorized)
     }
 
+    /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the token is not valid.
+    pub(crate) async fn bootstrap_credentials(&self, id: &str, secret: &str) -> Result<Option<Credentials>, ApiError> {
+        let object = self.token_secret(id).await?;
+        Ok(object.and_then(|object| join_token::credentials(&object, secret, clock::timestamp())))
+    }
+
+    /// Reads from the store, so that revocation takes effect at once on all servers.
+    pub(crate) async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
+        let name = join_token::object_name(id);
+        let key = ObjectKey { kind: core_kind("secrets"), namespace: Some(join_token::NAMESPACE), name: &name };
+
+        match self.api.get(key, false).await {
+            Ok(object) => Ok(Some(object)),
+            Err(error) if error.code == 404 => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The webhook comes last, so its failure affects no other credentials.
     async fn authenticate_by_webhook(&self, token: &str) -> Option<(User, Credentials)> {
-        let Access { token_webhook, authenticator, .. } = &self.inner.access;
+        let Self { token_webhook, authenticator, .. } = self;
         let webhook = token_webhook.as_ref()?;
         // It could use a valid token that this cluster has issued for another audience.
         if token.is_empty() || authenticator.read_token(token, clock::unix_s()).is_ok() {
@@ -80,7 +99,7 @@ impl HttpServer {
     ///
     /// # Errors
     /// 403 if the caller may not.
-    pub(super) async fn impersonate(&self, caller: &User, headers: &HeaderMap) -> Result<Option<User>, ApiError> {
+    pub(crate) async fn impersonate(&self, caller: &User, headers: &HeaderMap) -> Result<Option<User>, ApiError> {
         let Some(impersonation) = impersonation(headers)? else { return Ok(None) };
         for request in impersonation.requests() {
             self.authorize(caller, &request).await?;
@@ -89,27 +108,27 @@ impl HttpServer {
     }
 
     /// The user of these credentials; `None` if the token's account or bound object was deleted.
-    pub(super) async fn user_of(&self, credentials: &Credentials) -> Result<Option<User>, ApiError> {
+    pub(crate) async fn user_of(&self, credentials: &Credentials) -> Result<Option<User>, ApiError> {
         if let Some(user) = self.cached_user(credentials) {
             return Ok(Some(user));
         }
         for required in credentials.token.iter().flat_map(|claims| claims.objects()) {
-            self.inner.api.cache(core_kind(required.resource)).wait_for_latest().await?;
+            self.api.cache(core_kind(required.resource)).wait_for_latest().await?;
         }
         Ok(self.cached_user(credentials))
     }
 
     /// Like [`Self::user_of`], but only checks the current state of the caches.
-    pub(super) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
+    pub(crate) fn cached_user(&self, credentials: &Credentials) -> Option<User> {
         credentials.user(clock::unix_s(), |resource, namespace, name| {
-            let cache = self.inner.api.cache(core_kind(resource));
-            cache.get(&key(namespace, name)).map(|entry| cache.parsed(&entry))
+            let cache = self.api.cache(core_kind(resource));
+            cache.get(&cache_key(namespace, name)).map(|entry| cache.parsed(&entry))
         })
     }
 
     /// # Errors
     /// 401 or 403 if the user is not authorized.
-    pub(super) async fn authorize(&self, user: &User, request: &Attributes<'_>) -> Result<(), ApiError> {
+    pub(crate) async fn authorize(&self, user: &User, request: &Attributes<'_>) -> Result<(), ApiError> {
         match self.decide(user, request).await? {
             Decision::Allowed => Ok(()),
             Decision::Denied(why) | Decision::Unrelated(why) => Err(denial(user, request, &why)),
@@ -118,10 +137,10 @@ impl HttpServer {
 
     /// # Errors
     /// 503 or 504 if the decision depends on an unavailable store.
-    pub(super) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
+    pub(crate) async fn decide(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
         let mut decision = Decision::Denied(String::new());
         let is_node = user::node_name(user).is_some();
-        for authorizer in self.inner.access.authorizers.iter() {
+        for authorizer in self.authorizers.iter() {
             match authorizer {
                 Authorizer::Node if is_node => decision = self.decide_built_in(user, request).await?,
                 Authorizer::Rbac if !is_node => decision = self.decide_built_in(user, request).await?,
@@ -142,10 +161,10 @@ impl HttpServer {
 
     /// Decides by roles and, for node agents, by the pods on their node.
     async fn decide_built_in(&self, user: &User, request: &Attributes<'_>) -> Result<Decision, ApiError> {
-        let policy = self.inner.api.policy();
+        let policy = self.api.admission().policy();
         let decide = || match user::node_name(user) {
             Some(_) if lists_peers(request) && self.network_policies().object_count() > 0 => Decision::Allowed,
-            Some(node) => match authorize(user, request, policy, &*self.inner.bound_pods) {
+            Some(node) => match authorize(user, request, policy, &*self.bound_pods) {
                 Decision::Allowed => Decision::Allowed,
                 _ if self.reads_ingress_secret(request) || self.reads_own_storage(node, request) => Decision::Allowed,
                 denied => denied,
@@ -156,7 +175,7 @@ impl HttpServer {
             Decision::Allowed => Ok(Decision::Allowed),
             // A role, a binding or a pod may be missing in the caches.
             Decision::Denied(_) | Decision::Unrelated(_) => {
-                self.inner.api.wait_for_policy().await?;
+                self.api.caches().wait_for_policy().await?;
                 if user::node_name(user).is_some() {
                     self.wait_for_storage(request).await?;
                 }
@@ -172,16 +191,8 @@ impl HttpServer {
     }
 
     fn network_policies(&self) -> Arc<WatchCache> {
-        self.inner.api.cache(kind("networking.k8s.io", "networkpolicies"))
+        self.api.cache(kind("networking.k8s.io", "networkpolicies"))
     }
-
-    pub(super) fn cached(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.inner.api.cache(core_kind(resource)).get(&key(namespace, name)).map(|entry| entry.object())
-    }
-}
-
-fn key(namespace: &str, name: &str) -> String {
-    if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
 /// Whether the request is for all pods or namespaces. NetworkPolicies refer to them by their labels, so agents may make it

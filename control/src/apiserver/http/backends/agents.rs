@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsConnector;
 
-use super::HttpServer;
+use super::Backends;
 use crate::apiserver::api::{ObjectKey, core_kind};
 use crate::http_client::send_once;
 use crate::limits;
@@ -31,9 +31,9 @@ const KUBELET_REMEDY: &str =
 /// Limits connections to node agents, which share the process' file descriptors with the listeners.
 static AGENTS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(Limits::of_process().open_max)));
 
-impl HttpServer {
+impl Backends {
     /// Sends a request to the agent of a node. The URI is a path with a query. The response may upgrade the connection.
-    pub(super) async fn ask_agent(
+    pub(crate) async fn ask_agent(
         &self,
         node_name: &str,
         mut request: Request<Body>,
@@ -51,10 +51,10 @@ impl HttpServer {
             .map_err(|error| ApiError::internal(format!("{what}: {error}")))
     }
 
-    pub(super) async fn find_agent(&self, node_name: &str) -> Result<SocketAddr, ApiError> {
+    pub(crate) async fn find_agent(&self, node_name: &str) -> Result<SocketAddr, ApiError> {
         let key = ObjectKey { kind: core_kind("nodes"), namespace: None, name: node_name };
         let missing = || ApiError::new(500, "", format!("node {node_name} has not published the address of its agent"));
-        agent_address(&self.inner.api.get(key, false).await?).ok_or_else(missing)
+        agent_address(&self.api.get(key, false).await?).ok_or_else(missing)
     }
 
     async fn send_to_agent(
@@ -69,9 +69,9 @@ impl HttpServer {
         let stream = GuardedIo::new(stream, permit);
         // The certificate is for the node's name, not its address.
         let name = ServerName::try_from(agent_server_name(node_name))?;
-        let tls = TlsConnector::from(self.inner.access.agent_tls.get()).connect(name, stream).await;
+        let tls = TlsConnector::from(self.agent_tls.get()).connect(name, stream).await;
         let tls = tls.map_err(|error| {
-            let is_kubelet = self.cached("nodes", "", node_name).is_some_and(|node| is_kubelet(&node));
+            let is_kubelet = self.api.cached("nodes", "", node_name).is_some_and(|node| is_kubelet(&node));
             format!("{error}{}", if is_kubelet { KUBELET_REMEDY } else { "" })
         })?;
 
@@ -79,12 +79,12 @@ impl HttpServer {
     }
 }
 
-pub(super) fn is_kubelet(node: &Value) -> bool {
+pub(crate) fn is_kubelet(node: &Value) -> bool {
     is_kubelet_runtime(text(node, "/status/nodeInfo/containerRuntimeVersion"))
 }
 
 /// Address of a node agent's HTTPS server.
-pub(super) fn agent_address(node: &Value) -> Option<SocketAddr> {
+pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
     let status = &node["status"];
     let port = u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
     let addresses = status["addresses"].as_array()?;
@@ -97,7 +97,7 @@ pub(super) fn agent_address(node: &Value) -> Option<SocketAddr> {
 }
 
 /// Percent-encodes a query value, except letters, digits and `-._~:`.
-pub(super) fn escaped(value: &str) -> String {
+pub(crate) fn escaped(value: &str) -> String {
     let mut out = String::new();
     for byte in value.bytes() {
         if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':') {

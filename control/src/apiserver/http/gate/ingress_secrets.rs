@@ -8,12 +8,12 @@ use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::HttpServer;
+use super::Gate;
 
 const GROUP: &str = "networking.k8s.io";
 
 /// Namespace and name of the Secret that the request reads.
-pub(super) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a str)> {
+pub(crate) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a str)> {
     match request {
         Attributes::Resource(ResourceRequest {
             verb: "get",
@@ -28,11 +28,11 @@ pub(super) fn secret_of<'a>(request: &Attributes<'a>) -> Option<(&'a str, &'a st
     }
 }
 
-impl HttpServer {
+impl Gate {
     /// Whether the request reads a Secret that an Ingress of the agents names in `spec.tls` or for basic authentication.
-    pub(super) fn reads_ingress_secret(&self, request: &Attributes<'_>) -> bool {
+    pub(crate) fn reads_ingress_secret(&self, request: &Attributes<'_>) -> bool {
         let Some((namespace, secret)) = secret_of(request) else { return false };
-        let ingresses = self.inner.api.cache(kind(GROUP, "ingresses"));
+        let ingresses = self.api.cache(kind(GROUP, "ingresses"));
         // Every node asks for every such Secret. Ingresses that do not mention its name are not parsed.
         let named = ingresses.within(Some(namespace), None).into_iter().filter(|entry| mentions(&entry.json, secret));
         let mut named = named.map(|entry| ingresses.parsed(&entry)).filter(|ingress| names(ingress, secret)).peekable();
@@ -40,7 +40,7 @@ impl HttpServer {
             return false;
         }
         let classes: Vec<Value> =
-            self.inner.api.cache(kind(GROUP, "ingressclasses")).all().iter().map(|entry| entry.object()).collect();
+            self.api.cache(kind(GROUP, "ingressclasses")).all().iter().map(|entry| entry.object()).collect();
         let classes = OwnClasses::new(classes.iter().map(|class| Class {
             name: text(class, "/metadata/name"),
             controller: text(class, "/spec/controller"),
@@ -53,9 +53,9 @@ impl HttpServer {
     }
 
     /// Waits until a decision of [`Self::reads_ingress_secret`] is up to date.
-    pub(super) async fn wait_for_ingresses(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_ingresses(&self) -> Result<(), ApiError> {
         for resource in ["ingresses", "ingressclasses"] {
-            self.inner.api.cache(kind(GROUP, resource)).wait_for_latest().await?;
+            self.api.cache(kind(GROUP, resource)).wait_for_latest().await?;
         }
         Ok(())
     }

@@ -11,13 +11,14 @@ use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
+use super::Resources;
 use super::objects::{response_format, write_options};
-use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::apiserver::api::{ObjectKey, WriteOptions, core_kind};
+use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::clock;
 
-impl HttpServer {
-    pub(super) async fn subresource(
+impl Resources {
+    pub(crate) async fn subresource(
         &self,
         call: Call,
         key: ObjectKey<'_>,
@@ -55,12 +56,12 @@ impl HttpServer {
         let (document, warnings) = body::object(&call.headers, key.kind, &body::read(call, body).await?, validation)?;
         call.warnings.extend(warnings);
         let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
-        let object = self.inner.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
+        let object = self.api.modify(key, Target::Exact, &write_options(call, "finalize")?, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, response_format(call)?))
     }
 
     /// Runs policies and webhooks on the body or the options of a request to a subresource.
-    pub(super) async fn admit_request(
+    pub(crate) async fn admit_request(
         &self,
         call: &Call,
         operation: Operation,
@@ -83,11 +84,11 @@ impl HttpServer {
             Operation::Connect => call.write_options(subresource),
             _ => write_options(call, subresource)?,
         };
-        self.inner.api.admit(operation, key, options, None, request).await
+        self.api.admission().admit(operation, key, options, None, request).await
     }
 
     /// Binds a pod to a node. Without a `name`, the Binding names the pod.
-    pub(super) async fn bind(
+    pub(crate) async fn bind(
         &self,
         call: &Call,
         namespace: Option<&str>,
@@ -98,9 +99,9 @@ impl HttpServer {
         let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
         let key = ObjectKey { kind: core_kind("pods"), namespace, name };
         let options = self.admit_request(call, Operation::Create, key, "binding", &mut binding).await?;
-        pod_topology_labels::copy_labels(&mut binding, "/target/name", &self.inner.api);
+        pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
-        self.inner.api.modify(key, Target::Exact, &options, edit).await?;
+        self.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
     }
 
@@ -109,16 +110,16 @@ impl HttpServer {
         self.admit_request(call, Operation::Create, key, "token", &mut request).await?;
         let namespace = key.namespace.unwrap_or_default();
         let reference = &request["spec"]["boundObjectRef"];
-        let (account, bound) = tokio::join!(self.inner.api.get(key, false), self.bound_object(namespace, reference));
+        let (account, bound) = tokio::join!(self.api.get(key, false), self.bound_object(namespace, reference));
         let (account, bound) = (account?, bound?);
-        let node = bound.as_ref().and_then(|pod| self.cached("nodes", "", pod["spec"]["nodeName"].as_str()?));
+        let node = bound.as_ref().and_then(|pod| self.api.cached("nodes", "", pod["spec"]["nodeName"].as_str()?));
         let node = node.as_ref().map(|node| (meta(node, "name"), meta(node, "uid")));
         let subject = token_request::Subject { namespace, name: key.name, uid: meta(&account, "uid"), node };
-        let audiences = bound.as_ref().map(|pod| self.driver_audiences(pod)).unwrap_or_default();
+        let audiences = bound.as_ref().map(|pod| self.gate.driver_audiences(pod)).unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
         let bound = bound.map(|object| meta(&object, "uid").to_owned());
-        let signing_key = &self.inner.access.signing_key;
+        let signing_key = &self.signing_key;
         let answer = token_request::respond(
             signing_key,
             &request,
@@ -139,6 +140,6 @@ impl HttpServer {
             _ => return Ok(None),
         };
         let name = reference["name"].as_str().unwrap_or_default();
-        self.inner.api.get(ObjectKey { kind: core_kind(resource), namespace, name }, false).await.map(Some)
+        self.api.get(ObjectKey { kind: core_kind(resource), namespace, name }, false).await.map(Some)
     }
 }

@@ -14,9 +14,10 @@ use kontiki_kinds::catalog::core::component_status;
 use kontiki_kinds::verbs::list::ListOptions;
 use kontiki_schema::status::ApiError;
 
-use super::objects::response_format;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::Monitoring;
 use crate::apiserver::api::List;
+use crate::apiserver::http::resources::objects::response_format;
+use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::limits;
 
@@ -59,8 +60,8 @@ fn checks(endpoint: &str) -> Vec<&'static str> {
     }
 }
 
-impl HttpServer {
-    pub(super) async fn health(&self, call: &Call) -> Response<Body> {
+impl Monitoring {
+    pub(crate) async fn health(&self, call: &Call) -> Response<Body> {
         let path = call.uri.path().trim_matches('/');
         let (endpoint, check) = path.split_once('/').unwrap_or((path, ""));
         let (code, text) = if check.is_empty() {
@@ -87,7 +88,7 @@ impl HttpServer {
         response
     }
 
-    pub(super) async fn component_statuses(&self, call: &Call, kind: &Kind, name: Option<&str>) -> HandlerResult {
+    pub(crate) async fn component_statuses(&self, call: &Call, kind: &Kind, name: Option<&str>) -> HandlerResult {
         let (format, options) = (response_format(call)?, ListOptions::parse(kind, &call.query)?);
         let health = self.check(ETCD).await;
         match name {
@@ -103,21 +104,23 @@ impl HttpServer {
     }
 
     async fn check(&self, name: &str) -> Result<(), String> {
-        let api = &self.inner.api;
+        let api = &self.api;
         match name {
             ETCD => match tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, api.storage().revision()).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(format!("etcd failed: {error}")),
                 Err(_) => Err("etcd did not answer in time".to_owned()),
             },
-            INFORMER_SYNC => match api.not_ready() {
+            INFORMER_SYNC => match api.caches().not_ready() {
                 Some(resource) => Err(format!("informer not started yet: {resource}")),
                 None => Ok(()),
             },
             // Storing the roles takes the longest.
-            _ if (name == ROLES || START.contains(&name)) && !api.has_default_roles() => Err("not finished".to_owned()),
-            CONTROLLERS => self.inner.controllers.check(Instant::now()),
-            SHUTDOWN if self.inner.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
+            _ if (name == ROLES || START.contains(&name)) && !api.admission().has_default_roles() => {
+                Err("not finished".to_owned())
+            }
+            CONTROLLERS => self.controllers.check(Instant::now()),
+            SHUTDOWN if self.shutdown.is_cancelled() => Err("process is shutting down".to_owned()),
             _ => Ok(()),
         }
     }

@@ -10,16 +10,17 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, apply, strict, structural};
 use serde_json::Value;
 
-use super::body::{self, FieldValidation};
+use super::Resources;
 use super::objects::{response_format, write_options};
-use super::{Call, HandlerResult, HttpServer, respond};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::http::body::FieldValidation;
+use crate::apiserver::http::{Call, HandlerResult, body, respond};
 
-pub(super) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
+pub(crate) const MEDIA_TYPE: &str = "application/apply-patch+yaml";
 
-impl HttpServer {
+impl Resources {
     /// Applies a configuration to an object or its status, and creates a missing object.
-    pub(super) async fn apply(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn apply(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
         let subresource = target.subresource();
         let options = WriteOptions { is_apply: true, ..write_options(call, subresource)? };
         let (force, format) = (flag(&call.query, "force"), response_format(call)?);
@@ -36,9 +37,7 @@ impl HttpServer {
         };
         let (code, object) = match target {
             Target::Main => self.modify_or_create(call, key, &options, &merge).await?,
-            _ => {
-                (StatusCode::OK, self.inner.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await?)
-            }
+            _ => (StatusCode::OK, self.api.modify(key, target, &options, |old, ctx| merge(Some(old), ctx)).await?),
         };
         Ok(respond::object(code, key.kind, &object, format))
     }
@@ -63,7 +62,7 @@ fn require_manager(call: &Call) -> Result<(), ApiError> {
 }
 
 /// Decodes the body, which is YAML or JSON, as the object's kind or that of a subresource. Its name follows from the path.
-pub(super) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u8]) -> Result<Value, ApiError> {
+pub(crate) fn configuration(call: &Call, key: ObjectKey<'_>, gvk: &Gvk, raw: &[u8]) -> Result<Value, ApiError> {
     require_manager(call)?;
     let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
     let api_version = group_version(&gvk.group, &gvk.version);

@@ -10,18 +10,19 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::{Gvk, patch, strict};
 use serde_json::Value;
 
-use super::body::{self, FieldValidation};
-use super::negotiate::media_type;
 use super::objects::{response_format, write_options};
-use super::{Call, HandlerResult, HttpServer, apply, respond};
+use super::{Resources, apply};
 use crate::apiserver::api::ObjectKey;
+use crate::apiserver::http::body::FieldValidation;
+use crate::apiserver::http::negotiate::media_type;
+use crate::apiserver::http::{Call, HandlerResult, body, respond};
 
 const JSON_PATCH: &str = "application/json-patch+json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 
-impl HttpServer {
+impl Resources {
     /// PATCH of an object or its status.
-    pub(super) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
+    pub(crate) async fn patch(&self, call: &Call, key: ObjectKey<'_>, target: Target, body: Body) -> HandlerResult {
         if media_type(&call.headers) == apply::MEDIA_TYPE {
             return self.apply(call, key, target, body).await;
         }
@@ -48,7 +49,7 @@ impl HttpServer {
                 Ok(new)
             })
         };
-        let object = self.inner.api.modify(key, target, &options, edit).await?;
+        let object = self.api.modify(key, target, &options, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 }
@@ -83,7 +84,7 @@ fn undecodable(patch: &[u8], error: ApiError) -> ApiError {
 }
 
 /// A patch in one of the supported formats.
-pub(super) enum Patch<'a> {
+pub(crate) enum Patch<'a> {
     Json(&'a [u8]),
     Merge(Value),
     Strategic(Value),
@@ -92,7 +93,7 @@ pub(super) enum Patch<'a> {
 impl<'a> Patch<'a> {
     /// # Errors
     /// 415 for an unsupported format, 400 for invalid JSON.
-    pub(super) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
+    pub(crate) fn parse(media_type: &str, raw: &'a [u8]) -> Result<Self, ApiError> {
         let document = || match body::blocking(raw.len(), || serde_json::from_slice(raw)) {
             Ok(document @ Value::Object(_)) => Ok(document),
             Ok(_) => Err(ApiError::bad_request("error decoding patch: it must be a JSON object")),
@@ -106,7 +107,7 @@ impl<'a> Patch<'a> {
         }
     }
 
-    pub(super) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+    pub(crate) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
         let copy = |patch: &Value| {
             let mut named = patch["metadata"].as_object().into_iter().flatten().map(|(name, _)| name);
             // Also as part of a directive.

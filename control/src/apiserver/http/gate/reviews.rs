@@ -10,13 +10,14 @@ use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, body, negotiate, respond};
+use super::Gate;
+use crate::apiserver::http::route::ResourcePath;
+use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::clock;
 
-impl HttpServer {
+impl Gate {
     /// Handles a POST to a resource that is not stored: a review, otherwise 404.
-    pub(super) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
+    pub(crate) async fn review(&self, call: &Call, kind: &Kind, path: &ResourcePath, body: Body) -> HandlerResult {
         negotiate::refuse_table(&call.headers)?;
         let review = body::created(call, kind, body).await?;
         let spec = &review["spec"];
@@ -33,7 +34,7 @@ impl HttpServer {
                 if namespace.is_empty() {
                     return Err(ApiError::bad_request("no namespace on request"));
                 }
-                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, self.inner.api.policy()))
+                ("SelfSubjectRulesReview", review::rules(&call.user, namespace, self.api.admission().policy()))
             }
             ("authorization.k8s.io", "subjectaccessreviews", None) => {
                 ("SubjectAccessReview", self.review_access(&review::subject(spec)?, spec).await?)
@@ -64,7 +65,7 @@ impl HttpServer {
         let review = AccessReview::new(spec);
         let request = review.attributes();
         Ok(match self.decide(user, &request).await? {
-            Decision::Allowed => match self.inner.api.policy().reason(user, &request) {
+            Decision::Allowed => match self.api.admission().policy().reason(user, &request) {
                 Some(reason) => json!({"allowed": true, "reason": reason}),
                 None => json!({"allowed": true}),
             },
@@ -79,11 +80,11 @@ impl HttpServer {
             return Err(ApiError::bad_request("token is required for TokenReview in authentication"));
         }
         let ours = || {
-            let credentials = self.inner.access.authenticator.read_token(token, clock::unix_s());
+            let credentials = self.authenticator.read_token(token, clock::unix_s());
             credentials.map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
         };
         let foreign = self.outside_credentials(token).await.map_err(|error| error.message);
-        let error = match (foreign.transpose().unwrap_or_else(ours), &self.inner.access.token_webhook) {
+        let error = match (foreign.transpose().unwrap_or_else(ours), &self.token_webhook) {
             (Ok(credentials), _) => {
                 return Ok(token_review::status(spec, &credentials, self.user_of(&credentials).await?));
             }

@@ -10,7 +10,8 @@ use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::{HandlerResult, HttpServer, Peer, respond};
+use super::Gate;
+use crate::apiserver::http::{HandlerResult, Peer, respond};
 use crate::apiserver::revocation::records;
 use crate::clock;
 
@@ -45,18 +46,18 @@ static NODE_LIFETIME: Metric<0> = Metric::histogram(
     &LIFETIME_BOUNDS_S,
 );
 
-pub(super) fn write_metrics(page: &mut Page) {
+pub(crate) fn write_metrics(page: &mut Page) {
     LIFETIME.write(page);
     NODE_LIFETIME.write(page);
 }
 
-impl HttpServer {
+impl Gate {
     /// # Errors
     /// 401 if the client's certificate is no longer valid.
-    pub(super) fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
+    pub(crate) fn check_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
         let Some(certificate) = peer.certificate() else { return Ok(()) };
         let now_s = clock::unix_s();
-        self.inner.revocations.check(certificate, now_s)?;
+        self.revocations.check(certificate, now_s)?;
         let left_s = (certificate.expires_s - now_s) as f64;
         LIFETIME.observe([], left_s);
         if certificate.node_name().is_some() {
@@ -67,22 +68,22 @@ impl HttpServer {
 
     /// Asks the store, after a renewal has been signed. A Node that was deleted a moment ago would otherwise get a
     /// certificate of the next epoch, from a server that has not heard of the deletion yet.
-    pub(super) async fn confirm_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
+    pub(crate) async fn confirm_certificate(&self, peer: &Peer) -> Result<(), ApiError> {
         let Some(certificate) = peer.certificate() else { return Ok(()) };
-        records::covering(self.inner.api.storage(), certificate).await?.check(certificate)
+        records::covering(self.api.storage(), certificate).await?.check(certificate)
     }
 
     /// Waits until the client's connection has to be closed: its certificate is revoked or expired, or its CA retired.
-    pub(super) async fn certificate_ended(&self, peer: &Peer) {
+    pub(crate) async fn certificate_ended(&self, peer: &Peer) {
         let Peer::Tls { certificates, leaf: Some(leaf), .. } = peer else { return std::future::pending().await };
         tokio::select! {
-            () = self.inner.revocations.ended(leaf) => {}
-            () = self.inner.access.join.pki.distrusted(certificates) => {}
+            () = self.revocations.ended(leaf) => {}
+            () = self.pki.distrusted(certificates) => {}
         }
     }
 
     /// `POST review`: a node agent asks about the certificate of one of its clients, given as base64 of DER.
-    pub(super) fn review_certificate(&self, caller: &User, body: &[u8]) -> HandlerResult {
+    pub(crate) fn review_certificate(&self, caller: &User, body: &[u8]) -> HandlerResult {
         if !user::is_in(caller, user::AUTHENTICATED) {
             return Err(ApiError::unauthorized());
         }
@@ -90,7 +91,7 @@ impl HttpServer {
         let der = review["certificate"].as_str().and_then(|text| STANDARD.decode(text).ok());
         let certificate = der.and_then(|der| Certificate::from_der(&der));
         let certificate = certificate.ok_or_else(|| ApiError::bad_request("the review has no certificate"))?;
-        let refusal = self.inner.revocations.check(&certificate, clock::unix_s()).err();
+        let refusal = self.revocations.check(&certificate, clock::unix_s()).err();
         Ok(respond::json(StatusCode::OK, &json!({"refusal": refusal.map(|error| error.message)})))
     }
 }

@@ -12,25 +12,27 @@ use kontiki_encodings::metrics::{Page, standard};
 use kontiki_kinds::catalog::json_fields::items;
 use kontiki_scheduler;
 
-use super::{HttpServer, aggregation, certificates, respond};
+use super::Monitoring;
 use crate::apiserver::api::core_kind;
+use crate::apiserver::http::gate::certificates;
+use crate::apiserver::http::{aggregation, respond};
 
 /// Adds the metrics of another part of the program.
 pub(crate) type MetricsSource = Arc<dyn Fn(&mut Page) + Send + Sync>;
 
-impl HttpServer {
+impl Monitoring {
     pub(crate) fn add_metrics(&self, source: MetricsSource) {
-        self.inner.metrics_sources.lock().push(source);
+        self.metrics_sources.lock().push(source);
     }
 
-    pub(super) fn metrics(&self) -> Response<Body> {
+    pub(crate) fn metrics(&self) -> Response<Body> {
         let mut page = Page::default();
-        self.inner.requests.write(&mut page);
+        self.requests.write(&mut page);
         page.family("apiserver_storage_objects", "Stored objects by resource, of those that are in use.");
-        for (resource, count) in &self.inner.api.object_counts() {
+        for (resource, count) in &self.api.caches().object_counts() {
             page.add(&[("resource", resource)], *count as f64);
         }
-        aggregation::write_metrics(&mut page, &self.api_services());
+        aggregation::write_metrics(&mut page, &self.aggregator.api_services());
         certificates::write_metrics(&mut page);
         self.write_authority(&mut page);
         self.write_nodes(&mut page);
@@ -40,7 +42,7 @@ impl HttpServer {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         standard::write(&mut page, kontiki_rules::GIT_VERSION, read, open_files);
-        let sources = self.inner.metrics_sources.lock().clone();
+        let sources = self.metrics_sources.lock().clone();
         sources.iter().for_each(|source| source(&mut page));
         let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
         respond::bytes(StatusCode::OK, content_type, page.into_text().into())
@@ -48,7 +50,7 @@ impl HttpServer {
 
     fn write_authority(&self, page: &mut Page) {
         page.family("kontiki_ca_expiration_timestamp_seconds", "When the cluster's CA expires, in Unix time.");
-        let authority = self.inner.access.join.pki.ca_pem();
+        let authority = self.pki.ca_pem();
         if let Some(expires) = pki::expiry(authority).ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok())
         {
             page.add(&[], expires.as_secs_f64());
@@ -57,7 +59,7 @@ impl HttpServer {
 
     /// So that alerts about nodes need neither kube-state-metrics nor a scrape of each node.
     fn write_nodes(&self, page: &mut Page) {
-        let nodes = self.inner.api.cache(core_kind("nodes")).all();
+        let nodes = self.api.cache(core_kind("nodes")).all();
         page.family("kontiki_node_condition", "1 if a condition of a Node is True, 0 if it is False or Unknown.");
         for entry in nodes {
             let node = entry.object();

@@ -18,9 +18,10 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::agents::escaped;
-use super::{Call, HandlerResult, HttpServer, log};
+use super::{Resources, log};
 use crate::apiserver::api::ObjectKey;
+use crate::apiserver::http::backends::agents::escaped;
+use crate::apiserver::http::{Call, HandlerResult};
 
 /// The headers of an upgrade, which the agent sees unchanged.
 static UPGRADE_HEADERS: [HeaderName; 6] = [
@@ -32,12 +33,12 @@ static UPGRADE_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("x-stream-protocol-version"),
 ];
 
-impl HttpServer {
-    pub(super) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
+impl Resources {
+    pub(crate) async fn connect(&self, call: &Call, key: ObjectKey<'_>, subresource: &str) -> HandlerResult {
         self.authorize_connect(call, key, subresource).await?;
         let mut options = options(&call.query);
         self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
-        let pod = self.inner.api.get(key, false).await?;
+        let pod = self.api.get(key, false).await?;
         let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
             "portforward" => format!("/portForward/{place}"),
@@ -49,7 +50,7 @@ impl HttpServer {
         }
         if !is_upgrade(&call.headers) {
             // As upstream, this is the last of all reasons to refuse.
-            self.find_agent(node_name).await?;
+            self.backends.find_agent(node_name).await?;
             return Err(ApiError::bad_request("Upgrade request required"));
         }
         let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
@@ -58,7 +59,7 @@ impl HttpServer {
         }
         let request = request.body(Body::empty()).map_err(ApiError::internal)?;
         // Errors, too, reach the client as the agent words them.
-        Ok(self.ask_agent(node_name, request).await?.map(Body::new))
+        Ok(self.backends.ask_agent(node_name, request).await?.map(Body::new))
     }
 
     /// WebSocket clients send GET, which needs only `get`. Since 1.35, Kubernetes requires `create` from them as well,
@@ -74,11 +75,11 @@ impl HttpServer {
             name: key.name,
             fields: None,
         };
-        self.authorize(&call.user, &Attributes::Resource(request)).await
+        self.gate.authorize(&call.user, &Attributes::Resource(request)).await
     }
 }
 
-pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
+pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     values.any(|value| value.to_ascii_lowercase().contains("upgrade"))
 }
@@ -125,7 +126,7 @@ fn agent_query(options: &Value) -> String {
 }
 
 /// Copies between two upgraded connections until either side ends, or until `shutdown`.
-pub(super) async fn splice(client: OnUpgrade, agent: OnUpgrade, shutdown: CancellationToken) {
+pub(crate) async fn splice(client: OnUpgrade, agent: OnUpgrade, shutdown: CancellationToken) {
     let copying = async {
         let (client, agent) = tokio::try_join!(client, agent).map_err(std::io::Error::other)?;
         tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(agent)).await

@@ -10,7 +10,8 @@ use futures::future::{BoxFuture, OptionFuture};
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::{HandlerResult, HttpServer, respond};
+use super::Monitoring;
+use crate::apiserver::http::{HandlerResult, respond};
 use crate::limits;
 
 const PROBE: &str = "/kontiki/probe";
@@ -18,13 +19,13 @@ const PROBE: &str = "/kontiki/probe";
 /// Asks the members for their state.
 pub(crate) type Survey = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
 
-impl HttpServer {
+impl Monitoring {
     pub(crate) fn set_survey(&self, survey: Survey) {
-        *self.inner.survey.lock() = Some(survey);
+        *self.survey.lock() = Some(survey);
     }
 
-    pub(super) async fn overview(&self) -> HandlerResult {
-        let survey = self.inner.survey.lock().clone();
+    pub(crate) async fn overview(&self) -> HandlerResult {
+        let survey = self.survey.lock().clone();
         let probe = tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, self.probe());
         let (report, probe) = tokio::join!(OptionFuture::from(survey.map(|survey| survey())), probe);
         let report = report.unwrap_or_else(|| Err("this API server runs without a store member".to_owned()));
@@ -36,7 +37,7 @@ impl HttpServer {
 
     /// Milliseconds from the start of a write to its response, and to its watch event.
     async fn probe(&self) -> Option<(f64, f64)> {
-        let storage = self.inner.api.storage();
+        let storage = self.api.storage();
         let mut watch = storage.watch(PROBE, 0).await.ok()?;
         watch.next().await.ok()?;
         let started = Instant::now();

@@ -9,10 +9,11 @@ use kontiki_kinds::verbs::list::{Query, number};
 use kontiki_schema::status::{ApiError, FieldError};
 use serde_json::Value;
 
-use super::agents::escaped;
-use super::websocket::Handshake;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::Resources;
 use crate::apiserver::api::ObjectKey;
+use crate::apiserver::http::backends::agents::escaped;
+use crate::apiserver::http::websocket::Handshake;
+use crate::apiserver::http::{Call, HandlerResult, respond};
 
 /// Annotation that names the default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -21,10 +22,10 @@ const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 const FORWARDED_PARAMETERS: [&str; 7] =
     ["follow", "previous", "tailLines", "sinceSeconds", "sinceTime", "timestamps", "limitBytes"];
 
-impl HttpServer {
-    pub(super) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+impl Resources {
+    pub(crate) async fn log(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
         check_options(&call.query, key.name)?;
-        let pod = self.inner.api.get(key, false).await?;
+        let pod = self.api.get(key, false).await?;
         let container = container(&pod, call.query.param("container").unwrap_or_default())?;
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
@@ -44,7 +45,7 @@ impl HttpServer {
         // A kubelet serves no WebSocket here.
         let handshake = Handshake::of_log(&call.headers)?;
         let request = Request::get(uri).body(Body::empty()).map_err(ApiError::internal)?;
-        let response = self.ask_agent(node_name, request).await?;
+        let response = self.backends.ask_agent(node_name, request).await?;
         if response.status() != StatusCode::OK {
             return Err(agent_error(response).await);
         }
@@ -76,7 +77,7 @@ fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
 }
 
 /// The requested container, or the default one.
-pub(super) fn container(pod: &Value, requested: &str) -> Result<String, ApiError> {
+pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError> {
     let name = meta(pod, "name");
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().map_or(&[][..], Vec::as_slice);

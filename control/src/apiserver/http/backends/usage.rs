@@ -12,23 +12,24 @@ use kontiki_kinds::verbs::list::ListOptions;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::objects::response_format;
-use super::route::ResourcePath;
-use super::{Call, HandlerResult, HttpServer, respond};
+use super::Backends;
 use crate::apiserver::api::{List, core_kind};
+use crate::apiserver::http::resources::objects::response_format;
+use crate::apiserver::http::route::ResourcePath;
+use crate::apiserver::http::{Call, HandlerResult, respond};
 use crate::apiserver::watch_cache::{Entry, Filter};
 use crate::limits;
 
-impl HttpServer {
+impl Backends {
     /// Lists or gets NodeMetrics and PodMetrics. Objects whose agent does not answer in time are left out.
-    pub(super) async fn usage(&self, call: &Call, kind: &Arc<Kind>, path: &ResourcePath) -> HandlerResult {
+    pub(crate) async fn usage(&self, call: &Call, kind: &Arc<Kind>, path: &ResourcePath) -> HandlerResult {
         let format = response_format(call)?;
         let options = ListOptions::parse(kind, &call.query)?;
         let (namespace, name) = (path.namespace.as_deref(), path.name.as_deref());
         if kind.namespaced && name.is_some() && namespace.is_none() {
             return Err(ApiError::unknown_resource());
         }
-        let cache = self.inner.api.cache(core_kind(&kind.resource));
+        let cache = self.api.cache(core_kind(&kind.resource));
         cache.wait_ready().await?;
         let filter = Filter { namespace, labels: &options.labels, fields: &options.fields };
         let wanted = cache.snapshot(&filter, "", 0).items.into_iter();

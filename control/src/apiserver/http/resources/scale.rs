@@ -11,11 +11,12 @@ use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
-use super::negotiate::media_type;
 use super::objects::write_options;
 use super::patch::Patch;
-use super::{Call, HandlerResult, HttpServer, apply, body, respond};
+use super::{Resources, apply};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::http::negotiate::media_type;
+use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::{clock, limits};
 
 /// The body of a write.
@@ -25,10 +26,10 @@ enum Change<'a> {
     Apply(Value),
 }
 
-impl HttpServer {
-    pub(super) async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
+impl Resources {
+    pub(crate) async fn scale(&self, call: &Call, key: ObjectKey<'_>, verb: &str, body: Body) -> HandlerResult {
         let object = match verb {
-            "get" => self.inner.api.get(key, false).await?,
+            "get" => self.api.get(key, false).await?,
             _ => self.write_scale(call, key, verb, &body::read(call, body).await?).await?,
         };
         Ok(respond::json(StatusCode::OK, &scale_of(key.kind, &object)?))
@@ -44,7 +45,7 @@ impl HttpServer {
         };
         let options = WriteOptions { is_apply: matches!(change, Change::Apply(_)), ..write_options(call, "scale")? };
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let mut object = self.inner.api.get(key, false).await?;
+            let mut object = self.api.get(key, false).await?;
             let present = scale_of(key.kind, &object)?;
             let mut wanted = match &change {
                 Change::Replace(scale) => scale.clone(),
@@ -55,11 +56,14 @@ impl HttpServer {
             if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
                 break;
             }
-            let options =
-                self.inner.api.admit(Operation::Update, key, options.clone(), Some(&present), &mut wanted).await?;
+            let options = self
+                .api
+                .admission()
+                .admit(Operation::Update, key, options.clone(), Some(&present), &mut wanted)
+                .await?;
             key.kind.strategy.apply_scale(&mut object, &wanted)?;
             // The object keeps its resource version, so this fails if admission has seen an outdated Scale.
-            match self.inner.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
+            match self.api.modify(key, Target::Main, &options, |_, _| Ok(object.clone())).await {
                 Err(error) if error.code == 409 => {}
                 written => return written,
             }

@@ -10,18 +10,18 @@ use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::HttpServer;
+use super::Gate;
 use crate::apiserver::api::core_kind;
 use crate::apiserver::watch_cache::WatchCache;
 
-impl HttpServer {
-    pub(super) fn reads_own_storage(&self, node: &str, request: &Attributes<'_>) -> bool {
+impl Gate {
+    pub(crate) fn reads_own_storage(&self, node: &str, request: &Attributes<'_>) -> bool {
         let Some((&ResourceRequest { resource, namespace, name, .. }, cache)) = self.storage_read(request) else {
             return false;
         };
         let is_used = |volume: &Value| {
             let (namespace, claim) = (text(volume, "/spec/claimRef/namespace"), text(volume, "/spec/claimRef/name"));
-            self.inner.bound_pods.refers_to(node, Referent::Claim, namespace, claim)
+            self.bound_pods.refers_to(node, Referent::Claim, namespace, claim)
         };
         match resource {
             "volumeattachments" => cache.get(name).is_some_and(|entry| entry.object()["spec"]["nodeName"] == node),
@@ -31,10 +31,10 @@ impl HttpServer {
     }
 
     /// The audiences of the tokens that the CSI drivers of a pod's volumes ask for. The agent retries if a cache lags.
-    pub(super) fn driver_audiences(&self, pod: &Value) -> Vec<String> {
+    pub(crate) fn driver_audiences(&self, pod: &Value) -> Vec<String> {
         let drivers = items(pod, "/spec/volumes").iter().filter_map(|volume| {
             let name = self.driver_of(pod, volume)?;
-            Some(self.inner.api.cache(kind("storage.k8s.io", "csidrivers")).get(&name)?.object())
+            Some(self.api.cache(kind("storage.k8s.io", "csidrivers")).get(&name)?.object())
         });
         let requests = drivers.flat_map(|driver| items(&driver, "/spec/tokenRequests").to_vec());
         requests.map(|request| text(&request, "/audience").to_owned()).collect()
@@ -47,11 +47,11 @@ impl HttpServer {
             None if volume["ephemeral"].is_object() => format!("{}-{}", meta(pod, "name"), text(volume, "/name")),
             None => return driver(volume),
         };
-        let claim = self.cached("persistentvolumeclaims", meta(pod, "namespace"), &claim)?;
-        driver(&self.cached("persistentvolumes", "", text(&claim, "/spec/volumeName"))?["spec"])
+        let claim = self.api.cached("persistentvolumeclaims", meta(pod, "namespace"), &claim)?;
+        driver(&self.api.cached("persistentvolumes", "", text(&claim, "/spec/volumeName"))?["spec"])
     }
 
-    pub(super) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {
         let Some((_, cache)) = self.storage_read(request) else { return Ok(()) };
         cache.wait_for_latest().await
     }
@@ -66,6 +66,6 @@ impl HttpServer {
             ("storage.k8s.io", "volumeattachments") => kind(read.group, read.resource),
             _ => return None,
         };
-        Some((read, self.inner.api.cache(deciding)))
+        Some((read, self.api.cache(deciding)))
     }
 }

@@ -10,13 +10,14 @@ use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
+use super::Resources;
 use super::objects::write_options;
-use super::{Call, HandlerResult, HttpServer, body, respond};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
+use crate::apiserver::http::{Call, HandlerResult, body, respond};
 use crate::limits;
 
-impl HttpServer {
-    pub(super) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+impl Resources {
+    pub(crate) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
         if meta(&eviction, "name") != key.name {
             return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
@@ -24,9 +25,9 @@ impl HttpServer {
         let write = self.admit_request(call, Operation::Create, key, "eviction", &mut eviction).await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
         options.dry_run |= write.dry_run;
-        let cache = self.inner.api.cache(catalog::kind("policy", "poddisruptionbudgets"));
+        let cache = self.api.cache(catalog::kind("policy", "poddisruptionbudgets"));
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let pod = self.inner.api.get(key, false).await?;
+            let pod = self.api.get(key, false).await?;
             cache.wait_for_latest().await?;
             let budgets: Vec<Value> = cache.within(key.namespace, None).iter().map(|entry| entry.object()).collect();
             let mut attempt = options.clone();
@@ -54,7 +55,7 @@ impl HttpServer {
         let mut write = write_options(call, "status")?;
         write.dry_run |= dry_run;
         let edit = |old: &Value, ctx: &Context| eviction::spend(old, pod.name, ctx);
-        self.inner.api.modify(key, Target::Status, &write, edit).await.map(drop)
+        self.api.modify(key, Target::Status, &write, edit).await.map(drop)
     }
 
     /// Tells the pod's owner why it ends, and deletes it.
@@ -73,12 +74,12 @@ impl HttpServer {
                 Ok(with_condition(old, &ctx.now))
             };
             let status = WriteOptions { subresource: "status".to_owned(), ..write.clone() };
-            let pod = self.inner.api.modify(key, Target::Status, &status, edit).await?;
+            let pod = self.api.modify(key, Target::Status, &status, edit).await?;
             if let Some(version) = &mut options.resource_version {
                 meta(&pod, "resourceVersion").clone_into(version);
             }
         }
-        self.inner.api.delete(key, &options, write).await.map(drop)
+        self.api.delete(key, &options, write).await.map(drop)
     }
 }
 

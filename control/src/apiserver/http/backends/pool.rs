@@ -19,14 +19,14 @@ use super::services::Server;
 use crate::limits;
 
 #[derive(Default)]
-pub(super) struct Pool {
+pub(crate) struct Pool {
     settings: Mutex<HashMap<Trust, Settings>>,
     idle: Arc<Mutex<Idle>>,
 }
 
 /// What TLS settings are made from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Trust {
+pub(crate) struct Trust {
     /// The PEM bundle that signs the server's certificate; empty for the system's authorities.
     pub authority: Vec<u8>,
     /// Whether the server's certificate is verified.
@@ -43,7 +43,7 @@ struct Settings {
 }
 
 /// The other end of a connection.
-pub(super) struct Remote {
+pub(crate) struct Remote {
     pub tls: Arc<ClientConfig>,
     /// The name of the certificate. For a Service, it includes the namespace of the pod.
     pub host: String,
@@ -61,7 +61,7 @@ struct Idle {
 impl Pool {
     /// The settings for a trust, which `make` builds if necessary. They expire, and their connections with them, so that a
     /// change of the system's authorities or of DNS is noticed, and so is a certificate that has expired.
-    pub(super) fn tls(
+    pub(crate) fn tls(
         &self,
         trust: &Trust,
         identity: Option<Arc<ClientConfig>>,
@@ -83,7 +83,7 @@ impl Pool {
     }
 
     /// The most recently used connection, which is the least likely to be closed.
-    pub(super) fn take(&self, remote: &Remote) -> Option<SendRequest<Body>> {
+    pub(crate) fn take(&self, remote: &Remote) -> Option<SendRequest<Body>> {
         let connections = &mut self.idle.lock().connections;
         connections.retain(|(_, sender, _)| !sender.is_closed());
         let at = connections.iter().rposition(|(other, ..)| other.is(remote))?;
@@ -91,12 +91,12 @@ impl Pool {
     }
 
     /// Closes the idle connections to a server that has failed to answer on one: they are probably dead too.
-    pub(super) fn forget(&self, remote: &Remote) {
+    pub(crate) fn forget(&self, remote: &Remote) {
         self.idle.lock().connections.retain(|(other, ..)| !other.is(remote));
     }
 
     /// Keeps a connection, once its current response has ended.
-    pub(super) fn keep(&self, remote: Remote, mut sender: SendRequest<Body>) {
+    pub(crate) fn keep(&self, remote: Remote, mut sender: SendRequest<Body>) {
         let idle = Arc::downgrade(&self.idle);
         tokio::spawn(async move {
             if sender.ready().await.is_ok() && idle.upgrade().is_some_and(|idle| idle.lock().push(remote, sender)) {

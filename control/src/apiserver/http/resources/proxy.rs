@@ -23,10 +23,12 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::location::{Links, Target};
+use super::Resources;
 use super::connect::is_upgrade;
-use super::pod_stream::unreachable;
-use super::{Call, HandlerResult, HttpServer, agents};
 use crate::apiserver::api::ObjectKey;
+use crate::apiserver::http::backends::agents;
+use crate::apiserver::http::backends::pod_stream::unreachable;
+use crate::apiserver::http::{Call, HandlerResult};
 use crate::http_client::send_once;
 use crate::limits;
 
@@ -60,8 +62,8 @@ enum Backend {
     },
 }
 
-impl HttpServer {
-    pub(super) async fn proxy(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
+impl Resources {
+    pub(crate) async fn proxy(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let (prefix, path) = location::split(call.uri.path(), key.kind.namespaced);
         let is_upgrade = is_upgrade(&call.headers);
         if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
@@ -83,14 +85,14 @@ impl HttpServer {
 
     async fn send(&self, backend: Backend, request: Request<Body>) -> Result<(Response<Incoming>, String), ApiError> {
         match backend {
-            Backend::Agent { node } => Ok((self.ask_agent(&node, request).await?, String::new())),
+            Backend::Agent { node } => Ok((self.backends.ask_agent(&node, request).await?, String::new())),
             Backend::Node { address, is_https } => {
                 let connecting = tokio::time::timeout(limits::AGENT_TIMEOUT, tokio::net::TcpStream::connect(address));
                 let stream = connecting.await.map_err(unreachable)?.map_err(unreachable)?;
                 Ok((exchange(stream, is_https, request).await?, address.to_string()))
             }
             Backend::Pod { node, namespace, name, port, is_https } => {
-                let stream = self.pod_stream(&node, &namespace, &name, port).await?;
+                let stream = self.backends.pod_stream(&node, &namespace, &name, port).await?;
                 Ok((exchange(stream, is_https, request).await?, format!("{name}:{port}")))
             }
         }
@@ -103,7 +105,7 @@ impl HttpServer {
         let named = ObjectKey { name: target.name, ..key };
         match key.kind.resource.as_str() {
             "nodes" => {
-                let node = self.inner.api.get(named, false).await?;
+                let node = self.api.get(named, false).await?;
                 let agent =
                     agents::agent_address(&node).ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
                 match target.port {
@@ -117,11 +119,11 @@ impl HttpServer {
                 }
             }
             "services" => {
-                let (pod, port) = self.pod_of_service(named, target.port).await?;
+                let (pod, port) = self.backends.pod_of_service(named, target.port).await?;
                 pod_backend(&pod, port, target.is_https)
             }
             _ => {
-                let pod = self.inner.api.get(named, false).await?;
+                let pod = self.api.get(named, false).await?;
                 let port = match target.port {
                     "" => first_port(&pod).unwrap_or(if target.is_https { 443 } else { 80 }),
                     port => port.parse().map_err(|_| invalid())?,

@@ -1,0 +1,19 @@
+//! The connections that the API server opens itself: to node agents, pods, webhooks and aggregated servers.
+
+pub(super) mod agents;
+pub(super) mod outgoing;
+pub(super) mod pod_stream;
+pub(super) mod pool;
+pub(super) mod services;
+pub(super) mod usage;
+
+use kontiki_auth::pki::CurrentTls;
+
+use crate::apiserver::api::Api;
+
+pub(crate) struct Backends {
+    pub api: Api,
+    /// The server's identity towards node agents and aggregated servers.
+    pub agent_tls: CurrentTls<rustls::ClientConfig>,
+    pub pool: pool::Pool,
+}
