@@ -12,7 +12,8 @@
 //! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the store's client ports
 //! use this crate.
 //!
-//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate.
+//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate, and [`verifier`]
+//! builds every other rule of trust.
 
 mod gate;
 pub mod limits;
@@ -22,6 +23,7 @@ mod response_body;
 pub mod semaphores;
 pub mod table;
 pub mod unverified_tls;
+pub mod verifier;
 
 pub use self::gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;

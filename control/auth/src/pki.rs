@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_connections::verifier::verifier;
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::crypto::ring::default_provider;
@@ -284,7 +285,8 @@ impl ClusterPki {
         let mut tls = self.client_tls(RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?)?;
 
         let algorithms = default_provider().signature_verification_algorithms;
-        tls.dangerous().set_certificate_verifier(Arc::new(NodeVerifier { roots: self.roots()?, algorithms }));
+        tls.dangerous()
+            .set_certificate_verifier(verifier(NodeVerifier { roots: self.roots()?, algorithms }, algorithms));
         Ok(tls)
     }
 

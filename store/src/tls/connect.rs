@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
 use kontiki_connections::unverified_tls;
+use kontiki_connections::verifier::verifier;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -29,7 +30,11 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
     let builder = match &settings.trusted_ca_file {
-        Some(ca) => builder.dangerous().with_custom_certificate_verifier(ServerVerifier::new(ca, settings, provider)?),
+        Some(ca) => {
+            let algorithms = provider.signature_verification_algorithms;
+            let trust = ServerVerifier::new(ca, settings, provider)?;
+            builder.dangerous().with_custom_certificate_verifier(verifier(trust, algorithms))
+        }
         // Every member has a self-signed certificate, so there is nothing to verify.
         None if settings.auto_tls => {
             builder.dangerous().with_custom_certificate_verifier(unverified_tls::verifier(provider))

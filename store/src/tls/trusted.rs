@@ -6,11 +6,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kontiki_connections::verifier::Trust;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::{CertificateError, Error};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::identity::Owner;
@@ -88,52 +89,29 @@ pub(super) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    pub(super) fn new(ca: &Path, settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn new(ca: &Path, settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<Self, TlsError> {
         let chain = WebPkiServerVerifier::builder_with_provider(files::roots(ca)?, provider).build();
         let chain = chain.map_err(|error| TlsError::file(ca, error))?;
-        Ok(Arc::new(Self { trusted: TrustedCertificates::new(ca, None)?, chain, allowed: Allowed::new(settings) }))
+        Ok(Self { trusted: TrustedCertificates::new(ca, None)?, chain, allowed: Allowed::new(settings) })
     }
 }
 
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
+impl Trust for ServerVerifier {
+    fn check(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         self.allowed.check(end_entity)?;
         if !self.trusted.accepts(end_entity, Purpose::Server, now)? {
-            return self.chain.verify_server_cert(end_entity, intermediates, name, ocsp, now);
+            return self.chain.verify_server_cert(end_entity, intermediates, name, &[], now).map(drop);
         }
         match Owner::of(end_entity).is_some_and(|owner| owner.is_for(&name.to_str())) {
-            true => Ok(ServerCertVerified::assertion()),
+            true => Ok(()),
             false => Err(Error::InvalidCertificate(CertificateError::NotValidForName)),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
     }
 }
 

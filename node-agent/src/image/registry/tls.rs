@@ -5,14 +5,15 @@
 
 use std::sync::{Arc, LazyLock};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use kontiki_connections::verifier::Trust;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::crypto::ring::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// Without any, imported images and registries with their own authority still work.
@@ -43,7 +44,8 @@ impl Tls {
             kontiki_connections::unverified_tls::verifier(provider.clone())
         } else {
             let own = Authorities::new(self.authorities.clone());
-            Arc::new(Verifier { own, algorithms: provider.signature_verification_algorithms })
+            let algorithms = provider.signature_verification_algorithms;
+            kontiki_connections::verifier::verifier(Verifier { own, algorithms }, algorithms)
         };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("invariant: ring supports TLS 1.2 and 1.3");
@@ -91,17 +93,16 @@ struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
+impl Trust for Verifier {
+    fn check(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        _ocsp: &[u8],
         now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<(), Error> {
         if [&self.own, &*SYSTEM].iter().any(|authorities| authorities.certificates.contains(end_entity)) {
-            return check_trusted(end_entity, name, now).map(|()| ServerCertVerified::assertion());
+            return check_trusted(end_entity, name, now);
         }
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let signed_by =
@@ -110,29 +111,7 @@ impl ServerCertVerifier for Verifier {
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => signed_by(&SYSTEM.roots)?,
             result => result?,
         }
-        verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        verify_server_name(&parsed, name)
     }
 }
 
