@@ -1,10 +1,15 @@
 //! All limits of the control plane, each with the effect of reaching it.
 
+mod former_paths;
+
 use std::time::Duration;
 
 pub use kontiki_auth::limits::*;
 pub use kontiki_controllers::limits::CONTROLLERS_SILENCE_MAX;
 pub use kontiki_informers::limits::FOREIGN_MESSAGE_LENGTH_MAX;
+
+#[doc(hidden)]
+pub use self::former_paths::*;
 
 /// Larger request bodies get 413, as in Kubernetes.
 pub const REQUEST_BODY_SIZE_MAX: usize = 3 << 20;
@@ -24,13 +29,13 @@ pub const KEYS_PER_SHARED_LEASE_MAX: usize = 1000;
 pub const STORE_PAGE: i64 = 1000;
 
 /// Changes kept per resource for watches that start in the past. Older starts get 410 Expired.
-pub const HISTORY_CHANGES_MAX: usize = 8192;
+pub const WATCH_WINDOW_CHANGES_MAX: usize = 8192;
 /// Total size of these changes.
-pub const HISTORY_BYTES_MAX: usize = 16 << 20;
-/// Older changes are dropped. Otherwise every resource that changes at all would fill its history in the end.
-pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(300);
+pub const WATCH_WINDOW_BYTES_MAX: usize = 16 << 20;
+/// Older changes are dropped. Otherwise every resource that changes at all would fill its window in the end.
+pub const WATCH_WINDOW_AGE_MAX: Duration = Duration::from_secs(300);
 /// Changes that are kept at any age, so that watches of a quiet resource resume without a list.
-pub const HISTORY_CHANGES_MIN: usize = 100;
+pub const WATCH_WINDOW_CHANGES_MIN: usize = 100;
 /// Slots for the revisions of recent writes. Objects that share one are read from the store more often.
 pub const RECENT_WRITES: usize = 4096;
 /// Initial room for an encoded object. A larger one is copied as it grows.
@@ -79,7 +84,7 @@ pub const SERVER_ADDRESS_TTL_S: i64 = 15;
 pub const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 /// It then serves this much longer, while the nodes update their rules.
 pub const WITHDRAW_DELAY: Duration = Duration::from_millis(300);
-/// How long the store keeps history. The leader compacts what is older.
+/// How long the store keeps old revisions. The leader compacts what is older.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Total size of the `Warning` headers of a response. Beyond it each is truncated to [`WARNING_SIZE_MAX`], and what

@@ -2,12 +2,12 @@
 //!
 //! The API server judges each object in a dry run ([`dry_run`]). The results go into a copy of the cluster
 //! ([`sandbox`]), on which the real controllers and the real scheduler run until they have nothing left to do
-//! ([`rehearsal`]). Pods become ready at once there, and never end.
+//! ([`simulation`]). Pods become ready at once there, and never end.
 
 mod dry_run;
-mod rehearsal;
 mod removals;
 mod sandbox;
+mod simulation;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +22,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::dry_run::{Answer, DryRun, get};
-use self::rehearsal::Rehearsal;
 use self::sandbox::{Sandbox, built_in};
+use self::simulation::Simulation;
 use crate::clock;
 use crate::history::delta::{essence, mask};
 
@@ -107,7 +107,7 @@ fn foresee(mut sandbox: Sandbox, answers: Vec<Answer>, failure: Option<String>) 
         }
     }
     if failure.is_none() {
-        Rehearsal::new(&mut sandbox).run(&mut plan);
+        Simulation::new(&mut sandbox).run(&mut plan);
     }
     Plan { failure, ..plan }
 }

@@ -35,7 +35,7 @@ use crate::io::machine;
 pub use crate::io::machine::is_shutting_down;
 use crate::kubelet_api::KubeletApi;
 use crate::kubelet_api::access::Reviewer;
-use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_PATIENCE};
+use crate::limits::{API_RETRY_MAX, EVICTION_QUEUE_LEN, POD_CIDR_TIMEOUT};
 use crate::network::dns::server::DnsListener;
 use crate::network::host::Damage;
 use crate::network::host::driver::Host;
@@ -382,7 +382,7 @@ impl Agent {
             let nodes = Api::<Node>::all(self.client.clone());
             let is_assigned = |node: Option<&Node>| node.and_then(assigned_range).is_some();
             let found = await_condition(nodes, &self.config.node_name, is_assigned);
-            match tokio::time::timeout(POD_CIDR_PATIENCE, found).await {
+            match tokio::time::timeout(POD_CIDR_TIMEOUT, found).await {
                 Ok(Ok(found)) => node = found,
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "cannot watch the node, retrying");

@@ -31,7 +31,7 @@ use self::inventory::{Assignment, Chooser, Inventory, Plugin};
 use crate::io::blocking;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
-use crate::limits::DEVICE_PATIENCE;
+use crate::limits::DEVICE_WAIT_TIMEOUT;
 use crate::spec::StartFailure;
 
 pub struct Devices {
@@ -119,7 +119,7 @@ impl Devices {
     async fn assign(&self, name: &str, pod: &Pod) -> Result<(Plugin, BTreeMap<String, Assignment>), StartFailure> {
         let mut changes = self.inventory.subscribe();
         let is_possible = |inventory: &Inventory| inventory.resources[name].obstacle(name, pod).is_none();
-        let _ = tokio::time::timeout(DEVICE_PATIENCE, async { changes.wait_for(is_possible).await.is_ok() }).await;
+        let _ = tokio::time::timeout(DEVICE_WAIT_TIMEOUT, async { changes.wait_for(is_possible).await.is_ok() }).await;
 
         let _assigning = self.assigning.lock(name.to_owned()).await;
         let (uid, resource) = (pod.uid().unwrap_or_default(), self.inventory.borrow().resources[name].clone());

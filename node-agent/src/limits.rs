@@ -1,10 +1,15 @@
 //! Limits of the node agent, and what happens when each is reached. The runtime's are in
 //! [`runtime::limits`](crate::runtime::limits).
 
+mod former_paths;
+
 use std::time::Duration;
 
 use kontiki_connections::Timeouts;
 use kontiki_connections::limits::Limits;
+
+#[doc(hidden)]
+pub use self::former_paths::*;
 
 /// Longer hostnames are truncated. The kernel's limit is 64 bytes.
 pub const HOSTNAME_BYTES_MAX: usize = 63;
@@ -88,11 +93,11 @@ pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
 /// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.
 pub const COMMAND_OUTPUT_BYTES_MAX: usize = 10 << 10;
 /// How long output is awaited after a command has exited. Only processes that it left in the background delay it.
-pub const COMMAND_OUTPUT_PATIENCE: Duration = Duration::from_millis(200);
+pub const COMMAND_OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Images listed in the Node's status, largest first.
 pub const NODE_IMAGES_MAX: usize = 50;
 /// How long the cluster may take to assign the Node's `podCIDR`. Then the Node shows that it is missing.
-pub const POD_CIDR_PATIENCE: Duration = Duration::from_secs(3);
+pub const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Such connections at once. More replace the oldest, or are closed. One address cannot take the places of all others.
@@ -133,7 +138,7 @@ pub const IMAGE_COLLECTION_INTERVAL_S: i64 = 60;
 /// How long the Node's condition stays after the last shortage.
 pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 /// Time to stop an evicted pod, before the next one has to go.
-pub const EVICTION_PATIENCE: Duration = Duration::from_secs(30);
+pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pods to evict that wait for the agent. More pods are not even chosen.
 pub const EVICTION_QUEUE_LEN: usize = 16;
 /// Grace period of evicted pods.
@@ -281,7 +286,7 @@ pub const CSI_CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// A driver that takes longer to register is tried again after the others.
 pub const CSI_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod whose volume is not attached by then gets an Event, and keeps waiting.
-pub const CSI_ATTACH_PATIENCE: Duration = Duration::from_secs(15);
+pub const CSI_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 /// Poll interval for new drivers and for attachments.
 pub const CSI_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Drivers and volumes in use are announced again, in case the Node was recreated.
@@ -290,12 +295,12 @@ pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// Mounting an NFS share fails after this, and is retried. The pod's deletion waits for it.
 pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The server of a mounted share that takes longer is away: containers do not start, and unmounting goes on without it.
-pub const NFS_PATIENCE: Duration = Duration::from_secs(5);
+pub const NFS_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call to a device plugin fails after this. The API sets it for `PreStartContainer`.
 pub const DEVICE_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a start waits for devices, and a registration for the plugin's socket, before it fails.
-pub const DEVICE_PATIENCE: Duration = Duration::from_secs(10);
+pub const DEVICE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval for the socket of a plugin that has registered.
 pub const DEVICE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's capacity.

@@ -21,13 +21,13 @@ use kontiki_rules::network::octets;
 use self::machine::{Machine, PORT, Site};
 
 /// For what should work.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// For what should not.
-const IMPATIENCE: Duration = Duration::from_millis(400);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Sends data that fills the longest packets, and checks that the other pod sees the sender's own address.
 fn talk(connection: &mut TcpStream) {
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     let data = vec![7; 1 << 20];
     let mut reader = connection.try_clone().unwrap();
     let received = std::thread::spawn(move || {
@@ -45,9 +45,9 @@ fn connect(from: &Machine, to: &Machine) -> std::io::Result<TcpStream> {
 fn connect_to(from: &Machine, address: IpAddr) -> std::io::Result<TcpStream> {
     let address = (address, PORT).into();
     from.inside_pod(move || {
-        let mut connection = TcpStream::connect_timeout(&address, PATIENCE.min(IMPATIENCE * 5))?;
+        let mut connection = TcpStream::connect_timeout(&address, TIMEOUT.min(SILENCE_TIMEOUT * 5))?;
         let mut client = [0_u8; 16];
-        connection.set_read_timeout(Some(PATIENCE))?;
+        connection.set_read_timeout(Some(TIMEOUT))?;
         connection.read_exact(&mut client)?;
         assert_eq!(
             IpAddr::from(client).to_canonical(),
@@ -126,7 +126,7 @@ fn wireguard_carries_both_families_and_forgets_removed_nodes() {
     site.route(first, &[second]);
     talk(&mut open);
     let victim = first.inside_pod(|| UdpSocket::bind(("0.0.0.0", 53)).unwrap());
-    victim.set_read_timeout(Some(IMPATIENCE)).unwrap();
+    victim.set_read_timeout(Some(SILENCE_TIMEOUT)).unwrap();
     third.inside_pod(|| UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"!", (first.pod, 53)).unwrap());
     assert!(victim.recv(&mut [0]).is_err(), "a removed node still has access");
 }
@@ -136,7 +136,7 @@ fn a_link_that_drops_packets_of_pods_is_noticed() {
     let site = Site::build(Mode::Auto);
     site.route_all();
     let [first, second, _] = &site.machines;
-    let reaches = |from: IpAddr, to: IpAddr| first.inside(|| answers(from, to, IMPATIENCE).unwrap());
+    let reaches = |from: IpAddr, to: IpAddr| first.inside(|| answers(from, to, SILENCE_TIMEOUT).unwrap());
     assert!(reaches(first.range.gateway(), second.range.gateway()));
     second.drop_from(first.range);
     assert!(!reaches(first.range.gateway(), second.range.gateway()));
@@ -149,7 +149,7 @@ fn pods_cannot_forge_packets_of_others() {
     site.route_all();
     let [first, second, third] = &site.machines;
     let victim = third.inside_pod(|| UdpSocket::bind(("0.0.0.0", 53)).unwrap());
-    victim.set_read_timeout(Some(IMPATIENCE)).unwrap();
+    victim.set_read_timeout(Some(SILENCE_TIMEOUT)).unwrap();
     let forged = wrapped(third, second.pod);
     let address = (third.address, 8472);
     let send = move || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(&forged, address).unwrap();

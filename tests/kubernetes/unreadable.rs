@@ -10,7 +10,7 @@ use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_f
 
 /// In the body of each object. It is valid base64.
 const MARKER: &str = "NeverInTheLog000";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Each kind's resource, and its prefix in the store.
 const KINDS: [(&str, &str); 3] = [("pods", "pods"), ("secrets", "secrets"), ("services", "services/specs")];
@@ -62,7 +62,7 @@ fn unreadable_objects_block_nothing_can_be_deleted_and_stay_out_of_the_log() {
     let works =
         |arguments: &str| (kubeconfig.exists() && kubectl(arguments).output().unwrap().status.success()).then_some(());
 
-    wait_for("the controllers to work", PATIENCE, || works("get serviceaccount default"));
+    wait_for("the controllers to work", WAIT_TIMEOUT, || works("get serviceaccount default"));
     succeed(&mut kubectl("run web --image=web"));
     succeed(&mut kubectl("wait pod/web --for=condition=PodScheduled=false --timeout=60s"));
     succeed(&mut kubectl("create namespace team"));
@@ -82,7 +82,7 @@ fn unreadable_objects_block_nothing_can_be_deleted_and_stay_out_of_the_log() {
     succeed(&mut kubectl("delete namespace team --timeout=60s"));
     assert!(!etcdctl(&["get", "--prefix", "--keys-only", "/registry/"]).contains("/team/"));
 
-    assert!(control.terminate(PATIENCE).success());
+    assert!(control.terminate(WAIT_TIMEOUT).success());
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("/registry/secrets/team/mistyped") && log.contains("request failed"), "{log}");
     assert_eq!(log.lines().find(|line| line.contains(MARKER)), None);

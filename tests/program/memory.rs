@@ -11,7 +11,7 @@ use crate::support::memory::anonymous_bytes;
 use crate::support::poll;
 
 /// jemalloc purges a page within ten seconds.
-const PATIENCE: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_returns_the_memory_of_a_burst() {
@@ -32,7 +32,7 @@ async fn an_idle_server_returns_the_memory_of_a_burst() {
     let burst = held();
     assert!(burst > 32 << 20, "a burst of {} MiB is too small to tell", burst >> 20);
 
-    let returned = poll(PATIENCE, || (held() < burst / 4).then_some(()));
+    let returned = poll(TIMEOUT, || (held() < burst / 4).then_some(()));
     println!("the server holds {} of {} MiB", held() >> 20, burst >> 20);
     assert!(returned.is_some(), "the memory was not returned");
 }

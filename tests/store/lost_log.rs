@@ -7,11 +7,11 @@ use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 
 use crate::support::store::StoreCluster;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[track_caller]
 fn assert_exits_with(cluster: &mut StoreCluster, member: usize, reason: &str) {
-    assert_eq!(cluster.process(member).exited(PATIENCE).code(), Some(1));
+    assert_eq!(cluster.process(member).exited(TIMEOUT).code(), Some(1));
     cluster.forget(member);
 
     let log = std::fs::read_to_string(cluster.log(member)).unwrap();
@@ -33,7 +33,7 @@ async fn await_publication(cluster: &StoreCluster) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, published).await.unwrap();
+        tokio::time::timeout(TIMEOUT, published).await.unwrap();
     }
 }
 
@@ -50,7 +50,7 @@ async fn a_member_that_starts_while_nobody_can_be_asked_is_found_out_later() {
     std::fs::remove_file(dir.join("members")).ok();
     cluster.start_member(0);
     let has_started = || std::fs::read_to_string(cluster.log(0)).unwrap().matches("started the member").count() > 1;
-    crate::support::wait_for("the member to start", PATIENCE, || has_started().then_some(()));
+    crate::support::wait_for("the member to start", TIMEOUT, || has_started().then_some(()));
 
     (1..3).for_each(|member| cluster.start_member(member));
     assert_exits_with(&mut cluster, 0, "has already been bootstrapped");

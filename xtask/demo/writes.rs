@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 /// Longest time without an acknowledgement before the demonstration fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// PEM files for clients of the store.
 #[derive(Clone, Deserialize)]
@@ -79,9 +79,9 @@ impl Writer {
     /// Waits for `writes` more acknowledgements.
     pub async fn await_writes(&self, writes: usize) -> Result<()> {
         let target = self.count.load(Ordering::Relaxed) + writes;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.count.load(Ordering::Relaxed) < target {
-            ensure!(Instant::now() < deadline, "no write was acknowledged within {} s", PATIENCE.as_secs());
+            ensure!(Instant::now() < deadline, "no write was acknowledged within {} s", TIMEOUT.as_secs());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())

@@ -27,7 +27,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 const DRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// After this time, a client goes to the next server.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const LEASE: &str = "kontiki-failover-drill";
 
@@ -142,7 +142,7 @@ impl Drill {
             loop {
                 sleep(WRITE_INTERVAL).await;
                 let is_write = lease.is_some();
-                let Ok(Ok(stored)) = timeout(PATIENCE, step(api, lease.take())).await else { break };
+                let Ok(Ok(stored)) = timeout(TIMEOUT, step(api, lease.take())).await else { break };
                 let count = stored["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
                 let mut record = self.record.lock();
                 if is_write {
@@ -167,7 +167,7 @@ impl Drill {
                 let status = client.as_mut()?.status(pb::StatusRequest {}).await.ok()?.into_inner();
                 (status.header?.member_id == status.leader).then_some(status.raft_term)
             };
-            match timeout(PATIENCE, asking).await.ok().flatten() {
+            match timeout(TIMEOUT, asking).await.ok().flatten() {
                 Some(term) => terms.lock().insert(&server.name, term),
                 None => terms.lock().remove(&*server.name),
             };

@@ -5,11 +5,12 @@ mod ports;
 
 use std::time::Duration;
 
-pub use ports::free_port;
 use tokio::time::{sleep, timeout};
 
+pub use self::ports::free_port;
+
 /// Generous, for busy machines.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Polls until `holds` returns true.
@@ -37,5 +38,5 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 async fn in_time(what: &str, polling: impl Future<Output = ()>) {
-    assert!(timeout(PATIENCE, polling).await.is_ok(), "timed out waiting until {what}");
+    assert!(timeout(TIMEOUT, polling).await.is_ok(), "timed out waiting until {what}");
 }

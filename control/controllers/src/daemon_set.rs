@@ -24,10 +24,11 @@ use serde_json::{Value, json};
 use self::nodes::Fit;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::history::{self, History};
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
 use super::pods::names::Suffixes;
 use super::{limits, pods};
+use crate::revisions;
+use crate::revisions::Revisions;
 
 #[derive(Debug)]
 pub(crate) struct DaemonSets;
@@ -114,7 +115,7 @@ impl View<'_> {
     }
 
     fn is_updated(&self, pod: &Pod) -> bool {
-        pod.label(history::HASH_LABEL) == Some(self.hash)
+        pod.label(revisions::HASH_LABEL) == Some(self.hash)
     }
 }
 
@@ -132,8 +133,8 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     let pods::claims::Claims { owned, writes } = pods::claims::claim(cluster, &KIND, set, &selector, |_| true);
     let mut plan = Plan::nothing();
     plan.then(writes);
-    let history = History::of(cluster, set);
-    let update = match history.latest((&KIND, set), &set.spec.template, history::HASH_LABEL, attempt) {
+    let history = Revisions::of(cluster, set);
+    let update = match history.latest((&KIND, set), &set.spec.template, revisions::HASH_LABEL, attempt) {
         Ok(revision) => revision,
         Err(write) => {
             plan.then([*write]);
@@ -145,7 +146,7 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
         set,
         nodes: cluster.nodes.iter().map(|node| (node, nodes::fit(&probe, node))).collect(),
         pods: by_node(&owned),
-        hash: update.label(history::HASH_LABEL).unwrap_or_default(),
+        hash: update.label(revisions::HASH_LABEL).unwrap_or_default(),
         now,
     };
     if let Some(patch) = object::status_patch(&json!(set.status), status(&view)) {
@@ -171,9 +172,10 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     if pods::can_create(cluster, set.namespace()) {
         plan.batches.extend(pods::slow_start(creations(cluster, &view, &changes.create_on)));
     }
-    let used = history::used(&owned);
+    let used = revisions::used(&owned);
     let is_used = |revision: &ControllerRevision| {
-        revision.name() == update.name() || revision.label(history::HASH_LABEL).is_some_and(|hash| used.contains(hash))
+        revision.name() == update.name()
+            || revision.label(revisions::HASH_LABEL).is_some_and(|hash| used.contains(hash))
     };
     plan.then(history.truncate(set.spec.revision_history_limit, is_used));
     plan
@@ -211,7 +213,7 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
     let create = |(node, name): (&String, &String)| {
         let owner = object::controller_reference(&KIND, set);
         let mut pod = pods::from_template(&set.spec.template, namespace, name, owner);
-        pod.metadata.labels.get_or_insert_default().insert(history::HASH_LABEL.into(), view.hash.to_owned());
+        pod.metadata.labels.get_or_insert_default().insert(revisions::HASH_LABEL.into(), view.hash.to_owned());
         if let Some(spec) = pod.spec.as_mut() {
             nodes::tolerate(spec);
             nodes::pin(spec, node);

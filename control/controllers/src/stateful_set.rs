@@ -21,9 +21,10 @@ use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
-use super::history::{self, History};
 use super::plan::{Attempt, Plan};
 use super::pods;
+use crate::revisions;
+use crate::revisions::Revisions;
 
 #[derive(Debug)]
 pub(crate) struct StatefulSets;
@@ -89,7 +90,7 @@ impl View<'_> {
     }
 
     fn is_updated(&self, pod: &Pod) -> bool {
-        pod.label(history::HASH_LABEL) == Some(self.update.name())
+        pod.label(revisions::HASH_LABEL) == Some(self.update.name())
     }
 }
 
@@ -99,7 +100,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     let pods::claims::Claims { owned: pods, writes } = pods::claims::claim(cluster, &KIND, set, &selector, is_member);
     let mut plan = Plan::nothing();
     plan.then(writes);
-    let history = History::of(cluster, set);
+    let history = Revisions::of(cluster, set);
     let label = "controller.kubernetes.io/hash";
     let update = match history.latest((&KIND, set), &set.spec.template, label, attempt) {
         Ok(revision) => revision,
@@ -127,7 +128,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     if pods::can_create(cluster, set.namespace()) {
         plan.batches.extend(order::next(&view).into_iter().filter(|batch| !batch.is_empty()));
     }
-    let used = history::used(&view.pods);
+    let used = revisions::used(&view.pods);
     let is_used = |revision: &ControllerRevision| {
         let name = revision.name();
         name == view.current.name() || name == view.update.name() || used.contains(name)
@@ -140,7 +141,7 @@ fn status(view: &View<'_>) -> Value {
     let count = |test: &dyn Fn(&Pod) -> bool| view.pods.iter().filter(|pod| test(pod)).count();
     let is_ready = |pod: &Pod| pods::phase(pod) == "Running" && pods::is_ready(pod);
     let has = |pod: &Pod, revision: &ControllerRevision| {
-        !pod.is_terminating() && pod.label(history::HASH_LABEL) == Some(revision.name())
+        !pod.is_terminating() && pod.label(revisions::HASH_LABEL) == Some(revision.name())
     };
     let (replicas, ready) = (count(&|_| true), count(&is_ready));
     let updated = count(&|pod| has(pod, &view.update));

@@ -10,11 +10,11 @@ mod commit;
 mod definitions;
 mod dynamic;
 mod fence;
-mod guess;
 mod hooks;
 mod journal;
 mod lists;
 mod next_record;
+mod optimistic;
 mod past;
 mod recorder;
 mod roles;
@@ -60,7 +60,7 @@ struct Inner {
     journal: Arc<Journal>,
     ranges: Ranges,
     fences: fence::Fences,
-    recent_writes: guess::RecentWrites,
+    recent_writes: optimistic::RecentWrites,
 }
 
 /// An object's key in the store.

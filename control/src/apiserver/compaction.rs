@@ -1,4 +1,4 @@
-//! Compacts the store's history.
+//! Compacts the store's old revisions.
 //!
 //! Every server samples revisions, and only the leader compacts. Samples that began with a term would never grow old
 //! enough in a cluster that elects every few minutes, and its store would grow until the quota stops all writes.

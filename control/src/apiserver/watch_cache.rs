@@ -2,7 +2,7 @@
 //!
 //! It serves lists and watches, so the number of clients does not affect the store. Objects are kept as encoded JSON
 //! with a small header (name, labels, selectable fields), and are not re-encoded per client. A watcher is a cursor into
-//! a shared, bounded history: a slow one gets 410 and delays nobody. For consistent reads, the reader asks the store
+//! a shared, bounded window: a slow one gets 410 and delays nobody. For consistent reads, the reader asks the store
 //! for its revision and waits until the feed has reached it.
 
 mod entry;
@@ -92,31 +92,32 @@ struct State {
     /// would make the garbage collector delete the dependents.
     unreadable: BTreeMap<String, Unreadable>,
     /// Each with the time of its arrival.
-    history: VecDeque<(Instant, Change)>,
-    history_bytes: usize,
-    /// Position of `history[0]` in the sequence of all changes.
+    window: VecDeque<(Instant, Change)>,
+    window_bytes: usize,
+    /// Position of `window[0]` in the sequence of all changes.
     first_position: u64,
-    /// The history is complete after this revision.
+    /// The window is complete after this revision.
     complete_after: i64,
-    /// Incremented when a new list replaces the history, which invalidates all cursors.
+    /// Incremented when a new list replaces the window, which invalidates all cursors.
     epoch: u64,
     /// When that was, and from which of the store's clusters.
     listed: Option<(Instant, u64)>,
 }
 
 impl State {
-    fn trim_history(&mut self, now: Instant) {
-        while let Some((arrived, oldest)) = self.history.front() {
-            let length = self.history.len();
-            let is_full = length > limits::HISTORY_CHANGES_MAX || self.history_bytes > limits::HISTORY_BYTES_MAX;
-            let is_stale = length > limits::HISTORY_CHANGES_MIN && now - *arrived > limits::HISTORY_AGE_MAX;
+    fn trim_window(&mut self, now: Instant) {
+        while let Some((arrived, oldest)) = self.window.front() {
+            let length = self.window.len();
+            let is_full =
+                length > limits::WATCH_WINDOW_CHANGES_MAX || self.window_bytes > limits::WATCH_WINDOW_BYTES_MAX;
+            let is_stale = length > limits::WATCH_WINDOW_CHANGES_MIN && now - *arrived > limits::WATCH_WINDOW_AGE_MAX;
             if !is_full && !is_stale {
                 break;
             }
-            self.history_bytes -= change_size(oldest);
+            self.window_bytes -= change_size(oldest);
             self.first_position += 1;
             self.complete_after = oldest.revision;
-            self.history.pop_front();
+            self.window.pop_front();
         }
     }
 
@@ -276,12 +277,12 @@ impl WatchCache {
         }
     }
 
-    async fn wait_until(&self, revision: i64, patience: Duration) -> bool {
+    async fn wait_until(&self, revision: i64, time_limit: Duration) -> bool {
         let mut reached = self.reached.subscribe();
         if *reached.borrow_and_update() >= revision {
             return true;
         }
-        let deadline = tokio::time::sleep(patience);
+        let deadline = tokio::time::sleep(time_limit);
         tokio::pin!(deadline);
         loop {
             // Repeated, because a request is lost if its watch breaks.
@@ -386,11 +387,11 @@ impl WatchCache {
             if change.current.is_none() && change.previous.is_none() {
                 continue;
             }
-            subscribers.announce(&key, &change, state.first_position + state.history.len() as u64);
-            state.history_bytes += change_size(&change);
-            state.history.push_back((now, change));
+            subscribers.announce(&key, &change, state.first_position + state.window.len() as u64);
+            state.window_bytes += change_size(&change);
+            state.window.push_back((now, change));
         }
-        state.trim_history(now);
+        state.trim_window(now);
         // Under the lock, so that readers never see objects newer than the revision.
         self.reached.send_if_modified(|reached| {
             let newer = complete_to > *reached;
@@ -410,9 +411,9 @@ impl WatchCache {
         state.by_node.clear();
         items.iter().for_each(|(key, entry)| state.index(key, None, Some(entry)));
         state.items = items;
-        state.first_position += state.history.len() as u64;
-        state.history.clear();
-        state.history_bytes = 0;
+        state.first_position += state.window.len() as u64;
+        state.window.clear();
+        state.window_bytes = 0;
         state.complete_after = revision;
         state.epoch += 1;
         self.reached.send_modify(|reached| *reached = revision);

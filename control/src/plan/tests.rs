@@ -36,7 +36,7 @@ fn update(sandbox: &mut Sandbox, resource: &Resource, replicas: u32) {
 /// Runs until nothing happens, and tells what did. Generated names of pods are left out.
 fn settle(sandbox: &mut Sandbox) -> String {
     let mut plan = Plan::default();
-    Rehearsal::new(sandbox).run(&mut plan);
+    Simulation::new(sandbox).run(&mut plan);
     let nodes = |pods: &mut dyn Iterator<Item = &Placement>| {
         let mut nodes = Vec::from_iter(pods.map(|pod| pod.node.as_deref().unwrap_or("-").to_owned()));
         nodes.sort();

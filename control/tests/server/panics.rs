@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use crate::support::Etcd;
-use crate::support::world::{PATIENCE, call};
+use crate::support::world::{TIMEOUT, call};
 
 tokio::task_local! {
     /// Set in the task of the request that is to panic.
@@ -50,7 +50,7 @@ async fn a_panic_in_a_request_is_an_event_and_one_in_a_watch_cache_fails_the_ser
 
     *trap.lock() = Some("Watch");
     let failure = tokio::select! {
-        failure = tokio::time::timeout(PATIENCE, running.failed()) => failure.unwrap(),
+        failure = tokio::time::timeout(TIMEOUT, running.failed()) => failure.unwrap(),
         reply = call(admin, "GET", "/api/v1/podtemplates", Value::Null) => panic!("answered without a cache: {reply:?}"),
     };
     assert_eq!(failure, TaskFailure::Panicked("watch cache"));

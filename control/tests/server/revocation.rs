@@ -9,7 +9,7 @@ use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{PATIENCE, World, call, client, create};
+use crate::support::world::{TIMEOUT, World, call, client, create};
 
 const NODES: &str = "/api/v1/nodes";
 
@@ -48,7 +48,7 @@ async fn each_deletion_of_a_node_ends_its_certificates_and_their_watches() {
         let renewal = json!({"request": pki::request().unwrap().1}).to_string().into_bytes();
         let renewal = http::Request::post("/kontiki/v1/renew").body(renewal).unwrap();
         assert!(agent.request_text(renewal).await.is_err());
-        let _ = tokio::time::timeout(PATIENCE, watch.into_body().collect_bytes()).await.expect("the watch ends");
+        let _ = tokio::time::timeout(TIMEOUT, watch.into_body().collect_bytes()).await.expect("the watch ends");
         for old in &agents {
             eventually("the node is refused", async || refusal(old).await.as_deref() == Some("NodeDeleted")).await;
         }

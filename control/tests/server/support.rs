@@ -20,7 +20,7 @@ use tokio::sync::watch;
 pub use self::kubectls::{kubectls, minor_version as minor, pinned};
 
 /// Timeout for every operation, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 const ETCD_LOG: &str = "etcd.log";
 
@@ -102,7 +102,7 @@ impl Cluster {
                 running.shutdown().await;
             });
         });
-        started.recv_timeout(PATIENCE).expect("control plane started in time");
+        started.recv_timeout(TIMEOUT).expect("control plane started in time");
         let cluster = Self { home, kubeconfig, stop: Some(stop), thread: Some(thread), _etcd: etcd };
         let kubectl = kubectls().pop().expect("kubectl is installed");
         cluster.wait("the cluster's own objects", || {
@@ -179,7 +179,7 @@ impl Cluster {
     }
 
     pub fn wait(&self, what: &str, mut held: impl FnMut() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !held() {
             assert!(Instant::now() < deadline, "timed out waiting for {what}");
             std::thread::sleep(Duration::from_millis(20));
@@ -207,7 +207,7 @@ pub struct Watching {
 impl Watching {
     /// Waits until the output contains `part`.
     pub fn until(&mut self, part: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.text.contains(part) {
             let left = deadline.saturating_duration_since(Instant::now());
             match self.seen.recv_timeout(left) {

@@ -9,7 +9,7 @@ use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{PATIENCE, World, call, create, send};
+use crate::support::world::{TIMEOUT, World, call, create, send};
 
 /// Status code for a request that has only a bearer token.
 async fn code_with_token(anonymous: &Client, token: &str) -> u16 {
@@ -128,7 +128,7 @@ async fn watches_send_no_events_after_their_token_is_revoked() {
     let mut events = response.into_body();
 
     create(&admin, maps, json!({"metadata": {"name": "before"}})).await;
-    let seen = tokio::time::timeout(PATIENCE, events.frame()).await.unwrap().unwrap().unwrap();
+    let seen = tokio::time::timeout(TIMEOUT, events.frame()).await.unwrap().unwrap().unwrap();
     assert!(String::from_utf8_lossy(seen.data_ref().unwrap()).contains("before"));
     call(&admin, "DELETE", account, Value::Null).await;
     eventually("the token ends", async || {
@@ -137,7 +137,7 @@ async fn watches_send_no_events_after_their_token_is_revoked() {
     })
     .await;
     create(&admin, maps, json!({"metadata": {"name": "after"}})).await;
-    let rest = tokio::time::timeout(PATIENCE, events.collect_bytes()).await.unwrap().unwrap();
+    let rest = tokio::time::timeout(TIMEOUT, events.collect_bytes()).await.unwrap().unwrap();
     assert_eq!(rest, "", "events after the account was deleted");
     world.stop().await;
 }

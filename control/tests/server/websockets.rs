@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-use crate::support::world::{PATIENCE, World, call, create};
+use crate::support::world::{TIMEOUT, World, call, create};
 
 const MAPS: &str = "/api/v1/namespaces/w/configmaps";
 
@@ -41,7 +41,7 @@ async fn open(client: &Client, path: &str, headers: &[(&str, &str)]) -> Result<(
 }
 
 async fn next(socket: &mut Socket) -> Message {
-    tokio::time::timeout(PATIENCE, socket.next()).await.unwrap().unwrap().unwrap()
+    tokio::time::timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap()
 }
 
 async fn event(socket: &mut Socket) -> Value {

@@ -21,7 +21,7 @@ use super::messages::{
 use super::{Devices, registration};
 use crate::io::grpc;
 use crate::limits::{
-    DEVICE_CALL_TIMEOUT, DEVICE_PATIENCE, DEVICE_PLUGIN_GRACE, DEVICE_REGISTRATIONS_MAX, DEVICE_RETRY_DELAY,
+    DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_REGISTRATIONS_MAX, DEVICE_RETRY_DELAY, DEVICE_WAIT_TIMEOUT,
 };
 
 const VERSION: &str = "v1beta1";
@@ -143,7 +143,7 @@ async fn await_options(socket: &Path) -> Result<Options, String> {
             sleep(DEVICE_RETRY_DELAY).await;
         }
     };
-    let _ = timeout(DEVICE_PATIENCE, serving).await;
+    let _ = timeout(DEVICE_WAIT_TIMEOUT, serving).await;
     call(socket, "GetDevicePluginOptions", ()).await
 }
 

@@ -165,8 +165,9 @@ mod tests {
                 tokio::spawn(serve(connection, only_gpus));
             }
         });
-        let patience = Duration::from_secs(60);
-        let call = |name: &str| grpc::call::<()>(&socket, "/v1beta1.Registration", "Register", request(name), patience);
+        let time_limit = Duration::from_secs(60);
+        let call =
+            |name: &str| grpc::call::<()>(&socket, "/v1beta1.Registration", "Register", request(name), time_limit);
         assert_eq!(call("gpu").await, Ok(()));
         for name in ["x".repeat(127), "100% grün\n".repeat(40)] {
             assert_eq!(call(&name).await, Err(format!("Register: rpc error: code = Unknown desc = {name}")));

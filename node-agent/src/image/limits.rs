@@ -34,9 +34,9 @@ pub(crate) const RETRY_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How often one request is repeated after a `Retry-After`.
 pub(crate) const RETRIES_MAX: usize = 3;
 /// A request is repeated after this time, even if its `Retry-After` was longer.
-pub(crate) const EMBARGO_MAX: Duration = Duration::from_secs(60 * 60);
+pub(crate) const RETRY_AFTER_KEPT_MAX: Duration = Duration::from_secs(60 * 60);
 /// Requests whose `Retry-After` is remembered. Further ones are repeated after the pod's back-off.
-pub(crate) const EMBARGOES_MAX: usize = 1000;
+pub(crate) const THROTTLED_REQUESTS_MAX: usize = 1000;
 /// Text of a registry or a credential provider in an error. The rest is left out.
 pub(crate) const EXCERPT_CHARS_MAX: usize = 400;
 /// One run of a credential provider, as under the kubelet. It is then killed, and the pull goes on without it.

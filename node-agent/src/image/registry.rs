@@ -10,8 +10,8 @@ pub(super) mod connector;
 pub(super) mod proxy;
 
 pub(crate) mod challenge;
-mod embargoes;
 mod response;
+mod throttling;
 mod tls;
 mod transport;
 mod url;
@@ -27,18 +27,18 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use self::challenge::{Challenge, basic};
+use self::config::Registries;
+use self::proxy::Proxies;
+pub(super) use self::response::excerpt;
+use self::response::{Failure, document, failure};
+use self::throttling::Throttled;
+use self::transport::Transport;
+use self::url::{Endpoint, redacted};
 use super::digest::{self, Digest};
 use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_WAIT_MAX};
 use super::reference::Reference;
 use super::{Credential, PullError};
-use challenge::{Challenge, basic};
-use config::Registries;
-use embargoes::Embargoes;
-use proxy::Proxies;
-pub(super) use response::excerpt;
-use response::{Failure, document, failure};
-use transport::Transport;
-use url::{Endpoint, redacted};
 
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
@@ -52,7 +52,7 @@ pub(crate) struct ManifestBytes {
 #[derive(Clone, Debug)]
 pub(crate) struct Registry {
     transport: Arc<Transport>,
-    embargoes: Arc<Mutex<Embargoes>>,
+    throttled: Arc<Mutex<Throttled>>,
 }
 
 /// Requests for one image, with the authorizations that were granted for it.
@@ -77,7 +77,7 @@ const GET_ANY: Ask = Ask { method: Method::GET, accept: "*/*", offset: 0 };
 
 impl Registry {
     pub(crate) fn new(registries: &Registries, proxies: Proxies) -> Self {
-        Self { transport: Arc::new(Transport::new(registries, proxies)), embargoes: Arc::default() }
+        Self { transport: Arc::new(Transport::new(registries, proxies)), throttled: Arc::default() }
     }
 
     pub(crate) fn session(&self, image: &Reference, credential: Option<&Credential>) -> Result<Session, PullError> {
@@ -133,7 +133,7 @@ impl Session {
     async fn request(&self, path: &str, ask: Ask) -> Result<Response<Incoming>, PullError> {
         let text = format!("{}/{path}", self.base);
         let (url, key) = (parse(&text)?, (ask.method.clone(), text, self.credential.clone()));
-        self.registry.embargoes.lock().check(&key, Instant::now())?;
+        self.registry.throttled.lock().check(&key, Instant::now())?;
         let mut retries = 0;
         loop {
             let Failure { error, retry_after } = match self.follow(url.clone(), &ask).await {
@@ -142,7 +142,7 @@ impl Session {
             };
             let Some(delay) = retry_after else { return Err(error) };
             if delay > RETRY_WAIT_MAX || retries == RETRIES_MAX {
-                return Err(self.registry.embargoes.lock().impose(key, error, delay, Instant::now()));
+                return Err(self.registry.throttled.lock().record(key, error, delay, Instant::now()));
             }
             retries += 1;
             tokio::time::sleep(delay).await;

@@ -34,7 +34,7 @@ use crate::client::outage::warn_unless_outage;
 use crate::client::pod_api::PodApi;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
-use crate::limits::{CSI_ATTACH_PATIENCE, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
+use crate::limits::{CSI_ATTACH_TIMEOUT, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
 
 pub struct Csi {
     client: Client,
@@ -211,7 +211,7 @@ impl Csi {
     /// Returns what the attacher has to tell the node, such as a device path. Polls, because nodes may not watch them.
     async fn await_attachment(&self, record: &Record) -> Result<Texts, String> {
         let name = attachment_name(&record.driver, &record.handle, &self.node_name);
-        let deadline = tokio::time::Instant::now() + CSI_ATTACH_PATIENCE;
+        let deadline = tokio::time::Instant::now() + CSI_ATTACH_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
             let found = Api::<VolumeAttachment>::all(self.client.clone()).get(&name).await.ok();
             let status =

@@ -20,11 +20,11 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::share::INSTALL;
+pub(crate) use self::share::Share;
 use crate::io::directory::{Directory, component};
 use crate::io::files::Files;
-use crate::limits::{NFS_MOUNT_TIMEOUT, NFS_PATIENCE};
-use share::INSTALL;
-pub(crate) use share::Share;
+use crate::limits::{NFS_CALL_TIMEOUT, NFS_MOUNT_TIMEOUT};
 
 /// Where `mount` looks for the helper.
 const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
@@ -63,7 +63,7 @@ async fn kernel_options(share: &Share) -> Result<Vec<String>, String> {
 /// Fails if the server of a mounted share is away. The pod's shim would block on it when it starts a container.
 pub(crate) async fn probe(target: &Path) -> Result<(), String> {
     // Unlike the attributes of files, these are never cached.
-    run(Command::new("stat").arg("-f").arg(target), Instant::now() + NFS_PATIENCE).await
+    run(Command::new("stat").arg("-f").arg(target), Instant::now() + NFS_CALL_TIMEOUT).await
 }
 
 /// Unmounts all shares of a pod whose containers are gone, even if their servers are too.
@@ -76,7 +76,7 @@ pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
     };
     for entry in entries {
         let target = entry?.path();
-        detach(target.clone(), NFS_PATIENCE).await?;
+        detach(target.clone(), NFS_CALL_TIMEOUT).await?;
         std::fs::remove_dir(target)?;
     }
     std::fs::remove_dir(dir)
@@ -84,11 +84,11 @@ pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
 
 /// The mount point is free at once, but the call goes on to close the session with the server. So it gets a thread that
 /// nothing has to wait for, not even the agent's exit.
-async fn detach(target: PathBuf, patience: Duration) -> io::Result<()> {
+async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
     let (sender, result) = tokio::sync::oneshot::channel();
     let unmount = move || sender.send(rustix::mount::unmount(&target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW));
     std::thread::Builder::new().name("nfs-unmount".to_owned()).spawn(unmount)?;
-    match timeout(patience, result).await {
+    match timeout(time_limit, result).await {
         // `EINVAL` is no mount point.
         Ok(Ok(Err(error))) if error != Errno::INVAL => Err(error.into()),
         _ => Ok(()),

@@ -21,9 +21,9 @@ use crate::support::{Node, on_a_node, sandbox};
 
 const PORT: u16 = 5432;
 /// For what should work.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// For what should not.
-const IMPATIENCE: Duration = Duration::from_millis(400);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Pods without containers. Threads of the test use their networks.
 struct Cluster {
@@ -92,24 +92,30 @@ impl Cluster {
         });
     }
 
-    fn connect(&self, from: &str, to: impl Into<IpAddr>, port: u16, patience: Duration) -> std::io::Result<TcpStream> {
+    fn connect(
+        &self,
+        from: &str,
+        to: impl Into<IpAddr>,
+        port: u16,
+        time_limit: Duration,
+    ) -> std::io::Result<TcpStream> {
         let address = SocketAddr::new(to.into(), port);
-        self.inside(from, move || TcpStream::connect_timeout(&address, patience))
+        self.inside(from, move || TcpStream::connect_timeout(&address, time_limit))
     }
 
     fn reaches(&self, from: &str, to: &str) -> TcpStream {
-        self.connect(from, self.address(to), PORT, PATIENCE).unwrap_or_else(|error| panic!("{from} to {to}: {error}"))
+        self.connect(from, self.address(to), PORT, TIMEOUT).unwrap_or_else(|error| panic!("{from} to {to}: {error}"))
     }
 
     fn is_cut_off(&self, from: &str, to: &str) {
-        assert!(self.connect(from, self.address(to), PORT, IMPATIENCE).is_err(), "{from} reaches {to}");
+        assert!(self.connect(from, self.address(to), PORT, SILENCE_TIMEOUT).is_err(), "{from} reaches {to}");
     }
 
-    fn datagram_returns(&self, from: &str, to: &str, patience: Duration) -> bool {
+    fn datagram_returns(&self, from: &str, to: &str, time_limit: Duration) -> bool {
         let address = self.address(to);
         self.inside(from, move || {
             let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-            socket.set_read_timeout(Some(patience)).unwrap();
+            socket.set_read_timeout(Some(time_limit)).unwrap();
             socket.send_to(b"?", (address, PORT)).unwrap();
             socket.recv(&mut [0; 16]).is_ok()
         })
@@ -135,8 +141,8 @@ impl Cluster {
     }
 }
 
-fn answers(connection: &mut TcpStream, patience: Duration) -> bool {
-    connection.set_read_timeout(Some(patience)).unwrap();
+fn answers(connection: &mut TcpStream, time_limit: Duration) -> bool {
+    connection.set_read_timeout(Some(time_limit)).unwrap();
     connection.write_all(b"?").unwrap();
     connection.read_exact(&mut [0]).is_ok()
 }
@@ -154,17 +160,17 @@ fn policies_decide_about_connections_between_pods() {
         let mut open = cluster.reaches("api", "db");
         cluster.set("db", Some(&only("web")));
         cluster.reaches("web", "db");
-        assert!(cluster.datagram_returns("web", "db", PATIENCE));
+        assert!(cluster.datagram_returns("web", "db", TIMEOUT));
         cluster.is_cut_off("api", "db");
-        assert!(!cluster.datagram_returns("api", "db", IMPATIENCE));
-        assert!(!answers(&mut open, IMPATIENCE), "a connection that is no longer allowed");
+        assert!(!cluster.datagram_returns("api", "db", SILENCE_TIMEOUT));
+        assert!(!answers(&mut open, SILENCE_TIMEOUT), "a connection that is no longer allowed");
         // Answers return, although nobody may connect to the database from there.
         cluster.reaches("db", "api");
         cluster.reaches("web", "api");
         // The pod itself and its node are always free.
-        cluster.connect("db", IpAddr::from([127, 0, 0, 1]), PORT, PATIENCE).unwrap();
+        cluster.connect("db", IpAddr::from([127, 0, 0, 1]), PORT, TIMEOUT).unwrap();
         cluster.reaches("db", "db");
-        TcpStream::connect_timeout(&(cluster.address("db"), PORT).into(), PATIENCE).unwrap();
+        TcpStream::connect_timeout(&(cluster.address("db"), PORT).into(), TIMEOUT).unwrap();
         cluster.set("web", Some(&json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"]})));
         cluster.is_cut_off("web", "db");
         cluster.is_cut_off("web", "api");
@@ -179,7 +185,7 @@ fn connections_survive_changes_that_do_not_concern_them() {
     Cluster::run(|mut cluster| {
         cluster.set("db", Some(&only("web")));
         let mut open = cluster.reaches("web", "db");
-        let mut survives = |what: &str| assert!(answers(&mut open, PATIENCE), "{what}");
+        let mut survives = |what: &str| assert!(answers(&mut open, TIMEOUT), "{what}");
         cluster.set("api", Some(&json!({"podSelector": {"matchLabels": {"app": "api"}}})));
         survives("another pod is isolated");
         let labels = json!({"metadata": {"namespace": "default", "labels": {"app": "web"}}});
@@ -198,7 +204,7 @@ fn connections_survive_changes_that_do_not_concern_them() {
         cluster.set("api", None);
         survives("fewer policies");
         cluster.set("db", Some(&only("api")));
-        assert!(!answers(&mut open, IMPATIENCE));
+        assert!(!answers(&mut open, SILENCE_TIMEOUT));
         cluster.set("db", None);
         cluster.rules.remove().unwrap();
         cluster.reaches("api", "db");
@@ -237,9 +243,9 @@ fn policies_see_the_pods_behind_services() {
         let node = NodeView { name: "n".into(), ..NodeView::default() };
         let routes = routes(&name, &serde_json::from_value(service).unwrap(), [&slice].into_iter(), &node);
         cluster.route(name, routes);
-        cluster.connect("web", frontend, 80, PATIENCE).unwrap();
-        cluster.connect("db", frontend, 80, PATIENCE).expect("a pod reaches itself");
-        assert!(cluster.connect("api", frontend, 80, IMPATIENCE).is_err());
+        cluster.connect("web", frontend, 80, TIMEOUT).unwrap();
+        cluster.connect("db", frontend, 80, TIMEOUT).expect("a pod reaches itself");
+        assert!(cluster.connect("api", frontend, 80, SILENCE_TIMEOUT).is_err());
     });
 }
 
@@ -254,15 +260,15 @@ fn host_ports_lead_to_the_pod_from_everywhere() {
         cluster.route(name, host_ports(&pod, cluster.address("db")));
         let node = Network::new(cluster.address("db"), 24).unwrap().gateway();
         for address in [IpAddr::from([127, 0, 0, 1]), node] {
-            let mut connection = TcpStream::connect_timeout(&(address, port).into(), PATIENCE).unwrap();
-            assert!(answers(&mut connection, PATIENCE), "{address}");
+            let mut connection = TcpStream::connect_timeout(&(address, port).into(), TIMEOUT).unwrap();
+            assert!(answers(&mut connection, TIMEOUT), "{address}");
         }
         for pod in ["web", "db"] {
-            assert!(answers(&mut cluster.connect(pod, node, port, PATIENCE).unwrap(), PATIENCE), "{pod}");
+            assert!(answers(&mut cluster.connect(pod, node, port, TIMEOUT).unwrap(), TIMEOUT), "{pod}");
         }
         cluster.set("db", Some(&only("web")));
-        cluster.connect("web", node, port, PATIENCE).unwrap();
-        assert!(cluster.connect("api", node, port, IMPATIENCE).is_err());
+        cluster.connect("web", node, port, TIMEOUT).unwrap();
+        assert!(cluster.connect("api", node, port, SILENCE_TIMEOUT).is_err());
     });
 }
 

@@ -14,7 +14,7 @@ use kontiki_rules::text::escaped;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Shorter waits are not worth a line.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for all servers to answer before anything is changed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -136,7 +136,7 @@ impl Arguments {
                 }
             };
             let next = if shown.starts_with(&step) { line } else { step.clone() };
-            if next != shown && (next == step || shown_at.elapsed() > PATIENCE) {
+            if next != shown && (next == step || shown_at.elapsed() > REPEAT_INTERVAL) {
                 println!("{}", escaped(&next));
                 (shown, shown_at) = (next, Instant::now());
             }

@@ -56,12 +56,12 @@ impl Link {
         samples[1].min(PEER_ROUND_TRIP_MAX)
     }
 
-    fn patience(&self) -> Duration {
+    fn time_limit(&self) -> Duration {
         PEER_SILENCE + 2 * self.round_trip()
     }
 
     fn is_silent(&self, now: Instant) -> bool {
-        self.unanswered_since.is_some_and(|since| now.saturating_duration_since(since) > self.patience())
+        self.unanswered_since.is_some_and(|since| now.saturating_duration_since(since) > self.time_limit())
     }
 }
 
@@ -143,17 +143,17 @@ impl Shared {
     /// Returns what it has probed.
     async fn probe(&self, client: Arc<Client>, lane: Lane) -> (MemberId, Lane) {
         let member = client.member();
-        let patience = {
+        let time_limit = {
             let mut links = self.links.0.lock();
             let link = links.entry(member).or_default();
             if lane == Lane::Control {
                 link.unanswered_since.get_or_insert_with(Instant::now);
             }
-            link.patience()
+            link.time_limit()
         };
 
         // On the other lanes, a probe queues behind data.
-        if let Ok((answer, round_trip)) = client.probe(Bytes::from_static(MARK), patience).await
+        if let Ok((answer, round_trip)) = client.probe(Bytes::from_static(MARK), time_limit).await
             && lane == Lane::Control
             && let Some(link) = self.links.0.lock().get_mut(&member)
         {

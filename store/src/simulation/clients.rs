@@ -14,7 +14,7 @@ use super::timeline::count;
 
 const WATCHERS: usize = 3;
 /// Longer than a member works on a request.
-const PATIENCE_MAX: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) type Record = Rc<RefCell<History>>;
 
@@ -41,7 +41,7 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
         if matches!(request, Request::Grant { .. }) && !plan.has_leases() {
             continue;
         }
-        let outcome = send_impatiently(&machine, &record, client, &request).await;
+        let outcome = send_with_deadline(&machine, &record, client, &request).await;
         if let Some(outcome) = &outcome {
             workload.observe(&request, outcome);
         }
@@ -80,7 +80,7 @@ async fn hold_lease(cluster: &Cluster, record: &Record, client: usize, lease: Le
     let (mut request, mut is_gone) = (Request::Grant { lease, ttl_s }, false);
     while !machine.is_retired.get() {
         let mut pause = millis(100, 600);
-        match send_impatiently(&machine, record, client, &request).await {
+        match send_with_deadline(&machine, record, client, &request).await {
             Some(Outcome::Done(Response::NoSuchLease)) if is_gone => return,
             Some(Outcome::Done(Response::NoSuchLease)) => {
                 is_gone = true;
@@ -105,10 +105,15 @@ async fn hold_lease(cluster: &Cluster, record: &Record, client: usize, lease: Le
 
 /// A slow request goes on without its client. Otherwise all clients would soon wait for a member that is cut off, and the
 /// others would never get ahead of it.
-async fn send_impatiently(machine: &Rc<Machine>, record: &Record, client: usize, request: &Request) -> Option<Outcome> {
+async fn send_with_deadline(
+    machine: &Rc<Machine>,
+    record: &Record,
+    client: usize,
+    request: &Request,
+) -> Option<Outcome> {
     let (machine, record, request) = (machine.clone(), record.clone(), request.clone());
-    let patience = if one_in(2) { millis(200, 8000) } else { PATIENCE_MAX };
-    let sending = spawn_local(async move { send(&machine, &record, client, &request, patience).await });
+    let time_limit = if one_in(2) { millis(200, 8000) } else { TIMEOUT_MAX };
+    let sending = spawn_local(async move { send(&machine, &record, client, &request, time_limit).await });
     timeout(millis(100, 500), sending).await.ok()?.unwrap()
 }
 
@@ -118,7 +123,7 @@ pub(super) async fn send(
     record: &Record,
     client: usize,
     request: &Request,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Option<Outcome> {
     let mut call = machine.call(|serving| serving.client.send(request))?;
     // Recorded before the answer, because the run may end first.
@@ -127,7 +132,7 @@ pub(super) async fn send(
     let (request, outcome) = (request.clone(), unknown.clone());
     let operation = Operation { client, member: machine.number, invoked, completed: invoked, request, outcome };
     record.borrow_mut().operations.push(operation);
-    let outcome = timeout(patience, &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
+    let outcome = timeout(time_limit, &mut call).await.ok().and_then(Result::ok).unwrap_or(unknown);
     // A member notices only sometimes that its client has left.
     if one_in(2) {
         call.abort();
@@ -194,8 +199,8 @@ pub(super) async fn read_all_members(cluster: &Cluster, record: &Record) {
 }
 
 async fn serves(machine: &Machine, record: &Record, client: usize, put: &Request) -> Option<()> {
-    let written = send(machine, record, client, put, PATIENCE_MAX).await?.revision()?;
-    send(machine, record, client, &Request::List, PATIENCE_MAX).await?.revision()?;
+    let written = send(machine, record, client, put, TIMEOUT_MAX).await?.revision()?;
+    send(machine, record, client, &Request::List, TIMEOUT_MAX).await?.revision()?;
     let replica = machine.call(|serving| serving.client.replica(machine.number))?.await.ok()?.ok()?;
     record.borrow_mut().replicas.push(replica);
     let (index, _) = watch(machine, record, client, written, false)?;

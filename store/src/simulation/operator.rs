@@ -17,7 +17,7 @@ use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::member::Member;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let plan = &cluster.plan;
@@ -52,7 +52,7 @@ where
 {
     loop {
         if let Some(call) = cluster.any().call(|serving| request(serving.member))
-            && let Ok(Ok(Some(answer))) = timeout(PATIENCE, call).await
+            && let Ok(Ok(Some(answer))) = timeout(TIMEOUT, call).await
         {
             return answer;
         }
@@ -163,10 +163,10 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     machine.hold(wipe).await;
     cluster.switch.block(&machine.links().concat(), millis(0, 2000)).await;
 
-    let end = now() + 2 * PATIENCE;
+    let end = now() + 2 * TIMEOUT;
     while now() < end {
         if let Some(read) = machine.call(async |serving| serving.member.read_barrier().await)
-            && let Ok(Ok(Ok(()))) = timeout(PATIENCE, read).await
+            && let Ok(Ok(Ok(()))) = timeout(TIMEOUT, read).await
         {
             fail(format!("m{} takes part after it has lost its log", machine.number));
         }
@@ -202,7 +202,7 @@ pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
 
     // The other follower's silence holds up the demotion. The lost one gets no answer while it starts.
     let (others_links, own_links) = (other.links().concat(), lost.links().concat());
-    tokio::join!(cluster.switch.block(&others_links, 4 * PATIENCE), cluster.switch.block(&own_links, PATIENCE));
+    tokio::join!(cluster.switch.block(&others_links, 4 * TIMEOUT), cluster.switch.block(&own_links, TIMEOUT));
 
     !lost.disk.paths().iter().any(|path| path.ends_with("unconfirmed"))
 }
@@ -212,5 +212,5 @@ async fn knows_name(asked: &Machine, machine: usize) -> bool {
     let Some(call) = asked.call(async move |serving| serving.member.members().iter().any(is_named)) else {
         return false;
     };
-    matches!(timeout(PATIENCE, call).await, Ok(Ok(true)))
+    matches!(timeout(TIMEOUT, call).await, Ok(Ok(true)))
 }

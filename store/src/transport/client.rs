@@ -245,11 +245,11 @@ impl Client {
     }
 
     /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails when the connection
-    /// has been replaced, after `patience` without any response.
+    /// has been replaced, after `time_limit` without any response.
     pub(crate) async fn probe(
         self: &Arc<Self>,
         body: Bytes,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(Bytes, Duration), PeerError> {
         let connection = self.connect().await?;
         let sent = Instant::now();
@@ -263,7 +263,7 @@ impl Client {
                 Ok((answer, round_trip))
             }
             // Boxed, because it is large and rarely gets beyond its first sleep.
-            fresh = Box::pin(self.open_if_silent(&connection, patience)) => {
+            fresh = Box::pin(self.open_if_silent(&connection, time_limit)) => {
                 tracing::info!(member = %self.member, lane = ?self.lane, "replaced a silent connection");
                 let mut live = self.live.lock();
                 if live.as_ref().is_some_and(|live| Arc::ptr_eq(live, &connection)) {
@@ -275,17 +275,17 @@ impl Client {
         }
     }
 
-    /// Returns a new connection once `old` has stayed silent for `patience`, and throughout the new one's handshake.
-    async fn open_if_silent(&self, old: &Connection, patience: Duration) -> Connection {
+    /// Returns a new connection once `old` has stayed silent for `time_limit`, and throughout the new one's handshake.
+    async fn open_if_silent(&self, old: &Connection, time_limit: Duration) -> Connection {
         // Later calls queue behind the probe, so they do not delay it.
-        let patience = patience + old.backlog().min(SNAPSHOT_CALL_TIMEOUT);
+        let time_limit = time_limit + old.backlog().min(SNAPSHOT_CALL_TIMEOUT);
         let mut responses = old.responses();
-        time::sleep(patience).await;
+        time::sleep(time_limit).await;
 
         loop {
             if old.responses() != responses {
                 responses = old.responses();
-                time::sleep(patience).await;
+                time::sleep(time_limit).await;
                 continue;
             }
             match self.open().await {

@@ -3,7 +3,7 @@
 use rand::Rng as _;
 
 use super::advice::Advice;
-use super::lab::{DATA_DIR, Lab, NAMES, PATIENCE, others};
+use super::lab::{DATA_DIR, Lab, NAMES, TIMEOUT, others};
 use crate::support::machines::KUBECONFIG;
 use crate::support::wait_for;
 
@@ -91,7 +91,7 @@ pub fn expire_certificate(lab: &mut Lab, at: usize) {
     let machine = &lab.machines[at];
     machine.succeed(&format!("kontiki kubeconfig --node {} --ttl 1s --out expiring", NAMES[at]));
     let is_expired = || (!machine.run("kubectl --kubeconfig expiring get --raw /api").status.success()).then_some(());
-    wait_for("the certificate to expire", PATIENCE, is_expired);
+    wait_for("the certificate to expire", TIMEOUT, is_expired);
 
     // With the others off too, nobody has marked its Node as not ready.
     let off = if lab.coin() { Vec::from_iter(0..NAMES.len()) } else { vec![at] };

@@ -1,6 +1,6 @@
 //! What Kontiki prints about a problem, and an operator who does only that.
 
-use super::lab::PATIENCE;
+use super::lab::TIMEOUT;
 use crate::support::machines::{KUBECONFIG, Machine};
 use crate::support::{poll, text};
 
@@ -11,7 +11,7 @@ impl Advice {
     #[track_caller]
     pub fn of_status(machine: &Machine, words: &str) -> Self {
         let mut last = String::new();
-        let found = poll(PATIENCE, || {
+        let found = poll(TIMEOUT, || {
             let output = machine.run("kontiki status");
             last = text(&output.stdout) + &text(&output.stderr);
             (!output.status.success() && last.contains(words)).then_some(())

@@ -15,7 +15,7 @@ use crate::support::{poll, text, wait_for};
 pub const NAMES: [&str; 3] = ["first", "second", "third"];
 pub const DATA_DIR: &str = "/var/lib/kontiki";
 /// After a restore, a Node's name is taken for 40 s, and its agent retries every 30 s.
-pub const PATIENCE: Duration = Duration::from_secs(150);
+pub const TIMEOUT: Duration = Duration::from_secs(150);
 
 const WRITE_PACE: Duration = Duration::from_secs(1);
 /// Slow heartbeats leave the cores to other seeds.
@@ -133,7 +133,7 @@ impl Lab {
         let before = machine.logged("up").len();
         self.boot(at);
 
-        wait_for(&format!("{} to refuse to start", NAMES[at]), PATIENCE, || (!machine.runs("up")).then_some(()));
+        wait_for(&format!("{} to refuse to start", NAMES[at]), TIMEOUT, || (!machine.runs("up")).then_some(()));
         Advice(machine.logged("up").split_off(before))
     }
 
@@ -154,7 +154,7 @@ impl Lab {
     pub fn await_server(&self, at: usize) {
         let machine = &self.machines[at];
         let ask = format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 5s get --raw /readyz");
-        wait_for(&format!("the server of {} to be ready", NAMES[at]), PATIENCE, || {
+        wait_for(&format!("the server of {} to be ready", NAMES[at]), TIMEOUT, || {
             assert!(machine.runs("up"), "`kontiki up` has ended on {}", NAMES[at]);
             machine.run(&ask).status.success().then_some(())
         });
@@ -215,7 +215,7 @@ impl Lab {
         let before = self.write_counts();
         let have_all_written =
             || self.write_counts().iter().zip(before).all(|(now, before)| *now > before).then_some(());
-        wait_for("each server to acknowledge a write", PATIENCE, have_all_written);
+        wait_for("each server to acknowledge a write", TIMEOUT, have_all_written);
         self.assert_has_all_writes(&self.machines);
 
         for machine in &self.machines {
@@ -232,7 +232,7 @@ impl Lab {
             let (code, report) = machine.status();
             (code == Some(0) && report["votersUp"] == 3 && report["nodes"][2].is_object()).then_some(())
         };
-        let is_reached = poll(PATIENCE, is_healthy).is_some();
+        let is_reached = poll(TIMEOUT, is_healthy).is_some();
         assert!(is_reached, "{} is not healthy:\n{}", NAMES[at], text(&machine.run("kontiki status 2>&1").stdout));
     }
 
@@ -242,7 +242,7 @@ impl Lab {
             |words: &str| machine.run(&format!("KUBECONFIG={KUBECONFIG} kubectl --request-timeout 10s {words}"));
         let read =
             || Some(text(&kubectl(&format!("exec {name}-0 -- cat /data/starts")).stdout)).filter(|it| !it.is_empty());
-        let Some(starts) = poll(PATIENCE, read) else {
+        let Some(starts) = poll(TIMEOUT, read) else {
             panic!(
                 "the database of {name} does not run:\n{}",
                 text(&kubectl(&format!("describe pod,pvc -l app={name}")).stdout)

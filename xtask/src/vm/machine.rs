@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::process::{Failure, step};
 
 /// Some virtual machines have a `/dev/kvm` that hangs. A working one boots in two seconds.
-const KVM_PATIENCE: Duration = Duration::from_secs(8);
+const KVM_BOOT_TIMEOUT: Duration = Duration::from_secs(8);
 
 const PASSED: &str = "vm: passed";
 
@@ -34,7 +34,7 @@ pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
     let has_kvm = std::fs::OpenOptions::new().read(true).write(true).open("/dev/kvm").is_ok();
     if has_kvm {
         let accelerated = ["-accel", "kvm", "-cpu", "host", "-smp", &machine.cpus.to_string()];
-        if let Some(outcome) = boot(machine, &accelerated, Some(KVM_PATIENCE)) {
+        if let Some(outcome) = boot(machine, &accelerated, Some(KVM_BOOT_TIMEOUT)) {
             return outcome;
         }
         step("KVM does not work here: emulating");
@@ -45,8 +45,8 @@ pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
     boot(machine, &emulated, None).unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
 }
 
-/// Returns `None` if the machine ended without a result, or had none after `patience`.
-fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>) -> Option<Result<(), Failure>> {
+/// Returns `None` if the machine ended without a result, or had none after `time_limit`.
+fn boot(machine: &Machine<'_>, accelerator: &[&str], time_limit: Option<Duration>) -> Option<Result<(), Failure>> {
     // Kill the machine if this process dies.
     let mut command = Command::new("setpriv");
     command
@@ -65,12 +65,12 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>)
         .args(["-drive", &format!("file={},format=raw,if=none,id=disk,cache=unsafe", machine.disk.display())])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
-    if patience.is_some() {
+    if time_limit.is_some() {
         // Errors of the KVM attempt are not interesting.
         command.stderr(Stdio::null());
     }
     match command.spawn() {
-        Ok(child) => Running(child).watch(machine, patience),
+        Ok(child) => Running(child).watch(machine, time_limit),
         Err(error) => Some(Err(Failure::new(format!("cannot run qemu: {error}")))),
     }
 }
@@ -79,12 +79,12 @@ fn boot(machine: &Machine<'_>, accelerator: &[&str], patience: Option<Duration>)
 struct Running(Child);
 
 impl Running {
-    fn watch(mut self, machine: &Machine<'_>, patience: Option<Duration>) -> Option<Result<(), Failure>> {
+    fn watch(mut self, machine: &Machine<'_>, time_limit: Option<Duration>) -> Option<Result<(), Failure>> {
         let Machine { label, minutes_max: minutes, .. } = machine;
         let limit = Duration::from_secs(minutes * 60);
         let deadline = Instant::now() + limit;
         let lines = self.lines();
-        let first = lines.recv_timeout(patience.unwrap_or(limit)).ok()?;
+        let first = lines.recv_timeout(time_limit.unwrap_or(limit)).ok()?;
         println!("    {label}: {first}");
         let mut has_passed = false;
         loop {

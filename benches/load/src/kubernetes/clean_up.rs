@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::admission::{BINDINGS, POLICIES, WEBHOOKS};
 use super::api::DEFINITIONS;
-use super::client::{Client, PATIENCE, Verb, is_not_found};
+use super::client::{Client, Verb, WAIT_TIMEOUT, is_not_found};
 use super::nodes::{LEASES, NODES};
 use super::turn::concurrently;
 
@@ -62,7 +62,7 @@ pub(crate) async fn run(client: &Client, owner: Option<&str>) -> Result<()> {
                 if deleted > 0 || found < fewest {
                     (fewest, progress_at, failures) = (found, Instant::now(), 0);
                 }
-                ensure!(progress_at.elapsed() < PATIENCE, "{found} objects are not going away");
+                ensure!(progress_at.elapsed() < WAIT_TIMEOUT, "{found} objects are not going away");
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) if failures == RETRIES_MAX => return Err(error),

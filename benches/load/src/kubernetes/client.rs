@@ -21,7 +21,7 @@ use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 /// The benchmark fails if what it waits for makes no progress for this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const JSON: &str = "application/json";
 
@@ -129,7 +129,8 @@ impl Client {
 }
 
 async fn in_time<T>(verb: Verb, path: &str, exchange: impl Future<Output = Result<T>>) -> Result<T> {
-    let result = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or_else(|_| Err(anyhow!("no response in time")));
+    let result =
+        tokio::time::timeout(WAIT_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(anyhow!("no response in time")));
     result.with_context(|| format!("{} {path}", verb.as_http().0))
 }
 
@@ -192,7 +193,7 @@ impl Watch {
 
     /// The next event, which must come soon.
     pub(crate) async fn event(&mut self) -> Result<&[u8]> {
-        let event = tokio::time::timeout(PATIENCE, self.next()).await.context("no watch event in time")?;
+        let event = tokio::time::timeout(WAIT_TIMEOUT, self.next()).await.context("no watch event in time")?;
         event?.context("the server ended a watch")
     }
 

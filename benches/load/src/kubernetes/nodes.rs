@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 
 use super::clean_up::LABEL;
-use super::client::{Client, Event, PATIENCE, Verb, Watch};
+use super::client::{Client, Event, Verb, WAIT_TIMEOUT, Watch};
 use super::turn::{CLIENTS, Record, Turn, concurrently};
 
 pub(crate) const NODES: &str = "/api/v1/nodes";
@@ -108,7 +108,7 @@ impl Shared {
             if condition() {
                 return Ok(());
             }
-            if tokio::time::timeout(PATIENCE, self.progress.notified()).await.is_err() {
+            if tokio::time::timeout(WAIT_TIMEOUT, self.progress.notified()).await.is_err() {
                 bail!("waited in vain for {what}");
             }
         }

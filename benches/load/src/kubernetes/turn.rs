@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
 use super::clean_up::LABEL;
-use super::client::{Client, PATIENCE, is_not_found};
+use super::client::{Client, WAIT_TIMEOUT, is_not_found};
 use super::cluster::Cluster;
 use super::results::{Figure, Line, Run};
 use crate::Progress;
@@ -270,7 +270,7 @@ pub(crate) async fn concurrently(what: &str, count: u32, operation: impl AsyncFn
 
 /// Waits for a condition that is no part of a measurement.
 pub(crate) async fn poll(what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition().await? {
         anyhow::ensure!(Instant::now() < deadline, "waited in vain for {what}");
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -264,11 +264,11 @@ impl Heartbeats {
     /// When more than half of the nodes will be overdue, unless we hear them again.
     fn hearing_until(&self) -> Option<Timestamp> {
         // Well before the grace period ends, or the first node of an outage would fail while the others still look fine.
-        let patience =
+        let time_limit =
             |heartbeat: &Heartbeat, grace: Duration| (heartbeat.interval * 5 / 4).clamp(grace / 2, grace * 7 / 8);
         let due = |heartbeat: &Heartbeat| {
             let grace = heartbeat.grace(self.grace);
-            let due = heartbeat.seen_at + patience(heartbeat, grace);
+            let due = heartbeat.seen_at + time_limit(heartbeat, grace);
             // Slow nodes would show an outage too late for the fast ones among them. But they are many, so one of them
             // is heard at any time. Kubelets may be few.
             if grace > self.grace && !heartbeat.is_kubelet { due.min(self.heard_at + self.grace / 2) } else { due }
@@ -326,8 +326,8 @@ impl Heartbeats {
             return Some(now + self.grace / 4);
         }
 
-        let patience = (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
-        Some(deadline.max(heartbeat.seen_at + patience).min(now + self.grace))
+        let time_limit = (self.grace + self.lag * limits::HEARTBEAT_LAG_FACTOR).min(limits::NODE_RETURN_GRACE);
+        Some(deadline.max(heartbeat.seen_at + time_limit).min(now + self.grace))
     }
 
     fn measure_lag(&mut self, now: Timestamp) {

@@ -1,6 +1,6 @@
 //! Moves replicas off a failed node at once, if another node can take them.
 //!
-//! The scheduler's own decision says whether one can. It is rehearsed on a copy of its view, for all failed nodes under
+//! The scheduler's own decision says whether one can. It is simulated on a copy of its view, for all failed nodes under
 //! one key, so that no room is promised twice. Preemption is left out: no other pod is destroyed on a suspicion. The
 //! chosen pods are only marked here. [`super::eviction`] deletes each by itself, so that one refusal holds up no other.
 
@@ -122,10 +122,10 @@ impl Controller for StrandedReplicas {
         }
         let mut view = self.view(cluster);
         for replica in unreplaced(cluster, leaving) {
-            replica.rehearse(&mut view);
+            replica.simulate(&mut view);
         }
         stranded.sort_by_key(|replica| std::cmp::Reverse(replica.pod.spec.as_ref().and_then(|spec| spec.priority)));
-        plan.then(stranded.iter().filter(|replica| replica.rehearse(&mut view)).map(|replica| mark(replica.pod, now)));
+        plan.then(stranded.iter().filter(|replica| replica.simulate(&mut view)).map(|replica| mark(replica.pod, now)));
         // Almost any change may make room.
         plan.wake(now + limits::STRANDED_REPLICA_RETRY);
         plan
@@ -166,7 +166,7 @@ impl<'a> Replica<'a> {
     }
 
     /// Moves the pod in the view to where its replacement would go. Returns whether there is such a node.
-    fn rehearse(&self, view: &mut ClusterView) -> bool {
+    fn simulate(&self, view: &mut ClusterView) -> bool {
         let mut replacement = Pod::clone(self.pod);
         (replacement.status, replacement.metadata.deletion_timestamp) = (None, None);
         replacement.spec.get_or_insert_default().node_name.clone_from(&self.template.node_name);

@@ -8,7 +8,7 @@ use kontiki_informers::object;
 use kontiki_informers::object::Object;
 
 use super::{KIND, View, claims};
-use crate::{history, node, pods};
+use crate::{node, pods, revisions};
 
 /// Splits a pod's name into that of its set and its ordinal.
 #[must_use]
@@ -37,14 +37,14 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let is_old = rolling.is_some_and(|rolling| ordinal < start(set) + i64::from(rolling.partition.unwrap_or(0)));
     let revision: &ControllerRevision = if is_old { &view.current } else { &view.update };
-    let template = history::template(revision)?;
+    let template = revisions::template(revision)?;
     let name = format!("{}-{ordinal}", set.name());
     let owner = object::controller_reference(&KIND, set);
     let mut pod = pods::from_template(&template, set.namespace(), &name, owner);
     let labels = pod.metadata.labels.get_or_insert_default();
     labels.insert("statefulset.kubernetes.io/pod-name".into(), name.clone());
     labels.insert("apps.kubernetes.io/pod-index".into(), ordinal.to_string());
-    labels.insert(history::HASH_LABEL.into(), revision.name().to_owned());
+    labels.insert(revisions::HASH_LABEL.into(), revision.name().to_owned());
     let spec = pod.spec.get_or_insert_default();
     node::ask_for_fencing(spec, view.cluster.unreachable_toleration_s);
     spec.hostname = Some(name);

@@ -151,7 +151,8 @@ fn a_template_that_returns_gets_its_old_revision() {
     for image in ["one", "two", "one", "three", "four"] {
         change_image(&mut simulation, image);
         settle(&mut simulation);
-        let history = History::of(&simulation.cluster, simulation.cluster.stateful_sets.get(&key()).unwrap().as_ref());
+        let history =
+            Revisions::of(&simulation.cluster, simulation.cluster.stateful_sets.get(&key()).unwrap().as_ref());
         revisions.push(history.0.iter().map(|revision| revision.revision.unwrap()).collect::<Vec<_>>());
     }
     assert_eq!(revisions, [vec![1], vec![1, 2], vec![2, 3], vec![3, 4], vec![4, 5]]);

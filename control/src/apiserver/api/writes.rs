@@ -1,6 +1,6 @@
 //! Creates, updates and deletes objects. Every write takes the same stages: decode, set defaults, let admission complete
 //! the object, set defaults again, validate, let admission check the result, and store it. After a conflict, all of them
-//! run again. The first attempt may start from the watch cache: see [`super::guess`].
+//! run again. The first attempt may start from the watch cache: see [`super::optimistic`].
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use super::commit::{Commit, Committed};
-use super::guess::Base;
+use super::optimistic::Base;
 use super::recorder::Transaction;
 use super::{Api, ObjectKey};
 use crate::apiserver::revocation::records;
@@ -185,9 +185,9 @@ impl Api {
         options: &WriteOptions,
         edit: Edit<'_>,
     ) -> Result<Value, ApiError> {
-        let mut guess = self.guess(key);
+        let mut cached = self.cached_base(key);
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let mut base = match guess.take() {
+            let mut base = match cached.take() {
                 Some(base) => base,
                 None => self.read_stored(key).await.map(|(object, stored)| Base::read(object, stored))?,
             };
@@ -323,9 +323,9 @@ impl Api {
         deletion: &DeleteOptions,
         options: &WriteOptions,
     ) -> Result<Removed, ApiError> {
-        let mut guess = self.guess(key);
+        let mut cached = self.cached_base(key);
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
-            let (base, is_readable) = match guess.take() {
+            let (base, is_readable) = match cached.take() {
                 Some(base) => (base, true),
                 None => {
                     self.read_any(key).await.map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?

@@ -73,7 +73,7 @@ impl WatchCache {
     }
 
     /// For how long the cache has followed the store without a gap.
-    pub(crate) fn history_age(&self) -> Duration {
+    pub(crate) fn window_age(&self) -> Duration {
         self.state.read().listed.map_or(Duration::ZERO, |(time, _)| time.elapsed())
     }
 

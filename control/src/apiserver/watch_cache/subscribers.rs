@@ -34,7 +34,7 @@ impl Topic {
     }
 }
 
-/// A watcher's place in the history. It moves only under the lock of the cache.
+/// A watcher's place in the window. It moves only under the lock of the cache.
 #[derive(Debug)]
 pub(super) struct Cursor {
     unread: AtomicU64,
@@ -79,7 +79,7 @@ impl Subscribers {
         }
     }
 
-    /// Tells of the change of the object `key` at this position of the history.
+    /// Tells of the change of the object `key` at this position of the window.
     pub(super) fn announce(&self, key: &str, change: &Change, position: u64) {
         let states = [&change.previous, &change.current].into_iter().flatten();
         let places = states.flat_map(|entry| {
@@ -94,7 +94,7 @@ impl Subscribers {
         }
     }
 
-    /// Lets all watchers find that their history has ended.
+    /// Lets all watchers find that their window has ended.
     pub(super) fn wake_all(&self) {
         self.0.iter().flat_map(HashMap::values).flat_map(HashMap::values).for_each(|cursor| cursor.wake.notify_one());
     }

@@ -65,7 +65,7 @@ fn a_change_wakes_only_the_watchers_of_its_name_node_or_namespace() {
 fn only_a_watcher_that_has_missed_one_of_its_own_changes_expires() {
     let cache = cache();
     let [mut quiet, mut slow] = ["spec.nodeName=n", "spec.nodeName=m"].map(|fields| watch(&cache, None, fields).0);
-    (0..=limits::HISTORY_CHANGES_MAX).for_each(|_| write(&cache, "a/q", Some("m")));
+    (0..=limits::WATCH_WINDOW_CHANGES_MAX).for_each(|_| write(&cache, "a/q", Some("m")));
     write(&cache, "a/p", Some("n"));
     assert_eq!(events(&mut quiet), "+");
     assert_eq!(slow.next().now_or_never().unwrap().unwrap_err().code, 410);
@@ -104,9 +104,9 @@ fn old_changes_are_dropped_except_for_the_last_hundred() {
         Watcher::after(cache.clone(), None, LabelSelector::default(), FieldSelector::default(), revision).is_ok()
     };
     (0..150).for_each(|_| write(&cache, "a/p", Some("n")));
-    cache.apply(Vec::new(), 150, start + limits::HISTORY_AGE_MAX);
+    cache.apply(Vec::new(), 150, start + limits::WATCH_WINDOW_AGE_MAX);
     assert!(resumes(0));
-    cache.apply(Vec::new(), 150, Instant::now() + 2 * limits::HISTORY_AGE_MAX);
+    cache.apply(Vec::new(), 150, Instant::now() + 2 * limits::WATCH_WINDOW_AGE_MAX);
     assert!(!resumes(49) && resumes(50));
 }
 

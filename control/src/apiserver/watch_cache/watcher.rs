@@ -1,4 +1,4 @@
-//! A watcher: a cursor into a cache's history.
+//! A watcher: a cursor into a cache's window.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -60,7 +60,7 @@ impl Watcher {
     /// Starts after `revision`.
     ///
     /// # Errors
-    /// 410 if the history no longer covers it.
+    /// 410 if the window no longer covers it.
     pub(crate) fn after(
         cache: Arc<WatchCache>,
         namespace: Option<String>,
@@ -72,8 +72,8 @@ impl Watcher {
         if revision < state.complete_after {
             return Err(too_old(revision, state.complete_after));
         }
-        let skip = state.history.partition_point(|(_, change)| change.revision <= revision);
-        let unread = (skip < state.history.len()).then_some(state.first_position + skip as u64);
+        let skip = state.window.partition_point(|(_, change)| change.revision <= revision);
+        let unread = (skip < state.window.len()).then_some(state.first_position + skip as u64);
         let filter = Filter { namespace: namespace.as_deref(), labels: &labels, fields: &fields };
         Ok(Self::subscribe(&cache, &state, &filter, revision, unread))
     }
@@ -105,7 +105,7 @@ impl Watcher {
     /// Waits for matching changes.
     ///
     /// # Errors
-    /// 410 if this watcher is too slow for the history, 503 if the cache has stopped.
+    /// 410 if this watcher is too slow for the window, 503 if the cache has stopped.
     pub(crate) async fn next(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         loop {
             let events = self.take()?;
@@ -123,15 +123,15 @@ impl Watcher {
 
     fn take(&mut self) -> Result<Vec<WatchEvent>, ApiError> {
         let state = self.cache.state.read();
-        let end = state.first_position + state.history.len() as u64;
+        let end = state.first_position + state.window.len() as u64;
         let mut position = self.cursor.unread().unwrap_or(end);
         if state.epoch != self.epoch || position < state.first_position {
             return Err(too_old(self.revision, state.complete_after));
         }
-        let skip = usize::try_from(position - state.first_position).expect("the history fits in memory");
+        let skip = usize::try_from(position - state.first_position).expect("the window fits in memory");
         let filter = Filter { namespace: self.namespace.as_deref(), labels: &self.labels, fields: &self.fields };
         let mut events = Vec::new();
-        for (_, change) in state.history.range(skip..).take(CHANGES_PER_TURN) {
+        for (_, change) in state.window.range(skip..).take(CHANGES_PER_TURN) {
             position += 1;
             self.revision = self.revision.max(change.revision);
             // A watcher that moved here from a server further ahead has already seen the first changes.

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 /// Timeout for every operation, generous enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct World {
     pub servers: Vec<Running>,
@@ -108,7 +108,7 @@ impl World {
             let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path().join(name));
             config.run_controllers = false;
             let storage = Storage::connect(&[endpoint]).unwrap();
-            let started = tokio::time::timeout(PATIENCE, ControlPlane::start(config, storage, leads.clone()));
+            let started = tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads.clone()));
             servers.push(started.await.unwrap().unwrap());
         }
         let world = Self { servers, _leadership: leadership, _dir: dir, etcd };

@@ -19,7 +19,7 @@ use crate::eviction::threshold::{Resource, Shortage};
 use crate::eviction::{Cause, ContainerUse, Eviction, Order, PodUse, is_critical, message, ranking, storage};
 use crate::image::Images;
 use crate::io::files::Files;
-use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_PATIENCE, SHUTDOWN_REPORT_TIME};
+use crate::limits::{DISK_MEASURING_PAUSE, EVICTION_INTERVAL, EVICTION_TIMEOUT, SHUTDOWN_REPORT_TIME};
 use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
 use crate::pod::backoff::after;
@@ -66,7 +66,7 @@ impl Evictor {
                 tokio::time::sleep(EVICTION_INTERVAL).await;
             } else {
                 // Further pods may be spared once these have left.
-                let _ = tokio::time::timeout(EVICTION_PATIENCE, futures::future::join_all(stopping)).await;
+                let _ = tokio::time::timeout(EVICTION_TIMEOUT, futures::future::join_all(stopping)).await;
             }
         }
     }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::connection::{CallError, Started};
 use super::{Pod, Runtime};
-use crate::limits::{COMMAND_OUTPUT_BYTES_MAX, COMMAND_OUTPUT_PATIENCE};
+use crate::limits::{COMMAND_OUTPUT_BYTES_MAX, COMMAND_OUTPUT_TIMEOUT};
 use crate::runtime::error::RuntimeError;
 use crate::runtime::protocol::{Answer, Call, HAS_SESSIONS, Stream};
 use crate::runtime::session::{
@@ -102,7 +102,7 @@ impl Runtime {
                 () = &mut reading => control.ended().await,
                 exit = control.ended() => {
                     // Elapses only if the command has left processes in the background.
-                    let _ = tokio::time::timeout(COMMAND_OUTPUT_PATIENCE, reading).await;
+                    let _ = tokio::time::timeout(COMMAND_OUTPUT_TIMEOUT, reading).await;
                     exit
                 }
             }

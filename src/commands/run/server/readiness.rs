@@ -7,13 +7,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::process::notify::State;
 
-const QUORUM_PATIENCE: Duration = Duration::from_secs(20);
+const QUORUM_WARNING_DELAY: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reports a server that is still without a leader after a while.
 pub async fn report_waiting(member: Member) {
     loop {
-        tokio::time::sleep(QUORUM_PATIENCE).await;
+        tokio::time::sleep(QUORUM_WARNING_DELAY).await;
         if member.status().leader.is_none() {
             tracing::warn!("no quorum yet: `kontiki status` shows which servers are missing");
             return State::Waiting.send();

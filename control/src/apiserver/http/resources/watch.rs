@@ -106,7 +106,7 @@ impl Resources {
             done: false,
         };
         let mut response = streamed(Body::from_stream(chunks(response)));
-        let age_ms = u64::try_from(self.api.cache(kind).history_age().as_millis()).unwrap_or(u64::MAX);
+        let age_ms = u64::try_from(self.api.cache(kind).window_age().as_millis()).unwrap_or(u64::MAX);
         response.headers_mut().insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
         Ok(response)
     }

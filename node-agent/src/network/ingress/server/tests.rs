@@ -30,7 +30,7 @@ use crate::network::ingress::trusted::TrustedProxies;
 use crate::network::services::driver::Services;
 use crate::network::services::objects::Objects;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const TRUSTED: [u8; 4] = [127, 0, 0, 9];
 
 /// A proxy for the Ingress `shop.org`, whose pods have loopback addresses.
@@ -125,7 +125,7 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request: &str) 
     stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
     let mut response = Vec::new();
     // Without `close_notify`, the end of a TLS connection is an error.
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut response)).await.unwrap();
+    let _ = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await.unwrap();
     String::from_utf8(response).unwrap().replace('\r', "")
 }
 
@@ -270,7 +270,7 @@ async fn an_upgraded_connection_survives_the_end_of_its_ingress() {
     for word in [b"one", b"two"] {
         let mut echo = [0; 3];
         stream.write_all(word).await.unwrap();
-        tokio::time::timeout(PATIENCE, stream.read_exact(&mut echo)).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, stream.read_exact(&mut echo)).await.unwrap().unwrap();
         assert_eq!(&echo, word);
     }
 }

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use http::Method;
 
-use crate::image::limits::{EMBARGO_MAX, EMBARGOES_MAX};
+use crate::image::limits::{RETRY_AFTER_KEPT_MAX, THROTTLED_REQUESTS_MAX};
 use crate::image::{Credential, PullError};
 
 /// Method, URL and account.
 pub(super) type Key = (Method, String, Option<Credential>);
 
 #[derive(Debug, Default)]
-pub(super) struct Embargoes(HashMap<Key, (Instant, PullError)>);
+pub(super) struct Throttled(HashMap<Key, (Instant, PullError)>);
 
-impl Embargoes {
-    /// Repeats the registry's error until the embargo ends.
+impl Throttled {
+    /// Repeats the registry's error until the throttling ends.
     pub(super) fn check(&self, key: &Key, now: Instant) -> Result<(), PullError> {
         match self.0.get(key) {
             Some((end, error)) if now < *end => Err(explained(error, *end - now)),
@@ -26,11 +26,11 @@ impl Embargoes {
     }
 
     /// Returns the error to report.
-    pub(super) fn impose(&mut self, key: Key, error: PullError, delay: Duration, now: Instant) -> PullError {
-        let delay = delay.min(EMBARGO_MAX);
+    pub(super) fn record(&mut self, key: Key, error: PullError, delay: Duration, now: Instant) -> PullError {
+        let delay = delay.min(RETRY_AFTER_KEPT_MAX);
         let reported = explained(&error, delay);
         self.0.retain(|_, (end, _)| now < *end);
-        if self.0.len() < EMBARGOES_MAX {
+        if self.0.len() < THROTTLED_REQUESTS_MAX {
             self.0.insert(key, (now + delay, error));
         }
         reported
@@ -47,13 +47,14 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "an Instant has no constructor")]
-    fn an_embargo_covers_one_request_and_ends() {
-        let (mut embargoes, start) = (Embargoes::default(), Instant::now());
+    fn throttling_covers_one_request_and_ends() {
+        let (mut throttled, start) = (Throttled::default(), Instant::now());
         let key = |method| (method, "url".to_owned(), None);
-        embargoes.impose(key(Method::GET), PullError::Unreachable("busy".into()), Duration::MAX, start);
-        let error = embargoes.check(&key(Method::GET), start + EMBARGO_MAX - Duration::from_secs(5)).unwrap_err();
+        throttled.record(key(Method::GET), PullError::Unreachable("busy".into()), Duration::MAX, start);
+        let error =
+            throttled.check(&key(Method::GET), start + RETRY_AFTER_KEPT_MAX - Duration::from_secs(5)).unwrap_err();
         assert_eq!(error.to_string(), "busy (Retry-After: not asking again for 5 s)");
-        assert_eq!(embargoes.check(&key(Method::HEAD), start), Ok(()));
-        assert_eq!(embargoes.check(&key(Method::GET), start + EMBARGO_MAX), Ok(()));
+        assert_eq!(throttled.check(&key(Method::HEAD), start), Ok(()));
+        assert_eq!(throttled.check(&key(Method::GET), start + RETRY_AFTER_KEPT_MAX), Ok(()));
     }
 }

@@ -24,9 +24,9 @@ const NAME_LENGTH_MAX: usize = 253;
 
 /// Revisions of one owner, oldest first.
 #[derive(Debug)]
-pub(crate) struct History(pub Vec<Arc<ControllerRevision>>);
+pub(crate) struct Revisions(pub Vec<Arc<ControllerRevision>>);
 
-impl History {
+impl Revisions {
     pub(crate) fn of(cluster: &Cluster, owner: &impl Object) -> Self {
         let mut revisions: Vec<_> = cluster.revisions.owned_by(owner).cloned().collect();
         revisions.sort_by_key(|revision| (revision.revision, revision.created_at(), revision.name().to_owned()));

@@ -25,7 +25,7 @@ use crate::limits;
 /// The index of a controller, and a key of it.
 type Work = (usize, Key);
 
-pub(super) struct Rehearsal<'a> {
+pub(super) struct Simulation<'a> {
     sandbox: &'a mut Sandbox,
     controllers: Vec<Box<dyn Controller>>,
     queue: BTreeSet<Work>,
@@ -41,7 +41,7 @@ pub(super) struct Rehearsal<'a> {
     steps: usize,
 }
 
-impl<'a> Rehearsal<'a> {
+impl<'a> Simulation<'a> {
     pub(super) fn new(sandbox: &'a mut Sandbox) -> Self {
         let controllers = kontiki_controllers::of_workloads(&ControllersConfig::default());
         let (queue, refused, pending, unschedulable, born, workloads) = Default::default();

@@ -1,6 +1,6 @@
 //! Lets an update or a deletion start from the watch cache instead of a linearizable read, as upstream does.
 //!
-//! The cached object is only a guess, but the write is conditional on its revision, so a write that succeeds has
+//! This is optimistic concurrency: the cached object may be stale, but the write is conditional on its revision, so a write that succeeds has
 //! confirmed it. An outcome without a write (an error, no change, a dry run) is confirmed by a read afterwards.
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -17,7 +17,7 @@ use crate::storage::Stored;
 pub(super) struct Base {
     pub object: Value,
     pub revision: i64,
-    /// `None` for a guess.
+    /// `None` if it comes from the cache.
     pub stored: Option<Stored>,
 }
 
@@ -28,7 +28,7 @@ impl Base {
 }
 
 /// The revisions of this server's last writes, by a hash of their keys. They spare a client that writes an object twice
-/// a guess that is bound to fail, and its webhooks a second call. A collision only costs a read.
+/// an attempt that is bound to fail, and its webhooks a second call. A collision only costs a read.
 #[derive(Debug)]
 pub(super) struct RecentWrites {
     revisions: Box<[AtomicI64]>,
@@ -55,7 +55,7 @@ impl RecentWrites {
 
 impl Api {
     /// The cached object, unless it is known to be stale.
-    pub(super) fn guess(&self, key: ObjectKey<'_>) -> Option<Base> {
+    pub(super) fn cached_base(&self, key: ObjectKey<'_>) -> Option<Base> {
         let written = self.inner.recent_writes.slot(key).load(Ordering::Relaxed);
         let entry = self
             .inner
@@ -66,7 +66,7 @@ impl Api {
         Some(Base { object: entry.object(), revision: entry.revision, stored: None })
     }
 
-    /// The stored form of `base`; `None` if it was a wrong guess.
+    /// The stored form of `base`; `None` if it was stale.
     pub(super) async fn confirm(&self, key: ObjectKey<'_>, base: &Base) -> Result<Option<Stored>, ApiError> {
         match &base.stored {
             Some(stored) => Ok(Some(stored.clone())),
@@ -74,7 +74,7 @@ impl Api {
         }
     }
 
-    /// Passes on an outcome without a write; `None` if it rests on a wrong guess.
+    /// Passes on an outcome without a write; `None` if it rests on a stale object.
     pub(super) async fn unwritten<T>(
         &self,
         key: ObjectKey<'_>,
