@@ -1,4 +1,4 @@
-//! What an operator does after the first day, on simulated machines: `docs/operations.md`.
+//! What an operator does after the first day, on simulated machines: `docs/guide/operations.md`.
 
 mod api_address;
 mod backup;

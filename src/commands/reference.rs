@@ -1,4 +1,4 @@
-//! Generates `docs/cli.md` from the command line's definition, and checks that no flag of any release is gone.
+//! Generates `docs/reference/cli.md` from the command line's definition, and checks that no flag of any release is gone.
 //!
 //! The page doubles as a snapshot: it lists hidden commands and flags too, so that a removal shows in review. After a
 //! change, rewrite it with `UPDATE_EXPECT=1 cargo xtask test reference::`.
@@ -123,7 +123,7 @@ fn section(name: &str, command: &Command) -> String {
 #[test]
 fn the_reference_is_current() {
     let sections: String = all_commands().iter().skip(1).map(|(name, command)| section(name, command)).collect();
-    expect_test::expect_file![repository().join("docs/cli.md")].assert_eq(&format!("{INTRODUCTION}{sections}"));
+    expect_test::expect_file![repository().join("docs/reference/cli.md")].assert_eq(&format!("{INTRODUCTION}{sections}"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Upgrades three machines one at a time, as `docs/operations.md` says, while clients write and pods run.
+//! Upgrades three machines one at a time, as `docs/guide/operations.md` says, while clients write and pods run.
 //!
 //! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the machines start with
 //! this tree's program too.

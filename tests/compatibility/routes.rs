@@ -1,4 +1,4 @@
-//! Snapshots of every route, so that a removal shows in review. `docs/cli.md` does the same for commands and flags.
+//! Snapshots of every route, so that a removal shows in review. `docs/reference/cli.md` does the same for commands and flags.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;

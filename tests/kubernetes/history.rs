@@ -1,4 +1,4 @@
-//! `kontiki history` and `kontiki undo`: `docs/history.md`.
+//! `kontiki history` and `kontiki undo`: `docs/guide/history.md`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Follows `docs/kubelet.md` with a real kubelet, kube-proxy and containerd. `cargo xtask kubelet-test` runs it.
+//! Follows `docs/guide/kubelet.md` with a real kubelet, kube-proxy and containerd. `cargo xtask kubelet-test` runs it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +9,7 @@ use crate::support::images::image_of;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::{poll, text, variable, wait_for};
 
-const GUIDE: &str = include_str!("../../docs/kubelet.md");
+const GUIDE: &str = include_str!("../../docs/guide/kubelet.md");
 /// A kubelet reports a change within a minute.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Two renewals of its Lease, and many times an agent's grace period.

@@ -1,4 +1,4 @@
-//! Backups, restores and the recovery from a lost quorum: `docs/backup.md`.
+//! Backups, restores and the recovery from a lost quorum: `docs/guide/backup.md`.
 
 use std::path::Path;
 use std::process::Command;

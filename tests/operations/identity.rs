@@ -1,4 +1,4 @@
-//! A node keeps its pods while its server has other data or lacks their key: `docs/runbooks.md`.
+//! A node keeps its pods while its server has other data or lacks their key: `docs/guide/runbooks.md`.
 
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;

@@ -1,4 +1,4 @@
-//! Encryption of Secrets and the rotation of keys: `docs/keys.md`.
+//! Encryption of Secrets and the rotation of keys: `docs/guide/keys.md`.
 
 use crate::support::dev::TIMEOUT;
 use crate::support::machines::{KUBECONFIG, Machine, Network};

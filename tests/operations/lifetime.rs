@@ -1,4 +1,4 @@
-//! Follows `docs/operations.md` on three machines, from the first `up` to `reset`, while a client writes and a database
+//! Follows `docs/guide/operations.md` on three machines, from the first `up` to `reset`, while a client writes and a database
 //! runs.
 
 use std::path::{Path, PathBuf};

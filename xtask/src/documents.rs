@@ -17,7 +17,7 @@ fn read(file: &str) -> String {
 /// The workspace's Rust code.
 fn code() -> String {
     let mut folders: Vec<PathBuf> =
-        ["common", "control", "node-agent", "store", "tests"].map(|folder| workspace().join(folder)).to_vec();
+        ["admin", "common", "control", "node-agent", "store", "tests"].map(|folder| workspace().join(folder)).to_vec();
     let mut code = String::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
@@ -34,20 +34,20 @@ fn code() -> String {
 
 #[test]
 fn tests_named_in_the_advisories_exist() {
-    let (document, code) = (read("docs/advisories.md"), code());
+    let (document, code) = (read("docs/reference/advisories.md"), code());
     let rows = document.lines().filter(|line| line.starts_with("| CVE-"));
     let tests: Vec<&str> = rows.filter_map(|row| row.split('|').nth(3)).flat_map(quoted).collect();
     assert!(tests.len() > 20, "the table's format has changed");
     for test in tests {
-        assert!(code.contains(&format!("fn {test}(")), "docs/advisories.md names {test}, which does not exist");
+        assert!(code.contains(&format!("fn {test}(")), "docs/reference/advisories.md names {test}, which does not exist");
     }
 }
 
 #[test]
 fn files_named_in_the_documents_exist() {
-    for document in ["ARCHITECTURE.md", "docs/security.md"] {
+    for document in ["ARCHITECTURE.md", "docs/reference/security.md"] {
         let text = read(document);
-        for file in quoted(&text).filter(|word| word.ends_with(".rs") && word.contains("tests/")) {
+        for file in quoted(&text).filter(|word| word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/"))) {
             assert!(Path::new(&workspace()).join(file).is_file(), "{document} names {file}, which does not exist");
         }
     }

@@ -59,7 +59,7 @@ cargo xtask <command>
                    reboot; takes a package or a program other than this tree's
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
                    another commit or program to start from
-  kubelet-test     follow docs/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
+  kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
   s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's

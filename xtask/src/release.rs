@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::process::{Failure, cache, cargo, create_dir, output, run, step, workspace};
 use crate::{programs, setup};
 
-/// The latest release. `docs/upgrades.md` names it too.
+/// The latest release. `docs/guide/upgrades.md` names it too.
 pub const LATEST: &str = "82fc1aad";
 
 /// A program that the user has named.

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Follows docs/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, changes to
+# Follows docs/guide/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, changes to
 # the single unit, and removes.
 cd /test || exit
 export KUBECONFIG='' HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=

@@ -9,7 +9,7 @@ use crate::{programs, setup, suites};
 const PLAYWRIGHT: &str = "playwright==1.66.1";
 const CHECKERS: [&str; 2] = ["typescript@5.9.3", "@biomejs/biome@2.6.11"];
 const SCRIPT: &str = "admin/web/src/assets/view.js";
-const SCREENSHOT: &str = "docs/web-view.png";
+const SCREENSHOT: &str = "docs/guide/web-view.png";
 
 /// The variable that tells the test its Python.
 pub fn browser() -> Result<(&'static str, PathBuf), Failure> {

@@ -1,7 +1,7 @@
 //! The format version of a data directory: a decimal number in its file `format`.
 //!
 //! A program checks it before it changes anything, so that an older release leaves newer data alone. Directories of
-//! format 1, and the first ones of format 2, have no such file. `docs/upgrades.md` describes each format.
+//! format 1, and the first ones of format 2, have no such file. `docs/guide/upgrades.md` describes each format.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

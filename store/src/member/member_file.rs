@@ -4,7 +4,7 @@
 //! state. The flags are no substitute: they may predate added or moved members. The file is replaced atomically.
 //!
 //! ```text
-//! magic 8 | crc32c of the list u32 | list, encoded by `consensus::codec`
+//! magic 8 | crc32c of the list u32 | list, encoded by [`crate::codec`]
 //! ```
 
 use std::io;

@@ -1,4 +1,4 @@
-//! Warns of kinds and fields that are stored, but that no controller or agent acts on yet. `docs/kubernetes.md` lists them
+//! Warns of kinds and fields that are stored, but that no controller or agent acts on yet. `docs/reference/kubernetes.md` lists them
 //! as well.
 
 use kontiki_schema::status::ApiError;
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::catalog::kind;
 
-    const DOCUMENT: &str = include_str!("../../../../docs/kubernetes.md");
+    const DOCUMENT: &str = include_str!("../../../../docs/reference/kubernetes.md");
 
     #[test]
     fn no_kind_of_dynamic_resource_allocation_is_silent() {
@@ -79,17 +79,17 @@ mod tests {
         for known in crate::catalog::kinds().iter().filter(|kind| kind.is_stored()) {
             assert!(
                 DOCUMENT.contains(&format!("`{}`", known.kind)),
-                "docs/kubernetes.md does not mention {}",
+                "docs/reference/kubernetes.md does not mention {}",
                 known.kind
             );
         }
         for (group, resource, missing) in UNSERVED {
             let row = format!("| `{}` | {missing} |", kind(group, resource).kind);
-            assert!(DOCUMENT.contains(&row), "docs/kubernetes.md lacks the row {row}");
+            assert!(DOCUMENT.contains(&row), "docs/reference/kubernetes.md lacks the row {row}");
         }
         for (kind, field, missing) in UNSERVED_FIELDS {
             let row = format!("| `{kind}` | `{field}` | {missing} |");
-            assert!(DOCUMENT.contains(&row), "docs/kubernetes.md lacks the row {row}");
+            assert!(DOCUMENT.contains(&row), "docs/reference/kubernetes.md lacks the row {row}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Fields of pods that are stored, but that no controller or agent acts on yet. `docs/pods.md` lists them, with all others.
+//! Fields of pods that are stored, but that no controller or agent acts on yet. `docs/reference/pods.md` lists them, with all others.
 
 use std::fmt::Display;
 
@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    const DOCUMENT: &str = include_str!("../../../../../../docs/pods.md");
+    const DOCUMENT: &str = include_str!("../../../../../../docs/reference/pods.md");
 
     /// The rows below each heading that names a message in backticks: field and text.
     fn rows() -> BTreeMap<&'static str, Vec<(&'static str, &'static str)>> {
@@ -125,17 +125,17 @@ mod tests {
             let mut documented: Vec<&str> = rows.iter().map(|(field, _)| *field).collect();
             documented.sort_unstable();
             let fields: Vec<&str> = schema.fields().iter().map(|field| field.name).collect();
-            assert_eq!(documented, fields, "docs/pods.md, {message}");
+            assert_eq!(documented, fields, "docs/reference/pods.md, {message}");
             for (name, text) in rows {
                 let expected = missing(schema, schema.field(name).expect("compared above"));
                 let found = text.split_once("No effect yet: ").map(|(_, missing)| missing);
-                assert_eq!(found, expected, "docs/pods.md, {message}.{name}");
+                assert_eq!(found, expected, "docs/reference/pods.md, {message}.{name}");
             }
         }
         for (message, field, missing) in UNSERVED.iter().filter(|(message, ..)| !sections.contains_key(message)) {
             if *message != "EphemeralContainer" {
                 let row = format!("| `{message}.{field}` | No effect yet: {missing} |");
-                assert!(DOCUMENT.contains(&row), "docs/pods.md lacks {row}");
+                assert!(DOCUMENT.contains(&row), "docs/reference/pods.md lacks {row}");
             }
         }
     }
