@@ -123,7 +123,8 @@ fn section(name: &str, command: &Command) -> String {
 #[test]
 fn the_reference_is_current() {
     let sections: String = all_commands().iter().skip(1).map(|(name, command)| section(name, command)).collect();
-    expect_test::expect_file![repository().join("docs/reference/cli.md")].assert_eq(&format!("{INTRODUCTION}{sections}"));
+    expect_test::expect_file![repository().join("docs/reference/cli.md")]
+        .assert_eq(&format!("{INTRODUCTION}{sections}"));
 }
 
 #[test]

@@ -39,7 +39,10 @@ fn tests_named_in_the_advisories_exist() {
     let tests: Vec<&str> = rows.filter_map(|row| row.split('|').nth(3)).flat_map(quoted).collect();
     assert!(tests.len() > 20, "the table's format has changed");
     for test in tests {
-        assert!(code.contains(&format!("fn {test}(")), "docs/reference/advisories.md names {test}, which does not exist");
+        assert!(
+            code.contains(&format!("fn {test}(")),
+            "docs/reference/advisories.md names {test}, which does not exist"
+        );
     }
 }
 
@@ -47,7 +50,9 @@ fn tests_named_in_the_advisories_exist() {
 fn files_named_in_the_documents_exist() {
     for document in ["ARCHITECTURE.md", "docs/reference/security.md"] {
         let text = read(document);
-        for file in quoted(&text).filter(|word| word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/"))) {
+        for file in
+            quoted(&text).filter(|word| word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/")))
+        {
             assert!(Path::new(&workspace()).join(file).is_file(), "{document} names {file}, which does not exist");
         }
     }

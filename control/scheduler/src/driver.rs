@@ -104,6 +104,7 @@ impl Driver {
         loop {
             let more = self.decide();
             metrics::set_pending(self.queue.pending());
+
             // While nothing can be decided, a timer that is due would fire again and again.
             let timer = self.queue.next_timer().filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
             let timer = timer.map(|at| self.clock.instant(at));
@@ -115,6 +116,7 @@ impl Driver {
                     None => std::future::pending().await,
                 }
             });
+
             tokio::select! {
                             biased;
                             () = shutdown.cancelled() => break,
@@ -135,6 +137,7 @@ impl Driver {
                             () = timer => {}
                         }
         }
+
         metrics::PENDING.clear();
         self.running.shutdown().await;
     }
@@ -152,6 +155,7 @@ impl Driver {
         if !is_listed {
             return false;
         }
+
         for _ in 0..limits::DECISIONS_IN_A_ROW_MAX {
             if self.binding >= limits::BINDINGS_AT_ONCE_MAX {
                 return false;
@@ -225,11 +229,13 @@ impl Driver {
             // The room that was kept for the pod is free.
             self.queue.cluster_changed(self.clock.now());
         }
+
         self.view.place(&pod, &node);
         let writes = self.view.node(&node).map(|found| self.view.storage.binding(&pod, found)).unwrap_or_default();
         if writes.is_empty() {
             return self.bind_when_complete(pod, node);
         }
+
         self.view.storage.assume(&pod, &node);
         let client = self.client.clone();
         self.running.spawn(async move {
@@ -286,9 +292,11 @@ impl Driver {
     fn bind(&mut self, pod: Arc<Pod>, node: String) {
         self.binding += 1;
         self.queue.binding_started(pod.namespace());
+
         let now = self.clock.now();
         let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
         let (client, clock, attempt) = (self.client.clone(), self.clock, self.queue.attempt(&pod.key()));
+
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
             let body = json!({
@@ -307,6 +315,7 @@ impl Driver {
     fn bound(&mut self, pod: &Pod, node: &str, result: Result<(), Failure>) {
         self.binding -= 1;
         self.queue.binding_ended(pod.namespace());
+
         let key = pod.key();
         match result {
             Ok(()) => {
@@ -334,6 +343,7 @@ impl Driver {
         if self.view.node_count() > 0 {
             message = format!("{message} {}", preemption.message());
         }
+
         let mut nominated = nominated_node(pod).map(str::to_owned);
         match preemption {
             Preemption::Victims { node, victims } => {
@@ -353,13 +363,17 @@ impl Driver {
                 }
             }
         }
+
         self.record_event(pod, true, "FailedScheduling", message.clone());
+
+        // An unchanged condition is not written again.
         let known = pods::condition(pod, "PodScheduled");
         let is_known = known.is_some_and(|c| c.status == "False" && c.message.as_ref() == Some(&message))
             && known.is_some_and(|c| c.observed_generation == pod.metadata.generation);
         if is_known && nominated.as_deref() == nominated_node(pod) {
             return;
         }
+
         let condition = PodCondition {
             type_: "PodScheduled".into(),
             status: "False".into(),

@@ -161,6 +161,7 @@ impl Streams {
                 && streams.stderr.is_some() == options.stderr
                 && streams.resize.is_some() == (options.tty && protocol.has_resize)
         };
+
         while !is_complete(&streams) {
             let stream = opened.recv().await?;
             let place = match stream.header("streamtype") {

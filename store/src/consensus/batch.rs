@@ -63,10 +63,13 @@ impl<M: StateMachine> Applier<M> {
     ) -> io::Result<Reached> {
         let answers = Vec::with_capacity(entries.len());
         let mut batch = Batch { entries, answers, completed: Vec::new(), reached };
+
         self.stage(&mut batch, Some(Budget::BATCH))?;
         if batch.entries.is_empty() {
             return Ok(self.commit(batch));
         }
+
+        // The next entry is too heavy for this thread, on which heartbeats and reads wait.
         let applier = Self {
             state: self.state.clone(),
             progress: self.progress.clone(),
@@ -91,6 +94,7 @@ impl<M: StateMachine> Applier<M> {
                     };
                     let reply = state.apply(&context, &command);
                     self.metrics.note(&command, reply.is_ok(), watch.lap(), self.warn_apply);
+                    // A proposal that this member has forwarded has no responder here.
                     if responder.is_none() && self.requests.is_mine(origin) {
                         batch.completed.push((origin, reply));
                     } else {
@@ -104,6 +108,7 @@ impl<M: StateMachine> Applier<M> {
                     batch.reached.changed = Some(stored);
                 }
             }
+
             batch.reached.last = Some(log_id);
             let responder = batch.entries.pop_front().and_then(|(_, responder)| responder);
             batch.answers.extend(responder.map(|responder| (responder, answer)));
@@ -117,6 +122,8 @@ impl<M: StateMachine> Applier<M> {
         consensus.extend_from_slice(&reached.membership);
         let index = LogIndex(reached.last.map_or(0, |id| id.index));
         self.state.lock().commit(Applied { index, consensus: consensus.freeze() });
+
+        // Only now may a client learn of its write: its next read must see it.
         for (origin, reply) in completed {
             self.requests.complete(origin, reply);
         }
@@ -138,8 +145,10 @@ fn decode<M: StateMachine>(
     if budget.is_some() && bytes.len() > INLINE_MESSAGE_BYTES {
         return Ok(Err(Heavy));
     }
+
     let unreadable = |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {id}: {error}"));
     let (origin, caller, command) = requests::decode(bytes.clone()).map_err(unreadable)?;
+
     let context = Context { index: LogIndex(id.index), caller };
     let charged = budget.map_or(Ok(()), |budget| state.charge(&context, &command, budget));
     Ok(charged.map(|()| (origin, context, command)))

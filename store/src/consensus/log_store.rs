@@ -197,6 +197,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.leads = vote.committed && vote.leader_id.node_id == self.me;
+
         let (done, durable) = tokio::sync::oneshot::channel();
         // The receiver is dropped only when the core has stopped.
         let done = Box::new(move || done.send(()).unwrap_or_default());
@@ -212,6 +213,7 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let entries = entries.into_iter().map(to_wal).collect();
         self.wal.append_quietly(entries, Box::new(move || callback.io_completed(Ok(()))));
+
         match self.leads {
             true => {
                 let wal = self.wal.clone();

@@ -65,6 +65,7 @@ impl Edge {
             Ok(()) => read.await,
             Err(error) => Err(error),
         };
+
         self.member.metrics().requests.note(kind, answer.is_ok(), since.elapsed());
         answer
     }
@@ -79,10 +80,12 @@ impl Kv for Edge {
         self.refuse_quarantined()?;
         let (sender, request) = split(request);
         check::range(&request)?;
+
         let read = self.read_range(&sender, &request);
         let may = |auth: &AuthState, caller: &Caller| auth.may_read(caller, &request.key, &request.range_end);
         let read = self.read_settled(RequestKind::Range, request.serializable, self.read_as(&sender, may, read));
         let (mut answer, turn) = read.await?;
+
         answer.header = self.complete(answer.header);
         Ok(respond(answer, turn))
     }
@@ -100,8 +103,10 @@ impl Kv for Edge {
         let (sender, request) = split(request);
         check::put(&request)?;
         self.check_size(request.encoded_len())?;
+
         let caller = self.caller(&sender).await?;
         let mut answer = response!(self.member.propose_as(&caller, Command::Put(request)).await, Put);
+
         answer.header = self.complete(answer.header);
         Ok(Response::new(answer))
     }
@@ -113,9 +118,11 @@ impl Kv for Edge {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         check::delete_range(&request)?;
+
         let caller = self.caller(&sender).await?;
         let command = Command::DeleteRange(request);
         let mut answer = response!(self.member.propose_as(&caller, command).await, DeleteRange);
+
         answer.header = self.complete(answer.header);
         Ok(respond(answer, None))
     }
@@ -125,6 +132,7 @@ impl Kv for Edge {
         let (sender, request) = split(request);
         check::txn(&request, self.config.max_txn_ops)?;
         self.check_size(request.encoded_len())?;
+
         let (mut answer, turn) = if check::is_read_only(&request) {
             let (reader, serializable) = (self.member.reader(), check::is_serializable(&request));
             let may = |auth: &AuthState, caller: &Caller| reader.may_txn(auth, caller, &request);
@@ -134,6 +142,7 @@ impl Kv for Edge {
             let caller = self.caller(&sender).await?;
             (response!(self.member.propose_as(&caller, Command::Txn(request)).await, Txn), None)
         };
+
         answer.header = self.complete(answer.header);
         Ok(respond(answer, turn))
     }
@@ -145,8 +154,10 @@ impl Kv for Edge {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         let (revision, physical) = (Revision(request.revision), request.physical);
+
         let caller = self.caller(&sender).await?;
         let mut answer = response!(self.member.propose_as(&caller, Command::Compact(request)).await, Compact);
+
         if physical {
             self.member.reader().compacted_physically(revision).await;
         }

@@ -78,6 +78,7 @@ impl Shared {
         if planted!(DeposedLeaderRevokes) {
             return self.propose(command).await;
         }
+
         let since = Stopwatch::start();
         let request = self.requests.register(&Caller::Internal, command);
         let leader = LeaderId { term: term.0, node_id: self.config.id };
@@ -86,6 +87,7 @@ impl Shared {
             Attempt::Rejected => Err(StoreError::NotLeader),
             Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
         };
+
         self.metrics.requests.note(command.into(), reply.is_ok(), since.elapsed());
         reply
     }
@@ -94,6 +96,7 @@ impl Shared {
         if self.requests.waiting() >= PROPOSALS_MAX {
             return Err(StoreError::TooManyRequests);
         }
+
         let deadline = self.deadline();
         let mut request = self.requests.register(caller, command);
         loop {
@@ -101,10 +104,12 @@ impl Shared {
                 self.wait_for_leader(None, deadline).await?;
                 continue;
             };
+
             let attempt = match leader.is_self {
                 true => self.propose_here(leader.id, request.bytes(), deadline).await,
                 false => self.forward(leader, &mut request, deadline).await,
             };
+
             match attempt {
                 Attempt::Answered(reply) => return reply,
                 Attempt::Rejected => self.wait_for_leader(Some(leader), deadline).await?,
@@ -133,6 +138,7 @@ impl Shared {
         let Some((leader, command)) = decode_forward(body) else {
             return Some(Err("truncated proposal".to_owned()));
         };
+
         let done = move |outcome| match outcome {
             Outcome::Applied(_) => {}
             Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
@@ -146,6 +152,7 @@ impl Shared {
     async fn forward(&self, leader: Leader, request: &mut Request, deadline: Instant) -> Attempt {
         let Some(client) = self.client(leader.member, Lane::Bulk) else { return Attempt::Rejected };
         let body = encode_forward(leader.id, &request.bytes());
+
         tokio::select! {
             biased;
             reply = &mut request.reply => match reply {

@@ -97,6 +97,7 @@ impl<'a> Writer<'a> {
         if let Some(error) = self.core.alarm_flags.refusal(command) {
             return Err(error);
         }
+
         let before = self.stage.counts.operations();
         let reply = match command {
             Command::Put(request) => self.check_put(request).map(|()| Response::Put(self.put(request))),
@@ -119,6 +120,8 @@ impl<'a> Writer<'a> {
             Command::Quarantine(quarantine) => Ok(self.quarantine(*quarantine)),
         };
         self.stage.counts.txns += u64::from(self.stage.counts.operations() > before + 1);
+
+        // All changes of one command share a revision, and a command without any gets none.
         if !self.changes.is_empty() {
             assert!(reply.is_ok(), "a failed command must not change anything");
             self.stage.revision += 1;
@@ -176,11 +179,14 @@ impl<'a> Writer<'a> {
             let live = index.get(&request.key).filter(|entry| entry.is_live());
             live.map_or((None, None), |entry| (Some(entry.newest()), entry.cached().cloned()))
         };
+
+        // Reading the previous record may need the disk, so it is done only if somebody wants it.
         let load = request.prev_kv || request.ignore_value || self.previous_wanted || cached.is_some();
         let previous = current.filter(|_| load).map(|version| match cached {
             Some(record) => record::decode_own(record),
             None => self.record_at(version.stamp),
         });
+
         let value = match &previous {
             Some(previous) if request.ignore_value => previous.value.clone(),
             _ => request.value.clone(),
@@ -195,8 +201,10 @@ impl<'a> Writer<'a> {
             value,
             lease,
         };
+
         self.stage.counts.puts += 1;
         self.stage.counts.put_bytes += (kv.key.len() + kv.value.len()) as u64;
+
         let before = current.map_or(0, |version| version.lease);
         self.move_lease(&kv.key, before, lease);
         self.record(Kind::Put, &kv, current.is_some(), previous.clone());
@@ -263,6 +271,7 @@ impl<'a> Writer<'a> {
             });
             responses.push(pb::ResponseOp { response });
         }
+
         // As in etcd, the header of a nested transaction is present but empty.
         pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded: path.succeeded, responses }
     }
@@ -321,9 +330,11 @@ impl<'a> Writer<'a> {
             self.stage.token_changes.extend(effects.token);
             return Ok(answer);
         }
+
         let mut next = AuthState::clone(current);
         let (answer, mut effects) = next.apply(index, command)?;
         self.stage.token_changes.extend(effects.token.take());
+
         if (next.revision(), next.is_enabled()) != (current.revision(), current.is_enabled()) {
             auth_records::put_changed(&mut self.stage.batch, &next, &effects);
             self.stage.auth = Arc::new(next);

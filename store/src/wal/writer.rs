@@ -81,6 +81,7 @@ impl Writer {
             let tail = shared.tail.lock();
             (Carried { vote: tail.vote(), purged: tail.purged() }, tail.committed())
         };
+
         let mut nonces = nonce_seed;
         let active = match active {
             Some(active) => active,
@@ -98,6 +99,7 @@ impl Writer {
         };
         shared.segments.lock().insert(active.sequence as u32, active.file.clone());
         let signal = shared.signal.clone();
+
         let mut writer = Self {
             shared,
             options,
@@ -121,6 +123,7 @@ impl Writer {
     /// Reports what the last step has synced, and writes what was queued meanwhile.
     fn step(&mut self, cause: Cause) -> Next {
         self.report();
+
         let jobs = std::mem::take(&mut *self.shared.queue.lock());
         if !jobs.is_empty() {
             for job in jobs {
@@ -133,6 +136,7 @@ impl Writer {
             self.pause = LOG_MARK_PAUSE;
             return Next::Step;
         }
+
         // Entries are committed only after their frame was written, so if no other frame follows for a while, the
         // commit index is written in a frame of its own.
         match cause {
@@ -240,15 +244,18 @@ impl Writer {
             false => Offset::default(),
         };
         let frame = self.builder.finish(*nonce, *end, durable);
+
         let metrics = &self.shared.metrics;
         let mut watch = Stopwatch::start();
         file.write_at(frame, *end).unwrap_or_else(|error| die(&self.options, "write", &error));
         metrics.write.observe(watch.lap().as_secs_f64());
         metrics.written_bytes.add(i64::try_from(frame.len()).unwrap_or(i64::MAX));
+
         if sync {
             file.sync().unwrap_or_else(|error| die(&self.options, "sync", &error));
             metrics.fsync.observe(watch.elapsed().as_secs_f64());
         }
+
         self.written = self.pending.clone();
     }
 
@@ -271,6 +278,7 @@ impl Writer {
             // The next header declares this segment fully synced.
             self.active.file.sync().unwrap_or_else(|error| die(&self.options, "sync", &error));
         }
+
         let header = SegmentHeader {
             owner: self.options.owner,
             sequence: self.active.sequence + 1,
@@ -284,6 +292,7 @@ impl Writer {
             .take(SEGMENT_HEADER as u64 + length)
             .and_then(|taken| create(taken, &self.files, &self.options, &header))
             .unwrap_or_else(|error| die(&self.options, "new segment", &error));
+
         self.shared.segments.lock().insert(next.sequence as u32, next.file.clone());
         self.synced = next.end;
         let full = std::mem::replace(&mut self.active, next);

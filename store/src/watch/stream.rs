@@ -185,14 +185,17 @@ impl WatchStream {
             {
                 self.tick();
             }
+
             if let Some(outgoing) = self.ready_within(budget)? {
                 return Ok(outgoing);
             }
+
             if !self.all_served() {
                 // Let other tasks run during a long replay.
                 tokio::task::yield_now().await;
                 continue;
             }
+
             match &mut self.ticks {
                 Some(ticks) => tokio::select! {
                     biased;
@@ -214,11 +217,13 @@ impl WatchStream {
         if !self.fragments.is_empty() {
             return if budget.is_some() { Err(Heavy) } else { Ok(self.fragments.pop_front().map(Into::into)) };
         }
+
         // Most calls find nothing, and need not read the clock.
         if self.replies_waiting() == 0 && self.all_served() {
             self.shared = None;
             return Ok(None);
         }
+
         let since = self.since.unwrap_or_else(Stopwatch::start);
         let next_response = self.next_response(budget)?;
         match &next_response {
@@ -256,11 +261,13 @@ impl WatchStream {
             };
             return Ok(Some((reply.into(), carries)));
         }
+
         for _ in 0..limits::WATCH_SERVED_AT_ONCE {
             let Some(watch_id) = self.next_queued() else { break };
             // The watcher may have been cancelled since it was queued.
             let Some(watcher) = self.watchers.get_mut(&watch_id) else { continue };
             watcher.slot.queued.store(false, Ordering::SeqCst);
+
             let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared, budget) {
                 Served::Shared(revision) => {
                     let shared = self.shared.as_ref().expect("set by `serve`");
@@ -281,6 +288,7 @@ impl WatchStream {
             };
             return Ok(Some((outgoing, Carries::Events(count))));
         }
+
         let progress = if self.progress_requests > 0 { self.manual_progress() } else { None };
         Ok(progress.map(|response| (response.into(), Carries::Events(0))))
     }
@@ -301,6 +309,7 @@ impl WatchStream {
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
+
         let key = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key.clone() };
         // Copied, because slices of the request would keep its buffer alive as long as the watcher.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -308,6 +317,7 @@ impl WatchStream {
         if interval.is_empty() {
             return Err("mvcc: watcher range is empty");
         }
+
         let watch_id = request.watch_id;
         if watch_id == 0 {
             while self.watchers.contains_key(&self.next_id) {
@@ -316,6 +326,7 @@ impl WatchStream {
             self.next_id += 1;
             return Ok((self.next_id - 1, interval));
         }
+
         if self.watchers.contains_key(&watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream");
         }
@@ -329,15 +340,18 @@ impl WatchStream {
             synced_before: AtomicI64::new(0),
             signal: self.signal.clone(),
         });
+
         let (registration, revision, start) =
             self.hub.register(&interval, request.start_revision, request.prev_kv, slot.clone());
         self.replies.push_back(response::created(revision, watch_id));
+
         if start <= revision {
             slot.enqueue();
         }
         if request.progress_notify && self.ticks.is_none() {
             self.ticks = Some(Ticks::new(self.options.progress_interval));
         }
+
         let watcher = Watcher {
             registration,
             slot,

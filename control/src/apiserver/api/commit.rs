@@ -54,6 +54,8 @@ impl Api {
     pub(super) async fn commit(&self, commit: Commit<'_>, mut object: Value) -> Result<Committed, ApiError> {
         let Commit { key, write, .. } = commit;
         verbs::check_storable(key.kind, &object, write.old)?;
+
+        // Whether a quota applies decides about the fence.
         self.cache(core_kind("resourcequotas")).wait_ready().await?;
         let outcome = match self.fence(&commit, &mut object) {
             None => self.store(&commit, &object).await?,
@@ -69,6 +71,7 @@ impl Api {
                 outcome
             }
         };
+
         Ok(match outcome {
             Outcome::Stored(revision) => Committed::Stored(object, revision),
             Outcome::DryRun => Committed::DryRun(object),
@@ -81,14 +84,17 @@ impl Api {
         let Commit { write, ctx, .. } = *commit;
         let strategy = &write.kind.strategy;
         let of = |namespace| self.inner.fences.of(&write.kind.storage_prefix, namespace);
+
         if !ownership::reads(write, object).is_empty() {
             return Some(of(""));
         }
+
         let is_limited =
             resource_quota::applies(write, self.admission()) && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
             return write.namespace.filter(|_| is_limited).map(of);
         }
+
         // An update that claims nothing new takes nothing from anybody: it commits only while the old object holds all that.
         if let Some(old) = write.old.filter(|_| !is_limited) {
             let (mut allocated, mut held, none) = (object.clone(), strategy.claims(old), &Claims::default());
@@ -101,6 +107,7 @@ impl Api {
                 return None;
             }
         }
+
         Some(of(""))
     }
 
@@ -126,6 +133,7 @@ impl Api {
         let cache = self.inner.admission.viewed(&kind.group, &kind.resource).ok_or_else(ApiError::unknown_resource)?;
         let others = ownership::reads(commit.write, requested);
         let (mut turn, mut is_retry) = (fence.enter().await, false);
+
         // Only a leader refuses: what a round has reserved may be counted twice, or never be stored.
         if let Some(round) = turn.round(&cache).filter(|_| others.is_empty())
             && let Ok(object) = self.decide(commit, requested, &cache, &mut round.reserved)
@@ -138,15 +146,18 @@ impl Api {
             drop(in_flight);
             (turn, is_retry) = (fence.enter().await, true);
         }
+
         let deadline = Instant::now() + limits::STORE_DEADLINE;
         while Instant::now() < deadline {
             let mut round = turn.lead(&cache).await;
+
             let latest = self.inner.storage.revision().await?;
             for (group, resource) in others {
                 self.cache(catalog::kind(group, resource)).wait_for(latest).await?;
             }
             cache.wait_for(latest).await?;
             let revision = cache.revision();
+
             let object = self.decide(commit, requested, &cache, &mut round.reserved)?;
             let taken = Precondition::TakeFence { key: fence.key.clone(), revision, token: round.token.clone() };
             if let Some(outcome) = self.attempt(commit, &object, Some(taken), is_retry).await? {
@@ -170,6 +181,7 @@ impl Api {
     ) -> Result<Value, ApiError> {
         let Commit { key, write, ctx, .. } = *commit;
         let (strategy, namespace) = (&key.kind.strategy, key.namespace.unwrap_or_default());
+
         let quotas = resource_quota::quotas(write, self.admission());
         let usage = if quotas.is_empty() {
             Usage::of(key.kind, requested)
@@ -179,6 +191,7 @@ impl Api {
             resource_quota::check(write, requested, &quotas, &present)?
         };
         ownership::check(write, requested, self.admission(), &self.inner.ranges)?;
+
         let mut object = requested.clone();
         if strategy.allocates(&object) {
             let own = write.old.map(|_| key.cache_key());
@@ -187,6 +200,7 @@ impl Api {
                 strategy.allocate_around(&mut object, taken, &self.inner.ranges, ctx)
             })?;
         }
+
         if !write.dry_run {
             reserved.add(namespace, strategy.claims(&object), usage);
         }
@@ -206,9 +220,11 @@ impl Api {
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
         }
+
         if write.dry_run {
             return Ok(Some(Outcome::DryRun));
         }
+
         let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
         preconditions.extend(with_these_keys);
         let new = Some((object, bytes));

@@ -117,6 +117,7 @@ impl Api {
         if !generated {
             return self.create_once(kind, namespace, body, options).await;
         }
+
         let mut refused = None;
         for _ in 0..limits::GENERATED_NAME_TRIES_MAX {
             match self.create_once(kind, namespace, body.clone(), options).await {
@@ -124,6 +125,7 @@ impl Api {
                 other => return other,
             }
         }
+
         let mut refused = refused.expect("at least one attempt failed");
         refused.message.push_str(", the server was not able to generate a unique name for the object");
         Err(refused)
@@ -140,9 +142,11 @@ impl Api {
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         options.track(kind, None, &mut object, &ctx.now);
+
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { kind, namespace: namespace.filter(|_| kind.namespaced), name: &name };
         self.inner.admission.mutate(options, &options.attributes(Operation::Create, key, None), &mut object).await?;
+
         // Admission may have chosen another name.
         let name = meta(&object, "name").to_owned();
         let key = ObjectKey { name: &name, ..key };
@@ -150,6 +154,7 @@ impl Api {
         let object = verbs::finish_create(kind, object, &ctx)?;
         self.inner.admission.validate(options, &write, &object).await?;
         unversioned?;
+
         match self.commit(Commit { key, options, write: &write, ctx: &ctx, expected: 0 }, object).await? {
             Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
@@ -191,6 +196,7 @@ impl Api {
                 Some(base) => base,
                 None => self.read_stored(key).await.map(|(object, stored)| Base::read(object, stored))?,
             };
+
             let ctx = clock::context(&options.user);
             let done = match self.plan_update(key, target, options, &mut base, (edit, &ctx)).await {
                 Ok(None) => None,
@@ -217,9 +223,11 @@ impl Api {
     ) -> Result<Option<Update>, ApiError> {
         let (kind, old) = (key.kind, &base.object);
         let mut new = verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
+
         let write = options.attributes(Operation::Update, key, Some(old));
         options.track(kind, Some(old), &mut new, &ctx.now);
         self.inner.admission.mutate(options, &write, &mut new).await?;
+
         let mut update = verbs::finish_update(kind, old, new, target)?;
         if let Update::Unchanged = update {
             let Some(stored) = self.confirm(key, base).await? else { return Ok(None) };
@@ -228,6 +236,7 @@ impl Api {
                 update = Update::Write(old.clone());
             }
         }
+
         // Also without a change, because the response shows the object.
         let checked = if let Update::Write(new) | Update::Remove(new) = &update { new } else { old };
         self.inner.admission.validate(options, &write, checked).await?;
@@ -265,6 +274,7 @@ impl Api {
         if options.dry_run {
             return self.unwritten(key, base, Ok(last)).await;
         }
+
         if key.kind.group.is_empty() && key.kind.resource == "namespaces" {
             // This is not conditional on the namespace's revision.
             if self.confirm(key, base).await?.is_none() {
@@ -272,6 +282,7 @@ impl Api {
             }
             self.remove_unreadable(key.name).await?;
         }
+
         Ok(self.if_written(key, last, &self.remove(key, base, options).await?))
     }
 
@@ -331,6 +342,7 @@ impl Api {
                     self.read_any(key).await.map(|(old, stored, is_readable)| (Base::read(old, stored), is_readable))?
                 }
             };
+
             let planned = self.plan_deletion(key, deletion, options, &base.object).await;
             let planned = planned.map(|plan| if is_readable { plan } else { Deletion::Remove(base.object.clone()) });
             let done = match planned {
@@ -347,6 +359,7 @@ impl Api {
                     Deletion::Unchanged => Removed::Marked(base.object),
                 }),
             };
+
             if let Some(removed) = done {
                 return Ok(removed);
             }
@@ -367,6 +380,7 @@ impl Api {
             options: &given,
             ..options.attributes(Operation::Delete, key, Some(old))
         };
+
         self.inner.admission.mutate(options, &write, &mut old.clone()).await?;
         self.inner.admission.validate(options, &write, old).await?;
         verbs::delete(key.kind, old, deletion, &clock::context(&options.user))

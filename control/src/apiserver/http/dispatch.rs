@@ -46,12 +46,14 @@ impl HttpServer {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let needs_protobuf = protobuf::is_required(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());
+
         let (audit, warnings, trail) = Default::default();
         let mut exchange = Exchange { id: audit_id(request.headers()), peer, audit, warnings, trail };
         let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
             Some(result) => result,
             None => Err(self.panicked(&method, &uri, &exchange).boxed().await),
         };
+
         let (mut response, error) = match result {
             Ok(response) => (response, None),
             Err(error) => {
@@ -60,6 +62,7 @@ impl HttpServer {
                 (respond::failure(&error), Some(error))
             }
         };
+
         if let Some(trail) = exchange.trail.take() {
             response = trail.response(response, error.as_ref());
         }
@@ -69,6 +72,7 @@ impl HttpServer {
         if accepts_gzip {
             response = gzip::compress(response).await;
         }
+
         self.inner.pace.announce(uri.path(), response.headers_mut());
         if exchange.peer.certificate().is_some_and(|certificate| certificate.node_name().is_some()) {
             self.inner.identity.announce(response.headers_mut());
@@ -170,6 +174,7 @@ impl HttpServer {
         if what == "status" || !is_in(user, AUTHENTICATED) {
             self.inner.gate.authorize(user, request).await?;
         }
+
         let seat = || self.inner.seats.take(user, request);
         match (request.verb(), what) {
             ("get", "history/next") => self.inner.history.next_change(query).await,
@@ -202,10 +207,13 @@ impl HttpServer {
                 .map(|(user, found)| (user, Some(found))),
             Peer::InProcess(user) => Ok((user.clone(), None)),
         };
+
+        // A request that fails authentication is audited too, so that failure is returned only afterwards.
         let nobody = User::default();
         let caller = authenticated.as_ref().map_or(&nobody, |(user, _)| user);
         let trail = self.inner.audit.as_ref().and_then(|log| Trail::start(log, exchange, parts, caller, request));
         let trail = trail.map(|trail| exchange.trail.get_or_init(|| trail));
+
         let (caller, credentials) = authenticated?;
         let impersonated = self.inner.gate.impersonate(&caller, &parts.headers).await?;
         if let (Some(trail), Some(user)) = (trail, &impersonated) {

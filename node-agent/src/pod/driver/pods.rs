@@ -82,6 +82,7 @@ impl Pods {
     pub(crate) async fn run(mut self, client: Client, node_name: &str, mut events: mpsc::Receiver<RuntimeEvent>) {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}")).timeout(WATCH_TIMEOUT_S);
         let mut watch = watcher(Api::<Pod>::all(for_watcher(&client)), config).backoff(ApiBackoff::default()).boxed();
+
         loop {
             tokio::select! {
                 event = watch.try_next() => match event {
@@ -164,6 +165,7 @@ impl Pods {
             }
             return;
         }
+
         let ((inbox, messages), context) = (mpsc::channel(POD_QUEUE_LEN), self.context.clone());
         let handle = Handle { inbox, grant: Grant::default(), is_deleted: false, is_rejected: false };
         self.workers.insert(uid.clone(), handle);
@@ -180,6 +182,7 @@ impl Pods {
             if is_marked_not_ready(&pod) && !self.node.is_shutting_down() {
                 self.send(&uid, Message::StatusOverwritten).await;
             }
+
             let before = self.workers[&uid].grant.usage;
             self.update(&uid, pod).await;
             let after = self.workers[&uid].grant.usage;
@@ -188,6 +191,7 @@ impl Pods {
             }
             return;
         }
+
         if self.is_new(&uid, &pod) && !self.node.is_selected_by(&pod) {
             self.label_check.waiting.insert(uid, pod);
         } else {
@@ -207,17 +211,21 @@ impl Pods {
         if let Some(ips) = ips.filter(|ips| !ips.is_empty()) {
             self.context.pod_rules.reconnect(pod.clone(), ips.iter().filter_map(|ip| ip.parse().ok()).collect()).await;
         }
+
         let is_new = self.is_new(uid, &pod);
         let usage = if is_terminal(&pod) { Usage::default() } else { Usage::of(&pod) };
         let rejected = if is_new { self.reject(uid, &pod, usage, node) } else { None };
         let allocation = if is_new { Allocation::of(&pod) } else { Allocation::reported(&pod) };
         let is_resized = allocation != Allocation::of(&pod);
+
         self.restored.entry(uid.to_owned()).or_default().log_attempts =
             leftovers::log_attempts(&self.context, &pod).await;
         self.spawn(uid, allocation.apply(pod.clone()), Grant { usage, allocation, deferred: None }, rejected);
         if is_resized {
             self.update(uid, pod).await;
         }
+
+        // The runtime may have reported on this pod before the API did.
         let (own, others) = std::mem::take(&mut self.buffered).into_iter().partition(|event| uid_of(event) == uid);
         self.buffered = others;
         for event in own {
@@ -251,10 +259,12 @@ impl Pods {
             handle.grant.deferred = None;
             return self.send(uid, Message::Pod(pod)).await;
         }
+
         let reason = |grant: &Grant| grant.deferred.as_ref().map(|(_, reason)| reason.clone());
         let before = reason(&handle.grant);
         let pod = handle.grant.update(pod, used, &self.context.allocatable);
         let after = reason(&handle.grant);
+
         self.send(uid, Message::Pod(pod)).await;
         if before != after {
             self.send(uid, Message::ResizeDeferred(after)).await;
@@ -277,12 +287,14 @@ impl Pods {
         if let Some(ips) = restored.sandbox_ips.as_mut().filter(|ips| ips.is_empty()) {
             ips.clone_from(&self.context.host_ips);
         }
+
         let mut machine = Machine::new(pod, now);
         machine.restore(&restored, now);
         let is_rejected = rejected.is_some();
         if let Some((reason, message)) = rejected {
             machine.handle(Input::Rejected { reason, message }, now);
         }
+
         let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
         let worker = Worker::new(self.context.clone(), machine, messages, now);
         let name = uid.to_owned();
@@ -300,12 +312,14 @@ impl Pods {
         for uid in gone {
             self.send(&uid, Message::Gone).await;
         }
+
         if self.is_listed {
             return;
         }
         self.is_listed = true;
         self.context.pod_table.complete();
         self.context.pod_rules.tell(OwnPod::Recovered).await;
+
         let on_disk = leftovers::pods(&self.context).await;
         let orphans: HashSet<String> = self
             .restored
@@ -316,6 +330,7 @@ impl Pods {
             .chain(self.context.devices.pods())
             .filter(|uid| !self.listed.contains(uid))
             .collect();
+
         for uid in orphans {
             // In the background: there may be many files, and a CSI driver may run in a pod that has yet to start.
             let context = self.context.clone();
@@ -326,6 +341,7 @@ impl Pods {
                 uid
             });
         }
+
         for event in std::mem::take(&mut self.buffered) {
             self.handle_runtime_event(event).await;
         }

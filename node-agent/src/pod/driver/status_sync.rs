@@ -84,6 +84,7 @@ impl StatusSync {
         if !self.is_in_flight && std::mem::take(&mut self.is_overwritten) {
             self.accepted = None;
         }
+
         self.quiet_until.take_if(|until| *until <= now || patch["phase"] != "Pending");
         self.retry_at = self.retry.until(now).or(self.quiet_until);
         // Even an unchanged status is sent to confirm an exit, since the runtime repeats exits after a restart of the
@@ -92,6 +93,7 @@ impl StatusSync {
         if self.is_in_flight || !is_due || self.retry_at.is_some() {
             return None;
         }
+
         self.is_in_flight = true;
         self.sent.append(&mut self.processed);
         Some(patch)

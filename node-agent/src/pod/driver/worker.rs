@@ -130,10 +130,12 @@ impl Worker {
             if self.machine.is_over() {
                 break;
             }
+
             self.evicted.take_if(|_| matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown));
             self.report_status(now);
             self.start_deferred();
             self.probe();
+
             let wake = self.wake(timer, now);
             tokio::select! {
                 message = self.inbox.recv() => match message {
@@ -147,6 +149,7 @@ impl Worker {
                 () = tokio::time::sleep(wake) => self.refresh(),
             }
         }
+
         self.context.pod_table.remove(&self.machine.pod);
     }
 
@@ -193,10 +196,12 @@ impl Worker {
             self.acknowledge(vec![key]);
             return;
         };
+
         let spec = self.machine.container_spec(container);
         let is_fallback = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
         let file = self.context.files.termination_log(&key.pod_uid, &key.name, &key.id);
         let log = self.context.files.log(&self.machine.pod, &key.name, key.attempt);
+
         self.status_sync.exit_received(key.clone());
         self.in_flight.push(Box::pin(async move {
             let code = exit.code;
@@ -267,12 +272,14 @@ impl Worker {
             let keys = self.status_sync.abandon();
             return self.acknowledge(keys);
         }
+
         let (status, patch) = self.status_sync.compute(&self.machine, &self.context.host_ips, now);
         self.published_status.send_if_modified(|published| {
             let is_new = *published != status;
             *published = status;
             is_new
         });
+
         let Some(patch) = self.status_sync.begin(patch, now) else { return };
         let (context, pod) = (self.context.clone(), self.machine.pod.clone());
         self.in_flight.push(Box::pin(async move {
@@ -386,6 +393,7 @@ impl Worker {
             attempt,
             image,
         };
+
         let context = self.context.clone();
         input(async move {
             if attempt > 0 {

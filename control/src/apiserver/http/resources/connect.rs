@@ -38,12 +38,14 @@ impl Resources {
         self.authorize_connect(call, key, subresource).await?;
         let mut options = options(&call.query);
         self.admit_request(call, Operation::Connect, key, subresource, &mut options).await?;
+
         let pod = self.api.get(key, false).await?;
         let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
             "portforward" => format!("/portForward/{place}"),
             _ => format!("/{subresource}/{place}/{}", log::container(&pod, text(&options, "/container"))?),
         };
+
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
             return Err(ApiError::bad_request(format!("pod {} does not have a host assigned", key.name)));
@@ -53,6 +55,7 @@ impl Resources {
             self.backends.find_agent(node_name).await?;
             return Err(ApiError::bad_request("Upgrade request required"));
         }
+
         let mut request = Request::builder().method(&call.method).uri(format!("{path}?{}", agent_query(&options)));
         if let Some(headers) = request.headers_mut() {
             *headers = upgrade_headers(&call.headers);

@@ -36,6 +36,8 @@ impl Resources {
         if path.subresource.is_none() {
             check_verb(kind, verb)?;
         }
+
+        // These kinds are not stored: their objects are computed for each request.
         if kind.group == metrics::GROUP && path.subresource.is_none() {
             return self.backends.usage(&call, kind, path).await;
         }
@@ -48,6 +50,7 @@ impl Resources {
         if !kind.is_stored() {
             return self.gate.review(&call, kind, path, body).await;
         }
+
         let namespace = path.namespace.as_deref();
         let Some(name) = path.name.as_deref() else {
             return self.collection(call, kind, namespace, verb, body).await;
@@ -55,6 +58,7 @@ impl Resources {
         if kind.namespaced && namespace.is_none() {
             return Err(ApiError::unknown_resource());
         }
+
         let key = ObjectKey { kind, namespace, name };
         match path.subresource.as_deref() {
             None => self.item(call, key, verb, body).await,
@@ -112,6 +116,7 @@ impl Resources {
         let options = delete_options(&call, kind, body).await?;
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self.api.list(kind, namespace, &list_options, call.undecryptable(kind)).await?;
+
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
             let key = ObjectKey { kind, namespace, name: &entry.name };
@@ -120,6 +125,7 @@ impl Resources {
                 _ => {}
             }
         }
+
         list.continue_token = None;
         Ok(respond::list(kind, &list, response_format(&call)?))
     }
@@ -155,15 +161,18 @@ impl Resources {
         let format = response_format(call)?;
         let kind = key.kind;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
+
         let raw = body::read(call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
+
         // Also if there is no object of either name.
         let name = meta(&object, "name");
         if !name.is_empty() && name != key.name {
             let why = format!("the name of the object ({name}) does not match the name on the URL ({})", key.name);
             return Err(ApiError::bad_request(why));
         }
+
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
             self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone())).await?
         } else {
@@ -185,6 +194,7 @@ impl Resources {
                 Err(error) if error.code == 404 => {}
                 changed => return Ok((StatusCode::OK, changed?)),
             }
+
             self.authorize_create(call, key).await?;
             let new = edit(None, &clock::context(&call.user))?;
             match self.api.create(key.kind, key.namespace, new, options).await {
